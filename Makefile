@@ -24,11 +24,14 @@ COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
 # The simulator and the mutants share one build. Unless a mutant is chosen, no rule is broken.
 SIM       = $(CARGO) test --locked --profile sim --features mutants --test sim
+# The commit of the release that this version has to run beside, and where its build is kept.
+RELEASE   = d5b30b7
+RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check fix bench instructions sim mutants clients
+        clean clean-data check fix bench instructions sim mutants clients upgrades
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -81,6 +84,10 @@ mutants: ## break every rule on purpose, one at a time, and check that a test no
 
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/clients/run.sh $(ONLY)
+
+upgrades: ## run this version beside the last release: forward, back, and upgraded
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)'
+	RELEASED='$(RELEASED)' $(CARGO) test --locked --test upgrade -- --ignored --nocapture
 
 check: ## check format, lints, documentation and tests; changes no file
 	$(CARGO) fmt --check

@@ -91,11 +91,13 @@ impl PendingCall {
         match &self.request {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
+            Request::Upgrade { check } => !check,
             // Opening a session doesn't count as a write, because an unused one expires by itself.
             Request::Ping
             | Request::OpenSession
             | Request::Members
             | Request::Status
+            | Request::Version
             | Request::AwaitDurable { .. }
             | Request::Usage(_) => false,
         }

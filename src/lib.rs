@@ -10,6 +10,7 @@
 //! |---|---|---|
 //! | [`encoding`] | reads and writes little-endian fields, with limits; all our formats use it | – |
 //! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
+//! | [`format`](mod@format) | the cluster format, and which versions read it; every module below may import it | `encoding` |
 //! | [`request`] | what a client can ask, and the replies: the same for every protocol | `encoding` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
@@ -43,6 +44,7 @@
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `replica/snapshots.rs` sends a snapshot |
 //! | How are snapshots made, sent and installed? | `replica/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How does a node join, move or leave? | `replica/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
+//! | How do two versions run together, and how is a cluster upgraded? | `replica/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | What does a Redis command become? | `protocol/resp/table.rs` |
 //!
 //! # Glossary
@@ -51,6 +53,7 @@
 //!
 //! | term | meaning |
 //! |---|---|
+//! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
 //! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
 //! | journal, mark | The journal is the write-ahead log. Its mark records up to where it was synced, so that recovery can tell damage from a write that a power cut interrupted. |
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. |
@@ -72,6 +75,7 @@ mod faulty_disk;
 
 pub mod client;
 pub mod encoding;
+pub mod format;
 pub mod fsm;
 pub mod mutants;
 pub mod protocol;

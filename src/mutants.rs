@@ -231,6 +231,16 @@ mutants! {
     ForwardTermIgnored,
     /// A forwarded write of unknown outcome is sent to the next leader again.
     ForwardRetriesUnknown,
+    /// The leader writes the entry that raises the cluster format before all members can read it.
+    NewRecordTooEarly,
+    /// A node writes snapshots in its own newest format instead of the cluster's.
+    NewSnapshotTooEarly,
+    /// A node stores the entry that raises the cluster format without marking its identity.
+    EntryBeforeFormatMark,
+    /// A node stores a snapshot of a higher format without marking its identity.
+    SnapshotBeforeFormatMark,
+    /// A node that can't read the cluster's format becomes a member.
+    OldNodeAdmitted,
 }
 
 impl FromStr for Mutant {

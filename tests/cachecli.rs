@@ -187,19 +187,35 @@ fn status_is_one_table_over_all_nodes() {
     fakes[2].set_mode(Mode::Hang);
     let table = prints(&fakes[..1], &["status"], 0);
     let rows: Vec<Vec<_>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(rows[0].join(" "), "id client peer role term commit applied log keys memory lag");
+    assert_eq!(
+        rows[0].join(" "),
+        "id client peer role term commit applied log keys memory lag version format"
+    );
     let row = |number: usize, rest: &str| {
         let address = &fakes[number - 1].address;
         let expected = format!("n{number} {address} 127.0.0.1:400{number} {rest}");
         assert_eq!(rows[number].join(" "), expected, "{table}");
     };
-    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0");
-    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3");
-    row(3, "unreachable - - - - - - -");
+    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.2.7 1");
+    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.2.7 1");
+    row(3, "unreachable - - - - - - - - -");
     let json = prints(&fakes[..1], &["status", "--output", "json"], 0);
     assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
     let members = prints(&fakes[..1], &["members"], 0);
-    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader"), "{members}");
+    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.2.7    1"), "{members}");
+    for (command, columns) in [("status", 11), ("members", 5)] {
+        let raw = prints(&fakes[..1], &[command, "--output", "raw"], 0);
+        assert!(raw.lines().all(|line| line.split('\t').count() == columns), "{raw}");
+    }
+}
+
+#[test]
+fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
+    let fakes = cluster(1);
+    let check = prints(&fakes, &["upgrade", "--check", "--output", "json"], 0);
+    assert_eq!(check.trim(), r#"{"changed":false,"from":1,"to":2}"#);
+    let done = prints(&fakes, &["upgrade", "--output", "json"], 0);
+    assert_eq!(done.trim(), r#"{"changed":true,"from":1,"to":2}"#);
 }
 
 /// A node that lost its data may have founded a cluster of its own at its old address. `status`
@@ -209,7 +225,8 @@ fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
     let fakes = cluster(3);
     fakes[0].set_cluster(0xabc);
     let table = prints(&fakes[1..2], &["status"], 0);
-    let lag = |number: usize| table.lines().nth(number).unwrap().split_whitespace().last().unwrap();
+    let lag =
+        |number: usize| table.lines().nth(number).unwrap().split_whitespace().nth_back(2).unwrap();
     assert_eq!([lag(1), lag(2), lag(3)], ["-", "3", "3"], "{table}");
     let warning = format!("warning: n1: belongs to another cluster ({:032x})\n", 0xabc);
     assert!(table.ends_with(&warning) && table.matches("warning").count() == 1, "{table}");

@@ -7,14 +7,17 @@
 #![expect(clippy::unwrap_used, reason = "a test ends where a step fails")]
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftcache::format::{Format, Program};
 use raftcache::protocol;
-use raftcache::protocol::peer::{Endpoints, Hello, LinkClass, Welcome, decode_frame, encode_frame};
+use raftcache::protocol::peer::{
+    Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
+};
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
 use raftcache::replica::{Input, LeaderReply, Peer, PeerMessage, Probe};
@@ -51,6 +54,8 @@ struct Node {
     address: String,
     accepting: JoinHandle<()>,
     arrived: RefCell<VecDeque<Input>>,
+    /// The programs of the connected nodes, as the replica would know them.
+    programs: RefCell<BTreeMap<NodeId, Program>>,
 }
 
 impl Node {
@@ -80,7 +85,15 @@ impl Node {
         let peers = Peers::new(own, address.clone(), limits, Rc::clone(&hub), journal);
         let peers = Rc::new(peers);
         let accepting = spawn_local(incoming::accept(listener, Rc::clone(&peers)));
-        Self { id, hub, peers, address, accepting, arrived: RefCell::default() }
+        Self {
+            id,
+            hub,
+            peers,
+            address,
+            accepting,
+            arrived: RefCell::default(),
+            programs: RefCell::default(),
+        }
     }
 
     fn set_peers(&self, others: &[&Node]) {
@@ -97,11 +110,29 @@ impl Node {
         self.peers.dispatch(None, messages.collect(), Vec::new());
     }
 
+    fn collect_inputs(&self) {
+        let mut programs = self.programs.borrow_mut();
+        for input in self.hub.open_inbox().drain(..) {
+            match input {
+                Input::PeerConnected(node, program) => drop(programs.insert(node, program)),
+                Input::PeerDisconnected(node) => drop(programs.remove(&node)),
+                input => self.arrived.borrow_mut().push_back(input),
+            }
+        }
+    }
+
+    async fn wait_for_program(&self, node: NodeId, program: Option<&Program>) {
+        while self.programs.borrow().get(&node) != program {
+            self.hub.turn_requested().await;
+            self.collect_inputs();
+        }
+    }
+
     /// Returns the next input that the replica would receive.
     async fn next_input(&self) -> Input {
         timeout(TIMEOUT, async {
             loop {
-                self.arrived.borrow_mut().extend(self.hub.open_inbox().drain(..));
+                self.collect_inputs();
                 let first = self.arrived.borrow_mut().pop_front();
                 match first {
                     Some(input) => return input,
@@ -125,7 +156,7 @@ impl Node {
 
     /// Returns all inputs that have arrived.
     fn take_inputs(&self) -> Vec<Input> {
-        self.arrived.borrow_mut().extend(self.hub.open_inbox().drain(..));
+        self.collect_inputs();
         self.arrived.borrow_mut().drain(..).collect()
     }
 
@@ -138,7 +169,15 @@ impl Node {
 
 fn peer(id: NodeId, cluster: Option<ClusterId>) -> Peer {
     let (name, client_address) = (format!("node{}", id.0), "0.0.0.0:3001".to_owned());
-    Peer { node: id, cluster, name, client_address, rebuild: false, member: false }
+    Peer {
+        node: id,
+        cluster,
+        name,
+        client_address,
+        rebuild: false,
+        member: false,
+        program: Program::current(),
+    }
 }
 
 fn hello(from: NodeId, cluster: ClusterId, to: Option<NodeId>) -> Hello {
@@ -398,8 +437,14 @@ fn a_new_member_joins_the_cluster_and_can_reply() {
         let directory = tempfile::tempdir().unwrap();
         let disk = StdDisk::open(directory.path()).unwrap();
         let name = "node2".to_owned();
-        let identity =
-            Identity { node: B, cluster: None, founder: false, has_journal: false, name };
+        let identity = Identity {
+            node: B,
+            cluster: None,
+            founder: false,
+            has_journal: false,
+            name,
+            format: Format::V1,
+        };
         identity.save(&disk).unwrap();
         let unjoined = Unjoined { disk: disk.clone(), identity, segment_bytes: 1 << 20 };
         let limits = PeerLimits::default();
@@ -706,5 +751,61 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
         assert!(matches!(a.next_input().await, Input::LinkLost(B)));
         a.send(B, Message::TimeoutNow);
         assert_eq!(written.next_message().await, (A, Message::TimeoutNow));
+    });
+}
+
+#[test]
+fn the_program_of_a_node_is_known_while_it_is_connected() {
+    run(async {
+        let b = Node::start(B, CLUSTER).await;
+        for program in [Program::current(), Program::first()] {
+            let mut hello = hello(A, CLUSTER, Some(B));
+            hello.sender.program = program.clone();
+            let (stream, found) = dial(&b.address, &hello, TIMEOUT).await.unwrap();
+            assert_eq!(found.program, program, "a welcome has the form of its hello");
+            b.wait_for_program(A, Some(&program)).await;
+            drop(stream);
+            b.wait_for_program(A, None).await;
+        }
+    });
+}
+
+/// Otherwise a node that is replaced during the handshake would take this one for an old node.
+#[test]
+fn the_old_hello_is_used_only_for_a_node_that_is_still_old() {
+    run(async {
+        for (old_attempts, expected) in [(u32::MAX, Program::first()), (1, Program::current())] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            spawn_local(async move {
+                for attempt in 1.. {
+                    let (mut stream, mut input) =
+                        (listener.accept().await.unwrap().0, bytes::BytesMut::with_capacity(1024));
+                    stream.read_buf(&mut input).await.unwrap();
+                    let program = Hello::decode(&mut input).unwrap().unwrap().sender.program;
+                    let welcome = if program != Program::first() && attempt <= old_attempts {
+                        Welcome::Refused(Refusal::UnknownVersion)
+                    } else {
+                        Welcome::Accepted(Peer { program, ..peer(B, Some(CLUSTER)) })
+                    };
+                    stream.write_all(&welcome.encode()).await.unwrap();
+                }
+            });
+            let (_, found) = dial(&address, &hello(A, CLUSTER, Some(B)), TIMEOUT).await.unwrap();
+            assert_eq!(found.program, expected);
+        }
+    });
+}
+
+/// Otherwise the program of a connection that has ended could count for one that remains.
+#[test]
+fn connections_of_a_node_that_have_named_another_program_are_closed() {
+    run(async {
+        let b = Node::start(B, CLUSTER).await;
+        let mut hello = hello(A, CLUSTER, Some(B));
+        let (mut first, _) = dial(&b.address, &hello, TIMEOUT).await.unwrap();
+        (hello.class, hello.sender.program) = (LinkClass::Entries, Program::first());
+        let _second = dial(&b.address, &hello, TIMEOUT).await.unwrap();
+        assert!(is_closed(&mut first).await);
     });
 }

@@ -10,9 +10,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
     "src/encoding.rs",
     "src/units.rs",
+    "src/format.rs",
     "src/request",
     "src/raft",
     "src/fsm",
@@ -43,7 +44,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it must not import.
-const LAYERS: [(&str, &[&str]); 9] = [
+const LAYERS: [(&str, &[&str]); 10] = [
     (
         "src/mutants.rs",
         &[
@@ -53,6 +54,10 @@ const LAYERS: [(&str, &[&str]); 9] = [
     ),
     (
         "src/encoding.rs",
+        &["request", "raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"],
+    ),
+    (
+        "src/format.rs",
         &["request", "raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"],
     ),
     ("src/request", &["raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"]),

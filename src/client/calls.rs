@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Client, Error};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, MemberInfo,
-    Reply, Request, Status, Ttl,
+    Reply, Request, Status, Ttl, Upgrade, Version,
 };
 
 /// The result of a `Set` with a condition.
@@ -200,5 +200,21 @@ impl Client {
     /// Returns the status of the node that replies.
     pub async fn status(&mut self) -> Result<Status, Error> {
         expect!(self.call(Request::Status).await?, Reply::Status(status) => *status)
+    }
+
+    /// Returns the version of the node that replies, and the cluster format. A node of version 0.1
+    /// doesn't know this request, and closes the connection.
+    pub async fn version(&mut self) -> Result<Version, Error> {
+        expect!(self.call(Request::Version).await?, Reply::Version(version) => *version)
+    }
+
+    /// Raises the cluster format to the newest one. This can't be undone.
+    pub async fn upgrade(&mut self) -> Result<Upgrade, Error> {
+        expect!(self.call(Request::Upgrade { check: false }).await?, Reply::Upgrade(done) => done)
+    }
+
+    /// Returns what [`Client::upgrade`] would return now, and changes nothing.
+    pub async fn check_upgrade(&mut self) -> Result<Upgrade, Error> {
+        expect!(self.call(Request::Upgrade { check: true }).await?, Reply::Upgrade(plan) => plan)
     }
 }

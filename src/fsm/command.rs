@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
-//! version. This includes the constants in this folder that are a part of the log's format.
+//! cluster format. This includes the constants in this folder that are a part of the log's format.
 
 use bytes::{BufMut, Bytes};
 

@@ -144,9 +144,10 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
     use super::*;
+    use crate::fsm::hasher::Hasher;
 
     fn due(deadline_ms: u64, name: u64) -> ExpiryEntry {
-        ExpiryEntry { deadline_ms, key_hash: KeyHash::of(&name.to_le_bytes()) }
+        ExpiryEntry { deadline_ms, key_hash: Hasher::default().key_hash(&name.to_le_bytes()) }
     }
 
     fn flat(expiry: &ExpiryIndex) -> Vec<ExpiryEntry> {

@@ -1,4 +1,4 @@
-//! The 64-bit hash function for keys and for the state hash.
+//! The 64-bit hash function for the state hash and, in a cluster without a secret, for keys.
 //!
 //! It determines where a key is stored, which of two keys with the same deadline is removed first,
 //! and the hash by which nodes compare their states. So the results must be the same on all
@@ -10,7 +10,7 @@
 //! previous value of the lane is rotated and added, so that no information is lost if a factor is
 //! zero. The last chunk is padded with zeros, and the length of the input is added at the end.
 //!
-//! Any change here needs a new [`VERSION`] and a new format of snapshots.
+//! Any change here needs a new cluster format.
 
 use byteorder::{ByteOrder, LittleEndian};
 

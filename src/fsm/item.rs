@@ -51,7 +51,7 @@ pub const OVERHEAD_BYTES: u64 = 72;
 /// The memory that a deadline takes, for its entry in the index of deadlines.
 pub const DEADLINE_BYTES: u64 = 24;
 
-/// The hash of a name, which determines where the key is stored.
+/// The hash of a name without a secret.
 pub fn name_hash(name: &[u8]) -> u64 {
     hash::bytes(NAME_SEED, name)
 }

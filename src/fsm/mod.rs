@@ -55,7 +55,7 @@
 //! | [`expiry`] | the index of deadlines |
 //! | [`heap`], [`item`] | the memory of keys and values, and their layout |
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
-//! | [`hash`] | the hash function for the state hash |
+//! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
 
 pub mod command;
@@ -66,6 +66,7 @@ pub mod estimate;
 pub mod execute;
 pub mod expiry;
 pub mod hash;
+pub mod hasher;
 pub mod heap;
 pub mod item;
 pub mod limits;
@@ -85,9 +86,11 @@ pub use walk::{Piece, SnapshotProgress};
 
 use estimate::WorkEstimate;
 use execute::{Execution, View};
+use hasher::Hasher;
 use sessions::{SessionDecision, Sessions};
 use store::Store;
 
+use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Command, ErrorKind, Expected, Key, Reply, SessionStamp};
 
@@ -111,6 +114,7 @@ pub struct Growth {
 #[derive(Debug)]
 pub struct Fsm {
     limits: Limits,
+    format: Format,
     applied: u64,
     log_time_ms: u64,
     store: Store,
@@ -124,6 +128,7 @@ impl Fsm {
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
+            format: Format::V1,
             applied: 0,
             log_time_ms: 0,
             store: Store::default(),
@@ -160,6 +165,21 @@ impl Fsm {
         self.last_expired_count = 0;
     }
 
+    /// Applies the entry that sets the cluster format and, in a new cluster, its secret. Panics if
+    /// `index` isn't the next one.
+    pub fn apply_format(&mut self, index: u64, format: Format, secret: Option<Secret>) {
+        self.apply_non_command(index);
+        self.format = format;
+        if secret.is_some() {
+            self.store.set_hasher(Hasher::new(secret));
+        }
+    }
+
+    /// The cluster format at the last applied entry.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
     fn run(&mut self, batch: &Batch) -> Reply {
         let (now_ms, index) = (self.log_time_ms, self.applied);
         let budget_bytes = limits::ENTRY_WORK_BYTES;
@@ -183,7 +203,7 @@ impl Fsm {
         match self.sessions.decide(stamp, self.applied, self.log_time_ms, &self.limits.sessions) {
             SessionDecision::Execute => {
                 let reply = self.run(batch);
-                self.sessions.record(stamp, &reply, &self.limits.sessions);
+                self.sessions.record(stamp, &reply, &self.limits.sessions, self.format);
                 reply
             }
             SessionDecision::Repeat(_) if mutants::on(Mutant::RetryAppliedTwice) => self.run(batch),
@@ -257,6 +277,11 @@ impl Fsm {
         self.store.choose(numbers, is_volatile)
     }
 
+    /// The hash of a key's name, with the cluster's secret.
+    pub fn name_hash(&self, name: &[u8]) -> u64 {
+        self.store.hasher().name_hash(name)
+    }
+
     /// Finds a key, even if it has expired but is not removed yet.
     pub fn find(&self, key: &Key) -> Option<item::Item<'_>> {
         self.store.find(key)
@@ -326,11 +351,10 @@ impl Fsm {
         self.limits.check_altered(altered)
     }
 
-    /// The hash of all keys, sessions and log time.
+    /// The hash of all keys, sessions, log time, the cluster format and the secret.
     pub fn contents_hash(&self) -> u64 {
-        let parts =
-            [self.store.totals().hash, self.sessions.state_hash(), self.log_time_ms, hash::VERSION];
-        hash::words(parts)
+        let keys = self.store.totals().hash ^ self.store.hasher().salt();
+        hash::words([keys, self.sessions.state_hash(), self.log_time_ms, self.format.0.into()])
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! - A write that was executed before gets the same reply again. If the reply was dropped because
-//!   the session's replies took too much memory, the outcome is reported as unknown.
+//!   the session's replies took too much memory, the outcome is reported as unknown. The oldest
+//!   replies are dropped first. From format 2 on, small ones are never dropped.
 //! - A write above the floor that was not executed yet is executed.
 //! - `highest - floor` never exceeds the window, so a high number moves the floor up. A number at
 //!   or below the floor is never executed again, and its outcome is reported as unknown, because
@@ -36,6 +37,7 @@ use super::SessionLimits;
 use super::hash;
 use super::reply;
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::Format;
 use crate::request::{Reply, SessionStamp};
 
 /// The memory that a session takes besides its replies.
@@ -43,6 +45,10 @@ pub const SESSION_BYTES: u64 = 256;
 
 /// The memory that an executed write takes besides the encoding of its reply.
 const SEQUENCE_BYTES: u64 = 64;
+
+/// From format 2 on, a reply of at most this size is kept while it is in the window. A window full
+/// of them takes three quarters of a session's memory. This is a part of the log's format.
+const SMALL_REPLY_BYTES: usize = 128;
 
 // Make the hashes of sessions and replies differ from hashes of other things.
 const SESSION_SEED: u64 = 2;
@@ -135,16 +141,41 @@ impl Session {
         }
     }
 
-    /// Drops replies, those with the lowest sequence numbers first, until the others fit.
-    fn drop_oldest_replies(&mut self, id: u64, limit_bytes: u64) {
+    /// Drops large replies until the session fits its limit. If the reply of the write `newest`
+    /// can't fit beside the small ones, it is the first to go, so that it displaces no others.
+    fn make_room(&mut self, id: u64, newest: u64, limit_bytes: u64) {
+        if self.memory_bytes <= limit_bytes {
+            return;
+        }
+        let is_large = |reply: &Bytes| reply.len() > SMALL_REPLY_BYTES;
+        let others = self.executed.iter().filter(|&(&sequence, _)| sequence != newest);
+        let mut large = others.filter_map(|(_, reply)| reply.as_ref().filter(|it| is_large(it)));
+        let mut remaining_bytes = self.memory_bytes;
+        let can_fit = large.any(|reply| {
+            remaining_bytes -= reply.len() as u64;
+            remaining_bytes <= limit_bytes
+        });
+        if !can_fit {
+            self.drop_reply(id, newest);
+        }
+        self.drop_oldest_replies(id, limit_bytes, is_large);
+    }
+
+    /// Drops replies that `may_drop` accepts, lowest sequence numbers first, until the others fit.
+    fn drop_oldest_replies(&mut self, id: u64, limit_bytes: u64, may_drop: fn(&Bytes) -> bool) {
         let mut from = 0;
         while self.memory_bytes > limit_bytes {
-            let kept = self.executed.range(from..).find(|(_, reply)| reply.is_some());
+            let mut later = self.executed.range(from..);
+            let kept = later.find(|(_, reply)| reply.as_ref().is_some_and(may_drop));
             let Some((&sequence, _)) = kept else { return };
-            self.remove(id, sequence);
-            self.insert(id, sequence, None);
+            self.drop_reply(id, sequence);
             from = sequence;
         }
+    }
+
+    fn drop_reply(&mut self, id: u64, sequence: u64) {
+        self.remove(id, sequence);
+        self.insert(id, sequence, None);
     }
 
     fn state_hash(&self, id: u64) -> u64 {
@@ -206,7 +237,13 @@ impl Sessions {
     }
 
     /// Keeps the reply of a new write that has just been executed.
-    pub fn record(&mut self, stamp: SessionStamp, reply: &Reply, limits: &SessionLimits) {
+    pub fn record(
+        &mut self,
+        stamp: SessionStamp,
+        reply: &Reply,
+        limits: &SessionLimits,
+        format: Format,
+    ) {
         let SessionStamp { session: id, sequence } = stamp;
         // A reply above the limit is not kept. Otherwise all other replies would be dropped first.
         let fits = |bytes: &Bytes| bytes.len() as u64 <= limits.replies_bytes;
@@ -216,7 +253,11 @@ impl Sessions {
         self.update(id, |session| {
             session.extend_window(id, sequence, limits.window);
             session.insert(id, sequence, bytes);
-            session.drop_oldest_replies(id, limits.replies_bytes);
+            if format >= Format::V2 {
+                session.make_room(id, sequence, limits.replies_bytes);
+            } else {
+                session.drop_oldest_replies(id, limits.replies_bytes, |_| true);
+            }
         });
         self.evict(limits);
     }

@@ -16,15 +16,15 @@
 //!
 //! A snapshot visits leaf by leaf. Each leaf has the number of the last snapshot that visited it.
 //!
-//! The hash function has no secret key, because the order of removal depends on it, which must be
-//! the same on all nodes. So a malicious client can choose keys that all end up in one leaf and
-//! make that leaf slow. Other leaves are not affected.
+//! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
+//! malicious client can choose keys that all end up in one leaf and make that leaf slow.
 
 use smallvec::SmallVec;
 
 use super::crc16::crc16;
+use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
-use super::item::{Item, NewItem, name_hash};
+use super::item::{Item, NewItem};
 use crate::request::expected::{Expected, Few};
 
 /// The number of slots.
@@ -68,10 +68,15 @@ fn hash_tag(name: &[u8]) -> &[u8] {
 pub struct KeyHash(u64);
 
 impl KeyHash {
-    /// The hash of a name.
-    pub fn of(name: &[u8]) -> Self {
-        let hash = name_hash(name) & ((1 << HASH_BITS) - 1);
+    /// Combines the slot of a name with its hash.
+    pub fn new(name: &[u8], hash: u64) -> Self {
+        let hash = hash & ((1 << HASH_BITS) - 1);
         Self((slot_of(name) as u64) << HASH_BITS | hash)
+    }
+
+    /// The slot and the hash as one number.
+    pub fn bits(self) -> u64 {
+        self.0
     }
 
     fn slot(self) -> usize {
@@ -187,10 +192,10 @@ impl Leaf {
     }
 
     /// Moves the items out that belong to leaf `to` when there are `leaves` leaves.
-    fn split(&mut self, heap: &Heap, to: usize, leaves: usize) -> Self {
+    fn split(&mut self, heap: &Heap, hasher: &Hasher, to: usize, leaves: usize) -> Self {
         let mut new = Self { last_snapshot: self.last_snapshot, ..Self::default() };
         for entry in std::mem::take(&mut self.entries) {
-            let leaf = KeyHash::of(heap.get(entry.item()).name()).leaf(leaves);
+            let leaf = hasher.key_hash(heap.get(entry.item()).name()).leaf(leaves);
             if leaf == to { &mut new } else { &mut *self }.push(entry);
         }
         new
@@ -209,13 +214,13 @@ struct Slot {
 impl Slot {
     /// Adds a leaf if the others are too full. Its items come from the leaf whose number differs
     /// only in the highest bit.
-    fn grow(&mut self, heap: &Heap) {
+    fn grow(&mut self, heap: &Heap, hasher: &Hasher) {
         if self.keys <= self.leaves.len() * LEAF_KEYS {
             return;
         }
         let to = self.leaves.len();
         let from = to - (to + 1).next_power_of_two() / 2;
-        let new = self.leaves[from].split(heap, to, to + 1);
+        let new = self.leaves[from].split(heap, hasher, to, to + 1);
         self.leaves.push(new);
     }
 
@@ -256,16 +261,16 @@ pub struct Slots {
     /// The number of keys in each group of [`GROUP_SLOTS`] slots.
     groups: Vec<usize>,
     heap: Heap,
-}
-
-impl Default for Slots {
-    fn default() -> Self {
-        let slots = std::iter::repeat_with(Slot::default).take(SLOTS).collect();
-        Self { slots, groups: vec![0; SLOTS / GROUP_SLOTS], heap: Heap::default() }
-    }
+    pub(super) hasher: Hasher,
 }
 
 impl Slots {
+    /// Creates the slots of an empty database.
+    pub fn new(hasher: Hasher) -> Self {
+        let slots = std::iter::repeat_with(Slot::default).take(SLOTS).collect();
+        Self { slots, groups: vec![0; SLOTS / GROUP_SLOTS], heap: Heap::default(), hasher }
+    }
+
     /// Finds an item by its name, even if it has expired but is not removed yet.
     pub fn find(&self, key_hash: KeyHash, name: &[u8]) -> Option<ItemPosition> {
         let (slot, leaf) = (key_hash.slot(), self.slots[key_hash.slot()].leaf(key_hash)?);
@@ -278,7 +283,8 @@ impl Slots {
     /// items before the next step begins.
     pub fn prefetch(&self, keys: &Expected) {
         // The names are hashed first, so that the next step does little else than load memory.
-        let hashes: Few<KeyHash> = keys.names.iter().map(|name| KeyHash::of(name)).collect();
+        let hashes: Few<KeyHash> =
+            keys.names.iter().map(|name| self.hasher.key_hash(name)).collect();
         let leaf = |key_hash: KeyHash| {
             let slot = &self.slots[key_hash.slot()];
             Some((key_hash, &slot.leaves[slot.leaf(key_hash)?]))
@@ -320,7 +326,8 @@ impl Slots {
         let tagged = leaf.entries.iter().filter(|entry| entry.has_tag_of(key_hash));
         let items = tagged.map(|entry| self.heap.get(entry.item()));
         let due = items.filter(|item| item.deadline_ms() == deadline_ms);
-        due.filter(|item| KeyHash::of(item.name()) == key_hash).min_by_key(|item| item.name())
+        due.filter(|item| self.hasher.key_hash(item.name()) == key_hash)
+            .min_by_key(|item| item.name())
     }
 
     /// Stores an item with a new name, and returns its position.
@@ -333,7 +340,7 @@ impl Slots {
         slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)));
         slot.keys += 1;
         self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
-        slot.grow(&self.heap);
+        slot.grow(&self.heap, &self.hasher);
         // The item is still the last one in its leaf, even if that leaf was split.
         let leaf = key_hash.leaf(slot.leaves.len());
         ItemPosition { slot: key_hash.slot(), leaf, position: slot.leaves[leaf].entries.len() - 1 }
@@ -371,7 +378,7 @@ impl Slots {
                 CompactionStep::Hole => continue,
                 CompactionStep::Done => return false,
             };
-            let key_hash = KeyHash::of(self.heap.get(from).name());
+            let key_hash = self.hasher.key_hash(self.heap.get(from).name());
             let slot = &mut self.slots[key_hash.slot()];
             let leaf = key_hash.leaf(slot.leaves.len());
             let leaf = &mut slot.leaves[leaf];
@@ -428,7 +435,7 @@ impl Slots {
             let from = cursor as u32;
             let number = leaf_number(from.reverse_bits() as usize, slot.leaves.len());
             let leaf = &slot.leaves[number];
-            let is_ahead = |item: &Item| KeyHash::of(item.name()).scan_order() >= from;
+            let is_ahead = |item: &Item| self.hasher.key_hash(item.name()).scan_order() >= from;
             for item in leaf.items(&self.heap).filter(is_ahead) {
                 show(item);
                 // Long names make the answer larger, so they count as several keys.
@@ -494,10 +501,19 @@ mod tests {
     use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
     use super::*;
+    use crate::format::Secret;
     use crate::fsm::item::NEVER;
 
+    fn hasher() -> Hasher {
+        Hasher::new(Some(Secret(7)))
+    }
+
+    fn hash_of(name: &[u8]) -> KeyHash {
+        hasher().key_hash(name)
+    }
+
     fn put(slots: &mut Slots, name: &[u8], value: &[u8]) {
-        let key_hash = KeyHash::of(name);
+        let key_hash = hash_of(name);
         let new_item = NewItem { name, value, deadline_ms: NEVER, version: 1 };
         match slots.find(key_hash, name) {
             Some(found) => slots.replace(key_hash, found, &new_item),
@@ -506,7 +522,7 @@ mod tests {
     }
 
     fn value<'a>(slots: &'a Slots, name: &[u8]) -> Option<&'a [u8]> {
-        slots.find(KeyHash::of(name), name).map(|found| slots.get(found).value())
+        slots.find(hash_of(name), name).map(|found| slots.get(found).value())
     }
 
     /// The first values are from the CRC catalogue and from the Redis Cluster tutorial.
@@ -524,19 +540,19 @@ mod tests {
 
     #[test]
     fn absent_keys_can_be_prefetched() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         put(&mut slots, b"small", b"");
         put(&mut slots, b"large", &[7; 10_000]);
         let keys = [&b"absent"[..], b"small", b"large", b""].map(|name| (0, name));
         slots.prefetch(&Expected::new(keys.into_iter().cycle()));
-        slots.remove(slots.find(KeyHash::of(b"small"), b"small").unwrap());
+        slots.remove(slots.find(hash_of(b"small"), b"small").unwrap());
         slots.prefetch(&Expected::new(keys.into_iter()));
     }
 
     #[test]
     fn items_are_found_while_leaves_are_split_and_merged() {
         let names: Vec<Vec<u8>> = (0..20_000).map(|i| format!("{{tag}}{i}").into_bytes()).collect();
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         for (i, name) in names.iter().enumerate() {
             assert_eq!(value(&slots, name), None);
             put(&mut slots, name, b"1");
@@ -550,7 +566,7 @@ mod tests {
         for name in &names {
             put(&mut slots, name, b"two");
             assert_eq!(value(&slots, name), Some(&b"two"[..]));
-            slots.remove(slots.find(KeyHash::of(name), name).unwrap());
+            slots.remove(slots.find(hash_of(name), name).unwrap());
             assert_eq!(value(&slots, name), None);
         }
         assert_eq!(slots.slots[slot_of(b"tag")].leaves.len(), 1, "the leaves were merged");
@@ -559,28 +575,28 @@ mod tests {
     #[test]
     fn names_with_the_same_tag_are_distinguished() {
         let (mut leaf, mut heap) = (Leaf::default(), Heap::default());
-        let key_hash = KeyHash::of(b"all");
+        let key_hash = hash_of(b"all");
         for name in [b"a", b"b", b"c"] {
             let new_item = NewItem { name, value: b"", deadline_ms: NEVER, version: 1 };
             leaf.push(Entry::new(key_hash, heap.add(&new_item)));
         }
         let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);
         assert_eq!((find(b"b"), find(b"d")), (Some(1), None));
-        assert_eq!(leaf.position(KeyHash::of(b"others"), |_| true), None);
+        assert_eq!(leaf.position(hash_of(b"others"), |_| true), None);
     }
 
     /// If a slot were drawn first, a million keys with the same hash tag would have the same chance
     /// as a single key in another slot.
     #[test]
     fn all_keys_are_equally_likely_to_be_chosen() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         for i in 0..5000 {
             put(&mut slots, format!("{{tag}}{i}").as_bytes(), b"tagged");
             put(&mut slots, format!("{i}").as_bytes(), b"not");
         }
         for i in 0..2500 {
             let name = format!("{{tag}}{i}");
-            slots.remove(slots.find(KeyHash::of(name.as_bytes()), name.as_bytes()).unwrap());
+            slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
         }
         let mut rng = SmallRng::seed_from_u64(1);
         let mut chosen: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
@@ -599,7 +615,7 @@ mod tests {
     /// many small ones could make an entry take seconds.
     #[test]
     fn compaction_continues_between_writes() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         let [small, large] = [|i: u32| format!("s{i}"), |i: u32| format!("l{i}")];
         for i in 0..50_000 {
             put(&mut slots, small(i).as_bytes(), b"1");
@@ -609,7 +625,7 @@ mod tests {
         }
         for i in (0..50_000).step_by(50) {
             let name = large(i);
-            slots.remove(slots.find(KeyHash::of(name.as_bytes()), name.as_bytes()).unwrap());
+            slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
         }
         let rounds = (1..).find(|_| !slots.compact(100)).unwrap();
         assert!((50..1000).contains(&rounds), "{rounds}");
@@ -618,7 +634,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_visits_every_leaf_once() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         for i in 0..1000 {
             put(&mut slots, format!("{{tag}}{i}").as_bytes(), b"");
             put(&mut slots, format!("{i}").as_bytes(), b"");
@@ -636,7 +652,7 @@ mod tests {
     /// After clearing, the memory of the values is available before all leaves are freed.
     #[test]
     fn values_are_freed_before_leaves() {
-        let mut slots = Slots::default();
+        let mut slots = Slots::new(hasher());
         (0..100_000_u32).for_each(|i| put(&mut slots, &i.to_le_bytes(), &[7; 100]));
         for _ in 0..50 {
             assert!(slots.free_some().is_some());

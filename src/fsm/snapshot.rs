@@ -5,7 +5,8 @@
 //! another thread. Numbers are little-endian:
 //!
 //! ```text
-//! head     | version u8 = 1 | applied u64 | log_time_ms u64 | contents hash u64 |
+//! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
+//!          | applied u64 | log_time_ms u64 | contents hash u64 |
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
@@ -23,20 +24,23 @@
 use bytes::{BufMut, Bytes};
 
 use super::command::MAX_TIME_MS;
+use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem, set_deadline};
 use super::sessions::Sessions;
 use super::store::Totals;
 use super::walk::{Piece, SnapshotProgress};
 use super::{Fsm, Limits};
 use crate::encoding::{Malformed, Reader};
+use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::DATABASES;
-
-const VERSION: u8 = 1;
 
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHead {
+    /// The cluster format at the index of the snapshot. It is also the format of the snapshot.
+    pub format: Format,
+    secret: Option<Secret>,
     /// The log index at which the snapshot was taken.
     pub applied: u64,
     /// The log time at that index.
@@ -50,7 +54,10 @@ pub struct SnapshotHead {
 impl SnapshotHead {
     /// Appends the encoding of the head.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
-        buffer.put_u8(VERSION);
+        buffer.put_u8(self.format.0);
+        if self.format >= Format::V2 {
+            Secret::encode(self.secret, buffer);
+        }
         buffer.put_u64_le(self.applied);
         buffer.put_u64_le(self.log_time_ms);
         buffer.put_u64_le(self.contents_hash);
@@ -65,9 +72,8 @@ impl SnapshotHead {
     /// Reads what [`SnapshotHead::encode`] wrote.
     pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
-        if reader.u8()? != VERSION {
-            return Err(Malformed("unknown version of a snapshot"));
-        }
+        let format = Format::decode(&mut reader)?;
+        let secret = if format >= Format::V2 { Secret::decode(&mut reader)? } else { None };
         let (applied, log_time_ms, contents_hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let mut totals = [Totals::default(); DATABASES as usize];
         for totals in &mut totals {
@@ -79,7 +85,7 @@ impl SnapshotHead {
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
-        Ok(Self { applied, log_time_ms, contents_hash, totals, sessions })
+        Ok(Self { format, secret, applied, log_time_ms, contents_hash, totals, sessions })
     }
 }
 
@@ -115,6 +121,12 @@ impl Fsm {
             *totals = self.store.totals_of(db);
         }
         SnapshotHead {
+            format: if mutants::on(Mutant::NewSnapshotTooEarly) {
+                Format::NEWEST
+            } else {
+                self.format
+            },
+            secret: self.store.hasher().secret(),
             applied: self.applied,
             log_time_ms: match mutants::on(Mutant::SnapshotWithoutLogTime) {
                 false => self.log_time_ms,
@@ -174,6 +186,8 @@ impl Restore {
     pub fn new(head: Bytes, limits: Limits) -> Result<Self, RestoreError> {
         let head = SnapshotHead::decode(head)?;
         let mut fsm = Fsm::new(limits);
+        fsm.format = head.format;
+        fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
         fsm.log_time_ms = head.log_time_ms;
         if !mutants::on(Mutant::SessionsNotRestored) {

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem};
 use super::limits::ENTRY_ANSWER_BYTES;
 use super::slots::{ItemPosition, KeyHash, Slots};
@@ -44,16 +45,16 @@ pub struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, db: u8, item: Item) {
+    fn add(&mut self, item: Item, hash: u64) {
         self.keys += 1;
         self.memory_bytes += item.memory_bytes();
-        self.hash = self.hash.wrapping_add(item.state_hash(db));
+        self.hash = self.hash.wrapping_add(hash);
     }
 
-    fn subtract(&mut self, db: u8, item: Item) {
+    fn subtract(&mut self, item: Item, hash: u64) {
         self.keys -= 1;
         self.memory_bytes -= item.memory_bytes();
-        self.hash = self.hash.wrapping_sub(item.state_hash(db));
+        self.hash = self.hash.wrapping_sub(hash);
     }
 }
 
@@ -61,7 +62,7 @@ impl Totals {
 ///
 /// Invariants: `expiry` has one entry for each item with a deadline, and `totals` covers exactly
 /// the items in `slots`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
     expiry: ExpiryIndex,
@@ -69,6 +70,14 @@ pub struct Database {
 }
 
 impl Database {
+    fn new(hasher: Hasher) -> Self {
+        Self {
+            slots: Slots::new(hasher),
+            expiry: ExpiryIndex::default(),
+            totals: Totals::default(),
+        }
+    }
+
     /// Frees a part of the memory. Returns the number of freed keys, or `None` if nothing is left.
     fn free_some(&mut self) -> Option<usize> {
         if self.expiry.free_some() { Some(0) } else { self.slots.free_some() }
@@ -77,7 +86,7 @@ impl Database {
     /// Adds an item to the totals and to the index of deadlines.
     fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
         let item = self.slots.get(found);
-        self.totals.add(db, item);
+        self.totals.add(item, self.slots.hasher.state_hash(db, key_hash, item));
         if item.deadline_ms() != NEVER {
             self.expiry.insert(ExpiryEntry { deadline_ms: item.deadline_ms(), key_hash });
         }
@@ -93,7 +102,7 @@ impl Database {
         walk: Option<&mut Walk>,
     ) {
         let item = self.slots.get(found);
-        self.totals.subtract(db, item);
+        self.totals.subtract(item, self.slots.hasher.state_hash(db, key_hash, item));
         if item.deadline_ms() != NEVER {
             self.expiry.remove(ExpiryEntry { deadline_ms: item.deadline_ms(), key_hash });
         }
@@ -106,6 +115,7 @@ impl Database {
 /// All databases.
 #[derive(Debug, Default)]
 pub struct Store {
+    hasher: Hasher,
     databases: [Option<Database>; DATABASES as usize],
     /// Cleared databases whose memory [`Store::reclaim`] has to free.
     pub(super) garbage: Vec<Database>,
@@ -117,10 +127,22 @@ pub struct Store {
 }
 
 impl Store {
+    /// The hash functions that all databases use.
+    pub fn hasher(&self) -> &Hasher {
+        &self.hasher
+    }
+
+    /// Changes the hash functions, unless there are keys, which could no longer be found.
+    pub fn set_hasher(&mut self, hasher: Hasher) {
+        if self.totals().keys == 0 {
+            (self.hasher, self.databases) = (hasher, Default::default());
+        }
+    }
+
     /// Finds a key, even if it has expired but is not removed yet.
     pub fn find(&self, key: &Key) -> Option<Item<'_>> {
         let slots = &self.database(key.db)?.slots;
-        slots.find(KeyHash::of(&key.name), &key.name).map(|found| slots.get(found))
+        slots.find(self.hasher.key_hash(&key.name), &key.name).map(|found| slots.get(found))
     }
 
     /// Loads keys that will be used next into the processor's caches.
@@ -136,8 +158,9 @@ impl Store {
     /// Stores an item, which replaces an item with the same name.
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
         self.end_oversized_walk();
-        let key_hash = KeyHash::of(new_item.name);
-        let database = self.databases[usize::from(db)].get_or_insert_default();
+        let key_hash = self.hasher.key_hash(new_item.name);
+        let database =
+            self.databases[usize::from(db)].get_or_insert_with(|| Database::new(self.hasher));
         let found = match database.slots.find(key_hash, new_item.name) {
             Some(found) => {
                 database.unregister(db, key_hash, found, self.walk.as_mut());
@@ -152,7 +175,7 @@ impl Store {
     /// Deletes a key. Returns whether it existed.
     pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
         self.end_oversized_walk();
-        let key_hash = KeyHash::of(name);
+        let key_hash = self.hasher.key_hash(name);
         let Some(database) = &mut self.databases[usize::from(db)] else { return false };
         let Some(found) = database.slots.find(key_hash, name) else { return false };
         database.unregister(db, key_hash, found, self.walk.as_mut());
@@ -163,7 +186,7 @@ impl Store {
     /// Changes the deadline and the version of an existing key.
     pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
         self.end_oversized_walk();
-        let key_hash = KeyHash::of(&key.name);
+        let key_hash = self.hasher.key_hash(&key.name);
         let Some(database) = &mut self.databases[usize::from(key.db)] else { return };
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
         database.unregister(key.db, key_hash, found, self.walk.as_mut());

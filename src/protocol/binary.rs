@@ -57,6 +57,8 @@ mod op {
     pub const MEMBERS: u8 = 0x05;
     pub const TRANSFER: u8 = 0x06;
     pub const STATUS: u8 = 0x07;
+    pub const VERSION: u8 = 0x08;
+    pub const UPGRADE: u8 = 0x09;
 }
 
 /// The status codes of replies.

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::slow_log::SlowLog;
+use crate::format::Format;
 use crate::request::{MemoryLimit, Status};
 
 /// State of a node that isn't in its [`Status`]: counters and settings, most of them for INFO.
@@ -18,6 +19,8 @@ pub struct NodeInfo {
     pub process_id: u32,
     /// The first port for clients.
     pub port: u16,
+    /// The cluster format at the last applied entry.
+    pub format: Format,
     /// Seconds since the start.
     pub uptime_s: u64,
     /// Number of connected clients.

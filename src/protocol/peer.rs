@@ -9,13 +9,14 @@
 //!  0          8         10        12        16
 //!  ├──────────┼─────────┼─────────┼─────────┼──────── body ───────
 //!  │"RAFTPEER"│ version │ length  │ crc     │ …
-//!  │"RAFTHERE"│ u16 = 1 │ u16     │ u32     │
+//!  │"RAFTHERE"│ u16     │ u16     │ u32     │
 //!  ├──────────┴─────────┴─────────┴─────────┴─────────────────────
 //!
 //!  hello      class u8 | options u8 | cluster u128 | node u128 | to u128
 //!             | name | client address | peer address
 //!             class: 0 urgent  1 entries  2 snapshot
 //!  welcome    0 | options u8 | cluster u128 | node u128 | name | client address
+//!             in version 2, both end with: highest format it reads u8 | version of the program
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
 //!                                               5 the hello names no cluster
@@ -23,8 +24,11 @@
 //!             8 a committed entry has made the node a member
 //! ```
 //!
-//! The first 16 bytes are the same in every version, so that nodes can tell each other that they
-//! need another version. After a welcome, only frames follow:
+//! The first 16 bytes are the same in every version. A node connects with version 2, and with
+//! version 1 if that is refused. A welcome has the version of its hello, and a refusal has
+//! version 1. Later cluster formats keep this handshake and only name a higher number in it.
+//!
+//! After a welcome, only frames follow:
 //!
 //! ```text
 //!  0         4         8     9
@@ -81,8 +85,8 @@ use crate::encoding::Malformed;
 use crate::raft::Message;
 use crate::replica::PeerMessage;
 
-/// The version of this protocol.
-pub const VERSION: u16 = 1;
+/// The highest version of the handshake.
+pub const VERSION: u16 = 2;
 
 /// The purpose of a connection. A node has one for each purpose to every other node, so that urgent
 /// messages never wait behind large ones.

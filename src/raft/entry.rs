@@ -6,6 +6,7 @@
 //! ```text
 //! entry     | term u64 | index u64 | kind u8 | length u32 | payload … |
 //!             kind 0: no-op (length 0)   1: command   2: membership
+//!                  3: cluster format u8, has a secret u8, and if so the secret u128
 //! hard      | term u64 | voted u8 | vote u128 | commit u64 |
 //! snapshot  | term u64 | index u64 | membership … |
 //! ```
@@ -16,6 +17,7 @@ use bytes::{BufMut, Bytes};
 
 use super::membership::Membership;
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::{Format, Secret};
 
 /// The id of a node: a random number that its data directory got when it was created.
 ///
@@ -162,6 +164,14 @@ pub enum Payload {
     Command(Bytes),
     /// A new configuration. A node uses it as soon as the entry is in its log.
     Membership(Membership),
+    /// Raises the cluster format. This is not a command, because an older program stores commands
+    /// without looking into them, and would end up with a log that it can't apply.
+    Format {
+        /// The format of all later entries.
+        format: Format,
+        /// The secret of a new cluster. `None` in an upgrade.
+        secret: Option<Secret>,
+    },
 }
 
 impl Payload {
@@ -171,7 +181,13 @@ impl Payload {
             Self::Noop => 0,
             Self::Command(bytes) => bytes.len(),
             Self::Membership(membership) => membership.size(),
+            Self::Format { .. } => 1 + 1 + 16,
         }
+    }
+
+    /// The cluster format that this payload sets, if any.
+    pub fn format(&self) -> Option<Format> {
+        if let Self::Format { format, .. } = self { Some(*format) } else { None }
     }
 }
 
@@ -184,6 +200,7 @@ impl fmt::Debug for Payload {
                 _ => write!(f, "{} bytes", bytes.len()),
             },
             Self::Membership(membership) => write!(f, "{membership}"),
+            Self::Format { format, .. } => write!(f, "{format}"),
         }
     }
 }
@@ -225,6 +242,12 @@ impl Entry {
                 membership.encode(&mut bytes);
                 put_bytes(buffer, &bytes);
             }
+            Payload::Format { format, secret } => {
+                buffer.put_u8(3);
+                let mut bytes = vec![format.0];
+                Secret::encode(*secret, &mut bytes);
+                put_bytes(buffer, &bytes);
+            }
         }
     }
 
@@ -242,6 +265,15 @@ impl Entry {
                 let membership = Membership::decode(&mut inner)?;
                 inner.finish()?;
                 Payload::Membership(membership)
+            }
+            3 => {
+                let mut inner = Reader::new(bytes);
+                let (format, secret) = (Format::decode(&mut inner)?, Secret::decode(&mut inner)?);
+                inner.finish()?;
+                if format == Format::V1 {
+                    return Err(Malformed("no entry sets format 1"));
+                }
+                Payload::Format { format, secret }
             }
             _ => return Err(Malformed("unknown kind of entry")),
         };
@@ -362,6 +394,27 @@ mod tests {
             let mut bytes = Vec::new();
             state.encode(&mut bytes);
             assert_eq!(HardState::decode(&mut Reader::new(bytes.into())), Ok(state));
+        }
+    }
+
+    #[test]
+    fn the_entry_that_raises_the_format_has_fixed_bytes() {
+        let with_secret = [&[3, 18, 0, 0, 0, 2, 1, 9][..], &[0; 15]].concat();
+        for (secret, expected) in
+            [(None, vec![3, 2, 0, 0, 0, 2, 0]), (Some(Secret(9)), with_secret)]
+        {
+            let payload = Payload::Format { format: Format::V2, secret };
+            let (entry, mut bytes) = (Entry { id: EntryId::new(3, 4), payload }, Vec::new());
+            entry.encode(&mut bytes);
+            assert_eq!(bytes[16..], expected);
+            assert_eq!(Entry::decode(&mut Reader::new(bytes.clone().into())), Ok(entry));
+            for invalid in [0, 1, Format::NEWEST.0 + 1] {
+                bytes[Entry::OVERHEAD] = invalid;
+                assert!(
+                    Entry::decode(&mut Reader::new(bytes.clone().into())).is_err(),
+                    "{invalid}"
+                );
+            }
         }
     }
 }

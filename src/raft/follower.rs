@@ -108,7 +108,9 @@ impl Follower {
             if matches!(entry.payload, Payload::Command(_)) && !core.log.holds(entry.id) {
                 bytes += entry.size();
             }
-            bytes <= room_bytes
+            // A new cluster format takes disk space outside of the journal.
+            let needs_space = entry.payload.format().is_some() && !core.log.holds(entry.id);
+            bytes <= room_bytes && (core.has_room() || !needs_space)
         };
         entries.iter().take_while(fits).count()
     }

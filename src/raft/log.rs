@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use super::entry::{Entry, EntryId, Index, Term};
+use crate::format::Format;
 
 /// The queue of entries never shrinks below room for twice this many.
 const SHORT_LOG: usize = 1 << 10;
@@ -22,12 +23,14 @@ pub struct Log {
     base: EntryId,
     entries: VecDeque<Entry>,
     bytes: usize,
+    /// The entries that set the cluster format, including those that have left memory.
+    formats: Vec<(Index, Format)>,
 }
 
 impl Log {
     /// Creates an empty log that continues from `base`, which is committed.
     pub fn new(base: EntryId) -> Self {
-        Self { base, entries: VecDeque::new(), bytes: 0 }
+        Self { base, ..Self::default() }
     }
 
     /// The entry before the first one in memory.
@@ -43,6 +46,11 @@ impl Log {
     /// Number of bytes of the entries in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The cluster format that was last set by an entry, committed or not.
+    pub fn format(&self) -> Option<Format> {
+        self.formats.last().map(|&(_, format)| format)
     }
 
     fn offset(&self, index: Index) -> Option<usize> {
@@ -108,12 +116,16 @@ impl Log {
         assert_eq!(entry.id.index, last.index.next(), "the log has no gaps");
         assert!(entry.id.term >= last.term, "terms never decrease");
         self.bytes += entry.size();
+        if let Some(format) = entry.payload.format() {
+            self.formats.push((entry.id.index, format));
+        }
         self.entries.push_back(entry);
     }
 
     /// Deletes all entries after `index`.
     pub fn truncate_after(&mut self, index: Index) {
         assert!(index >= self.base.index, "entries up to the base are committed");
+        self.formats.retain(|&(at, _)| at <= index);
         while self.last().index > index {
             let entry = self.entries.pop_back().expect("the last entry is after the base");
             self.bytes -= entry.size();

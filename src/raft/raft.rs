@@ -18,6 +18,7 @@ use super::message::{Envelope, Message, ReadId};
 use super::progress::Progress;
 use super::ready::{Fault, Fetch, ProposeError, Ready};
 use super::time::Time;
+use crate::format::Format;
 
 /// A node's current role, with the state that only this role needs.
 #[derive(Debug, Clone)]
@@ -178,6 +179,15 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return Err(ProposeError::NotLeader) };
         leader.check_proposal(&self.core, command.len())?;
         Ok(self.core.append(Payload::Command(command)))
+    }
+
+    /// Appends the entry that raises the cluster format. The caller has checked that every member
+    /// reads this format.
+    pub fn propose_format(&mut self, format: Format) -> Result<EntryId, ProposeError> {
+        let Role::Leader(leader) = &self.role else { return Err(ProposeError::NotLeader) };
+        let payload = Payload::Format { format, secret: None };
+        leader.check_proposal(&self.core, payload.size())?;
+        Ok(self.core.append(payload))
     }
 
     /// Adds a read. It can be served once [`Raft::released_reads`] has returned this id or a later

@@ -5,6 +5,7 @@ use super::membership::Membership;
 use super::raft::{Raft, Role};
 use super::ready::Fault;
 use super::time::Time;
+use crate::format::Format;
 
 impl Raft {
     /// This node's id.
@@ -84,6 +85,12 @@ impl Raft {
         self.core.membership()
     }
 
+    /// The latest cluster format in the log, committed or not. `None` if no entry has set one since
+    /// the snapshot from which the log started.
+    pub fn format(&self) -> Option<Format> {
+        self.core.log.format()
+    }
+
     /// The name of a node for log lines and errors; see
     /// [`Configurations::name_of`](super::membership::Configurations::name_of).
     pub fn name_of(&self, node: NodeId) -> String {
@@ -151,6 +158,15 @@ impl Raft {
     /// Whether this node leads, and its disk and those of a majority have room for clients' writes.
     pub fn majority_has_room(&self, now: Time) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.majority_has_room(&self.core, now))
+    }
+
+    /// Whether a node's disk is known to be full. Only a leader knows that of other nodes.
+    pub fn is_full(&self, node: NodeId) -> bool {
+        match &self.role {
+            _ if node == self.id() => !self.has_room(),
+            Role::Leader(leader) => leader.progress.get(&node).is_some_and(|p| !p.has_room),
+            _ => false,
+        }
     }
 
     /// Whether a node's state machine works. A leader knows that of other nodes from their last

@@ -1,4 +1,4 @@
-//! Requests that change the members or the leader: join, leave and transfer.
+//! Requests that change the members, the leader or the format: join, leave, transfer and upgrade.
 //!
 //! Each request is stored as a goal. In every turn the leader compares the goal with the
 //! configuration in use, and takes the next step towards it once the step before is committed. So a
@@ -11,7 +11,9 @@
 use super::dispatch::OUTCOME_UNKNOWN;
 use super::pending::PendingRequest;
 use super::replica::Replica;
+use super::upgrade::UpgradeProgress;
 use super::{Peer, Probe};
+use crate::mutants::{self, Mutant};
 use crate::raft::{Change, ChangeError, InvalidChange, Member, NodeId, Time};
 use crate::request::{ErrorKind, Reply, Request};
 
@@ -35,6 +37,8 @@ enum Goal {
     Absent { name: String, node: Option<NodeId> },
     /// Another voter leads: the one with this name or, without a name, the best candidate.
     Transferred { to: Option<String>, has_started: bool },
+    /// The cluster has the newest format. With `check`, it is enough that it could have it.
+    Upgraded { check: bool, progress: UpgradeProgress },
 }
 
 /// A request that is not finished.
@@ -56,7 +60,7 @@ impl Operation {
 }
 
 /// The result of trying the next step of an operation.
-enum Step {
+pub(super) enum Step {
     /// The step can't be taken yet.
     Wait,
     /// The step is in the log. The next one has to wait until it is committed.
@@ -67,7 +71,7 @@ enum Step {
     Finished(Reply),
 }
 
-fn refused(reason: impl Into<String>) -> Step {
+pub(super) fn refused(reason: impl Into<String>) -> Step {
     Step::Finished(Reply::Error(ErrorKind::Refused, reason.into()))
 }
 
@@ -76,7 +80,7 @@ fn no_member(name: &str) -> Step {
 }
 
 impl Replica {
-    /// Starts to work on a join, leave or transfer request, on the leader.
+    /// Starts to work on a join, leave, transfer or upgrade request, on the leader.
     pub(super) fn start_operation(&mut self, pending: PendingRequest) {
         let goal = match pending.request.clone() {
             Request::Join { name, peer_address } => {
@@ -84,7 +88,10 @@ impl Replica {
             }
             Request::Leave { name } => Goal::Absent { name, node: None },
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },
-            _ => unreachable!("only join, leave and transfer requests get here"),
+            Request::Upgrade { check } => {
+                Goal::Upgraded { check, progress: UpgradeProgress::default() }
+            }
+            _ => unreachable!("only join, leave, transfer and upgrade requests get here"),
         };
         self.queues.operations.push(Operation { pending, goal, obstacle: None, has_effect: false });
     }
@@ -193,6 +200,7 @@ impl Replica {
                 probe.get_or_insert_with(|| self.probe(peer_address.clone()));
                 Step::Wait
             }
+            Goal::Upgraded { check, progress } => self.upgrade(now, *check, progress),
             Goal::Absent { name, node } => self.remove_member(now, name, node),
             Goal::Transferred { to, has_started } => {
                 self.transfer_leadership(now, to.as_deref(), has_started)
@@ -230,6 +238,11 @@ impl Replica {
                 "the node at {address} belongs to another cluster; to bring it here, start it \
                  with an empty data directory and --join"
             ));
+        }
+        if let Some(reason) = peer.program.explain_too_old(name, self.latest_format())
+            && !mutants::on(Mutant::OldNodeAdmitted)
+        {
+            return refused(reason);
         }
         let member = Member {
             name: name.to_owned(),

@@ -26,7 +26,7 @@ use rand::{RngExt, SeedableRng};
 use super::clock::Now;
 use super::replica::Replica;
 use super::usage::Usage;
-use crate::fsm::item::{Item, name_hash};
+use crate::fsm::item::Item;
 use crate::fsm::{Action, Fsm, Growth};
 use crate::raft::{EntryId, Role, Time};
 use crate::request::{
@@ -102,8 +102,8 @@ pub struct Evictions {
 }
 
 /// The hash of a key. Keys with the same name in two databases are different.
-fn hash_of(db: u8, name: &[u8]) -> u64 {
-    (name_hash(name) ^ u64::from(db)).wrapping_mul(0xd6e8_feb8_6659_fd93)
+fn hash_of(fsm: &Fsm, db: u8, name: &[u8]) -> u64 {
+    (fsm.name_hash(name) ^ u64::from(db)).wrapping_mul(0xd6e8_feb8_6659_fd93)
 }
 
 impl Evictions {
@@ -158,7 +158,7 @@ impl Evictions {
         for command in &batch.commands {
             command.each_key(&mut |key| {
                 if fsm.find(key).is_some() {
-                    usage.note(hash_of(key.db, &key.name), now, rng.random(), fsm.keys());
+                    usage.note(hash_of(fsm, key.db, &key.name), now, rng.random(), fsm.keys());
                 }
             });
         }
@@ -166,8 +166,8 @@ impl Evictions {
 
     /// For how many seconds a key has not been used, and how often it is used, on a logarithmic
     /// scale from 0 to 255.
-    pub fn usage_of(&self, key: &Key, now: Time) -> [u32; 2] {
-        let hash = hash_of(key.db, &key.name);
+    pub fn usage_of(&self, key: &Key, fsm: &Fsm, now: Time) -> [u32; 2] {
+        let hash = hash_of(fsm, key.db, &key.name);
         [self.usage.idle(hash, now) / 4, self.usage.frequency(hash, now).into()]
     }
 
@@ -192,7 +192,7 @@ impl Evictions {
     fn draw(&mut self, fsm: &Fsm, now: Time) {
         let numbers = [self.rng.random(), self.rng.random()];
         let Some((db, item)) = fsm.choose(numbers, self.policy.is_volatile()) else { return };
-        let hash = hash_of(db, item.name());
+        let hash = hash_of(fsm, db, item.name());
         let is_known = self.pool.iter().any(|other| other.hash == hash);
         // Expired keys are deleted anyway.
         let is_due = !item.is_live(fsm.log_time_ms());
@@ -296,7 +296,7 @@ impl Replica {
         if !self.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
             return vec![Answer::Item(None)];
         }
-        let usage = self.evictions.usage_of(key, now.time);
+        let usage = self.evictions.usage_of(key, &self.fsm, now.time);
         usage.map(|number| Answer::Integer(number.into())).into()
     }
 

@@ -322,7 +322,10 @@ fn has_all_answers(request: &Request, reply: &Reply) -> bool {
 
 /// Whether every node handles this request itself.
 fn is_answered_by_every_node(request: &Request) -> bool {
-    matches!(request, Request::Ping | Request::Status | Request::Members | Request::Usage(_))
+    matches!(
+        request,
+        Request::Ping | Request::Status | Request::Members | Request::Usage(_) | Request::Version
+    )
 }
 
 #[cfg(test)]

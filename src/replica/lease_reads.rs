@@ -60,7 +60,8 @@ impl Replica {
         let is_next = order.is_none_or(|order| order.is_idle(self.applied));
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
         let waits = !is_next || (is_due && self.fsm.has_deadline_by(batch, at_ms));
-        if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || self.fsm.check(batch).is_err() {
+        let is_valid = self.fsm.check(batch).is_ok() && batch.format() <= self.fsm.format();
+        if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || !is_valid {
             return None;
         }
         self.evictions.note_use(batch, &self.fsm, now.time);

@@ -81,7 +81,8 @@
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
 //! | [`snapshots`] | taking, sending and receiving snapshots |
 //! | [`agreement`] | checking that all replicas have the same state |
-//! | [`admin`] | join, leave and transfer requests |
+//! | [`admin`] | join, leave, transfer and upgrade requests |
+//! | `upgrade` | nodes of different versions, and raising the cluster format |
 //! | `status` | what a replica tells operators |
 //! | `stopping` | handing over leadership before the process ends |
 //!
@@ -104,6 +105,7 @@ mod serving;
 pub mod snapshots;
 mod status;
 mod stopping;
+mod upgrade;
 pub mod usage;
 
 use std::time::Duration;
@@ -117,6 +119,7 @@ pub use replica::Replica;
 pub use snapshots::{SnapshotJob, SnapshotMessage, SnapshotReport};
 pub use status::Counts;
 
+use crate::format::Program;
 use crate::raft::{
     ClusterId, DiskWrite, Entry, EntryId, Envelope, Fetch, Index, NodeId, Term, Time, WriteSeq,
 };
@@ -126,6 +129,8 @@ use clock::ClockReading;
 /// The settings of a replica.
 #[derive(Debug, Clone)]
 pub struct Config {
+    /// The program that this node runs. Only tests name another than the current one.
+    pub program: Program,
     /// The name that users gave this node.
     pub name: String,
     /// The node's cluster; `None` until it has joined one.
@@ -154,6 +159,7 @@ impl Config {
     /// The default settings, with this memory limit.
     pub fn new(name: impl Into<String>, memory_limit_bytes: u64) -> Self {
         Self {
+            program: Program::current(),
             name: name.into(),
             cluster: None,
             request_timeout: Duration::from_secs(3),
@@ -190,6 +196,10 @@ pub enum Input {
         /// The message.
         message: PeerMessage,
     },
+    /// A node has connected to this one and named its program. Its messages follow.
+    PeerConnected(NodeId, Program),
+    /// The last connection from a node is closed. The node may come back with another program.
+    PeerDisconnected(NodeId),
     /// Messages to this node were lost, because it can't be reached or takes too long.
     LinkLost(NodeId),
     /// A write is durable, and so are all writes before it.
@@ -301,6 +311,8 @@ pub struct Peer {
     pub rebuild: bool,
     /// Whether it knows from a committed entry that it was a member.
     pub member: bool,
+    /// The program that it runs.
+    pub program: Program,
 }
 
 /// A question to the node at an address: which node is it?

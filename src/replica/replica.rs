@@ -16,6 +16,7 @@ use super::status::Counts;
 use super::stopping::Stopping;
 use super::{Config, Effects, Input, PeerMessage};
 use crate::encoding::Arena;
+use crate::format::Program;
 use crate::fsm::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::raft::message::VoteResponse;
@@ -72,6 +73,8 @@ pub(super) struct Peers {
     pub unreachable: BTreeSet<NodeId>,
     /// What errors say about these nodes; empty if a majority can be reached.
     pub no_majority: String,
+    /// The programs that nodes have named on their present connections to this one.
+    pub programs: BTreeMap<NodeId, Program>,
     addresses: BTreeMap<NodeId, String>,
     /// The members when `addresses` was last updated.
     addresses_of: Option<Membership>,
@@ -151,6 +154,9 @@ impl Replica {
                 self.queues.requests.take(|pending| pending.ticket.connection == connection);
                 self.connection_orders.remove(&connection);
             }
+            Input::PeerConnected(node, program) => self.note_program(node, Some(program)),
+            Input::PeerDisconnected(node) => self.note_program(node, None),
+            Input::Peer { from, .. } if self.cannot_read(from, self.fsm.format()) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::LinkLost(node) => {
                 if self.peers.unreachable.insert(node) {
@@ -296,11 +302,13 @@ impl Replica {
             let clock = self.clock_reading_for(now, &envelope);
             self.out.messages.push((envelope.to, PeerMessage::Raft { envelope, clock }));
         }
+        let mut messages = std::mem::take(&mut self.out.messages);
+        messages.retain(|(to, message)| self.may_send(*to, message));
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(self.out.replies.len());
         Effects {
             replies: std::mem::replace(&mut self.out.replies, next),
-            messages: std::mem::take(&mut self.out.messages),
+            messages,
             probes: std::mem::take(&mut self.out.probes),
             snapshots: std::mem::take(&mut self.out.snapshots),
             snapshot_taken: self.out.snapshot_taken.take(),

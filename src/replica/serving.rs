@@ -180,6 +180,11 @@ impl Replica {
                 }
                 reply
             }
+            Payload::Format { format, secret } => {
+                log::info!("{}: the cluster has {format}", self.config.name);
+                self.fsm.apply_format(id.index.0, format, secret);
+                Reply::Done
+            }
             Payload::Noop => {
                 self.fsm.apply_non_command(id.index.0);
                 Reply::Done

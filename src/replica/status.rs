@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::Replica;
 use super::clock::Now;
+use crate::format::Format;
 use crate::fsm::Fsm;
 use crate::raft::{NodeId, Raft, Role};
 use crate::request::{MemberInfo, RoleName, Status};
@@ -13,6 +14,8 @@ use crate::request::{MemberInfo, RoleName, Status};
 pub struct Counts {
     /// Whether it serves clients. It doesn't if it can't trust its own state.
     pub serves: bool,
+    /// The cluster format at the last entry that it has applied.
+    pub format: Format,
     /// Number of expired keys that it has deleted.
     pub expired: u64,
     /// Number of keys that were evicted by its choice, to free memory.
@@ -52,6 +55,7 @@ impl Replica {
     pub fn counts(&self) -> Counts {
         Counts {
             serves: self.fault.is_none(),
+            format: self.fsm.format(),
             evicted: self.evictions.evicted(),
             elections: self.raft.elections(),
             last_snapshot_bytes: self.snapshots.newest.map_or(0, |newest| newest.size_bytes),
@@ -156,6 +160,8 @@ impl Replica {
                  {offset_ms} ms: check the clocks of all nodes"
             ));
         }
+        let (members, format) = (self.raft.membership().iter(), self.latest_format());
+        warnings.extend(members.filter_map(|(node, _)| self.explain_too_old(node, format)));
         warnings
     }
 }

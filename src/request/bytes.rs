@@ -14,6 +14,8 @@
 //!             8 transfer       name
 //!             9 await durable  others u32, own u8, within (microseconds) u64
 //!            10 usage          key
+//!            11 version
+//!            12 upgrade        check u8 (only sent to a node that reads format 2)
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
@@ -24,6 +26,7 @@
 //!             3 done
 //!             4 session opened session u64
 //!             7 error          kind u8, text
+//!             8 upgrade        from u8, to u8
 //! ```
 //!
 //! The tables in the source (`wire_enum!`) define the other types: commands, conditions, answers
@@ -31,10 +34,9 @@
 //! little-endian, and a flag is a u8. Byte strings, texts and lists begin with their length, a u32.
 //! An optional field begins with a flag.
 //!
-//! The encoding has no version of its own. A log entry begins with a version (see
-//! [`Proposal`](crate::fsm::Proposal)), and nodes agree on one when they connect. Old logs must
-//! stay readable, so new numbers may be added, but a number never changes its meaning. Kinds 5 and
-//! 6 of a reply were members and status, which are no longer sent between nodes.
+//! The [cluster format](crate::format) says which numbers may be used. Old logs must stay readable,
+//! so new numbers may be added, but a number never changes its meaning. Kinds 5 and 6 of a reply
+//! were members and status, which are no longer sent between nodes.
 //!
 //! The protocols for clients have encodings of their own, in [`protocol`](crate::protocol).
 
@@ -144,6 +146,8 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             buffer.put_u8((*own).into());
             buffer.put_u64_le(u64::try_from(within.as_micros()).unwrap_or(u64::MAX));
         }
+        Request::Version => buffer.put_u8(11),
+        Request::Upgrade { check } => buffer.put_slice(&[12, (*check).into()]),
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -169,6 +173,8 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
             within: Duration::from_micros(reader.u64()?),
         },
         10 => Request::Usage(Key::decode(reader)?),
+        11 => Request::Version,
+        12 => Request::Upgrade { check: reader.bool()? },
         _ => return Err(Malformed("unknown request")),
     })
 }

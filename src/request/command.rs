@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::format::Format;
+
 #[cfg(doc)]
 use super::Answer;
 
@@ -285,6 +287,34 @@ impl Command {
             Self::Clear { .. } => "clear",
             Self::When { .. } => "when",
             Self::Chain { .. } => "chain",
+        }
+    }
+
+    /// The cluster format that has introduced the command. A cluster with a lower one refuses it.
+    pub fn format(&self) -> Format {
+        // There is no arm for all others, so that a new command has to name its format.
+        match self {
+            Self::Get(_)
+            | Self::Exists(_)
+            | Self::Ttl(_)
+            | Self::Deadline(_)
+            | Self::Count { .. }
+            | Self::CountExpiring { .. }
+            | Self::Scan { .. }
+            | Self::Set { .. }
+            | Self::Delete(_)
+            | Self::Expire { .. }
+            | Self::ExpireOnly { .. }
+            | Self::Increment { .. }
+            | Self::IncrementFloat { .. }
+            | Self::Append { .. }
+            | Self::SetRange { .. }
+            | Self::Rename { .. }
+            | Self::Copy { .. }
+            | Self::Clear { .. } => Format::V1,
+            Self::When { then, .. } | Self::Chain { then, .. } => {
+                then.iter().map(Self::format).max().unwrap_or_default()
+            }
         }
     }
 

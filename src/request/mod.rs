@@ -38,6 +38,8 @@ pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 pub use expected::Expected;
 
+use crate::format::{Format, Program};
+
 /// Identifies a write of a session, so that a retry of the same write is recognized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionStamp {
@@ -90,6 +92,11 @@ impl Batch {
             command => command.parts(),
         };
         self.guards.len() + self.commands.iter().map(scanned).sum::<usize>()
+    }
+
+    /// The lowest cluster format in which the batch may be executed.
+    pub fn format(&self) -> Format {
+        self.commands.iter().map(Command::format).max().unwrap_or_default()
     }
 
     /// Whether the batch has to go through the log. Guards alone don't make it a write.
@@ -165,6 +172,15 @@ pub enum Request {
     /// logarithmic scale from 0 to 255. If the key is absent, the answer is an empty
     /// [`Answer::Item`]. This request doesn't count as a use.
     Usage(Key),
+    /// Asks for the node's version and the cluster format. Every node answers it itself, with
+    /// [`Reply::Version`].
+    Version,
+    /// Raises the cluster format to the newest one, if all members read it. This can't be undone.
+    /// The reply is [`Reply::Upgrade`].
+    Upgrade {
+        /// Only tells whether the upgrade is possible, and changes nothing.
+        check: bool,
+    },
 }
 
 impl Request {
@@ -181,6 +197,8 @@ impl Request {
             | Self::OpenSession
             | Self::Members
             | Self::Status
+            | Self::Version
+            | Self::Upgrade { .. }
             | Self::AwaitDurable { .. } => FIXED,
         }
     }
@@ -201,6 +219,8 @@ impl Request {
             Self::Status => "status",
             Self::AwaitDurable { .. } => "await_durable",
             Self::Usage(_) => "usage",
+            Self::Version => "version",
+            Self::Upgrade { .. } => "upgrade",
         }
     }
 
@@ -236,6 +256,10 @@ pub enum Reply {
     Status(Box<Status>),
     /// The request failed. It had no effect, unless the kind is `Unknown`.
     Error(ErrorKind, String),
+    /// The reply to `Version`.
+    Version(Box<Version>),
+    /// The reply to `Upgrade`.
+    Upgrade(Upgrade),
 }
 
 impl Reply {
@@ -247,7 +271,7 @@ impl Reply {
             Self::Answers(answers) => answers.iter().map(Answer::size_bytes).sum(),
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
-            Self::Members(_) | Self::Status(_) => OTHERS,
+            Self::Members(_) | Self::Status(_) | Self::Version(_) | Self::Upgrade(_) => OTHERS,
         }
     }
 }
@@ -270,7 +294,7 @@ pub enum ErrorKind {
     /// The session is unknown or has expired, and the write was not executed now. (If the session
     /// exists but no longer knows the outcome of an earlier attempt, the kind is `Unknown`.)
     SessionExpired,
-    /// A rule about members or leadership transfers forbids the request. It had no effect.
+    /// A rule about members, leadership or the format forbids the request. It had no effect.
     Refused,
     /// This node doesn't serve requests, because its state may be wrong. The request had no effect.
     NotServing,
@@ -352,6 +376,24 @@ impl RoleName {
             Self::Joining => "joining",
         }
     }
+}
+
+/// The version of a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Version {
+    /// The program that the node runs.
+    pub program: Program,
+    /// The cluster format at the last entry that the node has applied.
+    pub format: Format,
+}
+
+/// The result of an upgrade. Both formats are equal if the cluster had the newest one already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Upgrade {
+    /// The cluster format before the request.
+    pub from: Format,
+    /// The format that the cluster has now or, after a check, can be raised to.
+    pub to: Format,
 }
 
 /// The state of a node.

@@ -224,6 +224,7 @@ impl NodeContext for ClientContext {
         let (counts, counts_at_reset) = (registry.counts.get(), registry.counts_at_reset.get());
         NodeInfo {
             process_id: std::process::id(),
+            format: counts.format,
             uptime_s: registry.started_at.elapsed().as_secs(),
             clients: registry.clients.borrow().len() as u64,
             resident_bytes: os::resident_bytes().unwrap_or(0),

@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::os;
-use crate::protocol::peer::{Hello, Welcome};
+use crate::format::Program;
+use crate::protocol::peer::{Hello, Refusal, Welcome};
 use crate::replica::Peer;
 
 /// The system checks a connection that was idle for this time, and repeats the check at this
@@ -27,22 +28,48 @@ pub async fn dial(
     hello: &Hello,
     patience: Duration,
 ) -> Result<(TcpStream, Peer), String> {
-    let sentence = |why: &str| format!("cannot reach {address}: {why}");
-    let shaking = async {
+    match negotiate(address, hello, patience).await {
+        Ok((stream, Welcome::Accepted(peer))) => Ok((stream, peer)),
+        Ok((_, Welcome::Refused(refusal))) => {
+            Err(format!("{address} refuses this node: {refusal}"))
+        }
+        Err(error) => Err(format!("cannot reach {address}: {}", describe_error(&error))),
+    }
+}
+
+/// Sends the hello, and sends it again in the form of version 0.1 if the node knows no other.
+async fn negotiate(
+    address: &str,
+    hello: &Hello,
+    patience: Duration,
+) -> io::Result<(TcpStream, Welcome)> {
+    const IS_OLD: Welcome = Welcome::Refused(Refusal::UnknownVersion);
+    let first = shake_hands(address, hello, patience).await?;
+    if first.1 != IS_OLD {
+        return Ok(first);
+    }
+    let mut old_hello = hello.clone();
+    old_hello.sender.program = Program::first();
+    let fallback = shake_hands(address, &old_hello, patience).await?;
+    // The node may have been replaced by a newer one between the two attempts. It would take this
+    // node for an old one as long as the connection lasts, so the new form gets another try.
+    let again = shake_hands(address, hello, patience).await?;
+    Ok(if again.1 == IS_OLD { fallback } else { again })
+}
+
+async fn shake_hands(
+    address: &str,
+    hello: &Hello,
+    patience: Duration,
+) -> io::Result<(TcpStream, Welcome)> {
+    let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         configure_socket(&stream, patience)?;
         stream.write_all(&hello.encode()).await?;
-        let welcome = read_welcome(&mut stream).await?;
-        Ok::<_, io::Error>((stream, welcome))
+        read_welcome(&mut stream).await.map(|welcome| (stream, welcome))
     };
-    match timeout(patience, shaking).await {
-        Ok(Ok((stream, Welcome::Accepted(peer)))) => Ok((stream, peer)),
-        Ok(Ok((_, Welcome::Refused(refusal)))) => {
-            Err(format!("{address} refuses this node: {refusal}"))
-        }
-        Ok(Err(error)) => Err(sentence(&describe_error(&error))),
-        Err(_) => Err(sentence(&format!("no answer in {} ms", patience.as_millis()))),
-    }
+    let too_late = |_| io::Error::other(format!("no answer in {} ms", patience.as_millis()));
+    timeout(patience, exchange).await.map_err(too_late)?
 }
 
 async fn read_welcome(stream: &mut TcpStream) -> io::Result<Welcome> {

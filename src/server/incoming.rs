@@ -26,6 +26,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 use super::dial::configure_socket;
 use super::listen;
 use super::peers::Peers;
+use crate::format::{Format, Program};
 use crate::protocol::peer::{
     Endpoints, FRAME_HEAD_BYTES, Hello, PeerError, Refusal, Welcome, decode_frame,
 };
@@ -118,15 +119,21 @@ async fn shake_hands(
             return Err(error);
         }
     };
-    let refusal = match (peers.check_hello(&hello), permits.try_acquire_owned()) {
+    let checked = peers.check_hello(&hello);
+    let mut own = peers.own();
+    if hello.sender.program.reads == Format::V1 {
+        // Version 0.1 understands only a welcome in its own form.
+        own.program = Program::first();
+    }
+    let refusal = match (checked, permits.try_acquire_owned()) {
         (Ok(Some(endpoints)), Ok(permit)) => {
-            send_welcome(output, peers, &Welcome::Accepted(peers.own())).await?;
+            send_welcome(output, peers, &Welcome::Accepted(own)).await?;
             frames.decoder_mut().endpoints = Some(endpoints);
             return Ok(Some((hello, permit)));
         }
         (Ok(Some(_)), Err(_)) => Refusal::TooMany,
         (Ok(None), _) => {
-            send_welcome(output, peers, &Welcome::Accepted(peers.own())).await?;
+            send_welcome(output, peers, &Welcome::Accepted(own)).await?;
             peers.note_claim(&hello);
             return Ok(None);
         }

@@ -222,6 +222,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::format::Program;
     use crate::protocol::peer::Welcome;
     use crate::raft::NodeId;
 
@@ -238,6 +239,7 @@ mod tests {
             client_address: client_address.to_owned(),
             rebuild: false,
             member: true,
+            program: Program::current(),
         }
     }
 

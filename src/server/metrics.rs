@@ -17,6 +17,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use crate::format::{Format, VERSION};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeInfo;
 use crate::replica::Counts;
@@ -149,7 +150,7 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
 fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo) {
     let info: Labels = vec![
         ("name", status.name.clone()),
-        ("version", env!("CARGO_PKG_VERSION").to_owned()),
+        ("version", VERSION.to_owned()),
         ("cluster", format!("{:032x}", status.cluster)),
     ];
     registry.register("node", "This node", Info::new(info));
@@ -157,6 +158,8 @@ fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo)
     for (name, help, value) in [
         ("is_leader", "1 if this node is the leader", is_leader),
         ("has_leader", "1 if this node knows a leader", u64::from(status.leader.is_some())),
+        ("cluster_format", "Cluster format that this node has applied", node_info.format.0.into()),
+        ("max_format", "Highest cluster format that this node reads", Format::NEWEST.0.into()),
         ("raft_term", "Current term", status.term),
         ("raft_last_index", "Index of the last entry in the log", status.last),
         ("raft_durable_index", "Index of the last entry on this node's disk", status.durable),

@@ -35,6 +35,7 @@ use super::dial::dial;
 use super::hub::Hub;
 use super::journal::Journal;
 use super::links::Link;
+use crate::format::Program;
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
 use crate::raft::{ClusterId, NodeId};
 use crate::replica::{Input, Peer, PeerMessage, Probe};
@@ -64,6 +65,7 @@ pub struct ForeignClaim {
 struct Announcement {
     name: String,
     address: String,
+    program: Program,
 }
 
 /// What this node knows about the others. Only the event loop's thread uses it.
@@ -323,6 +325,15 @@ impl Peers {
     pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<Notify> {
         let close_requested = Rc::new(Notify::new());
         let from = hello.sender.node;
+        let program = hello.sender.program.clone();
+        // The replica knows one program per node, so connections that have named another one end.
+        if self.announced.borrow().get(&from).is_some_and(|known| known.program != program) {
+            let incoming = self.incoming.borrow();
+            incoming
+                .iter()
+                .filter(|((node, _), _)| *node == from)
+                .for_each(|(_, it)| it.notify_one());
+        }
         let link = (from, hello.class);
         if let Some(old) = self.incoming.borrow_mut().insert(link, Rc::clone(&close_requested)) {
             old.notify_one();
@@ -330,9 +341,11 @@ impl Peers {
         let mut announced = self.announced.borrow_mut();
         if announced.len() < MAX_ANNOUNCED || announced.contains_key(&from) {
             let address = address::with_host(&hello.peer_address, source);
-            announced.insert(from, Announcement { name: hello.sender.name.clone(), address });
+            announced
+                .insert(from, Announcement { name: hello.sender.name.clone(), address, program });
         }
         drop(announced);
+        self.hub.submit(Input::PeerConnected(from, hello.sender.program.clone()));
         self.update_links();
         close_requested
     }
@@ -345,6 +358,7 @@ impl Peers {
         incoming.retain(|_, current| !Rc::ptr_eq(current, close_requested));
         if !incoming.keys().any(|(node, _)| *node == from) {
             self.announced.borrow_mut().remove(&from);
+            self.hub.submit(Input::PeerDisconnected(from));
         }
     }
 

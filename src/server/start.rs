@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use super::config::ServerConfig;
 use super::journal::Unjoined;
 use super::{StartError, address, os};
+use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
 use crate::replica::snapshots::SnapshotInfo;
@@ -48,6 +49,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         client_address: config.advertise.clone(),
         rebuild: config.rebuild,
         member: false,
+        program: Program::current(),
     };
     let (mut journal, mut unjoined) = (None, None);
     let replica = match identity.cluster {
@@ -74,7 +76,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
-/// first entry.
+/// first entries.
 fn recover(
     config: &ServerConfig,
     disk: &StdDisk,
@@ -85,11 +87,16 @@ fn recover(
         segment_bytes: config.segment_bytes,
         ..wal::Config::new(identity.node, cluster)
     };
-    storage::open(disk, &mut identity, wal_config, || Member {
+    let member = || Member {
         name: config.name.clone(),
         peer_address: address::with_own_host(&config.peer_advertise),
         client_address: address::with_own_host(&config.advertise),
         voter: true,
+    };
+    storage::open(disk, &mut identity, wal_config, || storage::Founding {
+        member: member(),
+        format: Format::NEWEST,
+        secret: Secret(os::random_u128()),
     })
 }
 
@@ -131,6 +138,7 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
                 cluster: founds.then(|| ClusterId(os::random_u128())),
                 founder: founds,
                 has_journal: false,
+                format: Format::V1,
                 name: config.name.clone(),
             };
             identity.save(disk)?;
@@ -163,7 +171,9 @@ fn may_remain(name: &str) -> bool {
 /// Returns a file that keeps a node from using a directory without an identity. Temporary files
 /// don't count, because an interrupted start may have left them.
 fn unexpected_file(names: &[String]) -> Option<&String> {
-    names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp")).min()
+    let unexpected = names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp"));
+    // `identity-2` would be a confusing example in an error about a missing identity.
+    unexpected.min_by_key(|name| (name.starts_with(Identity::NAME), *name))
 }
 
 /// Returns the names of all files in a directory, or none if it doesn't exist.
@@ -201,6 +211,8 @@ fn set_aside(dir: &Path) -> io::Result<()> {
     let is_new = match Identity::load(&disk) {
         Ok(None) => unexpected_file(&disk.list()?).is_none(),
         Ok(Some(identity)) => identity.cluster.is_none(),
+        // A rebuild can't help, because the cluster would not admit this program either.
+        Err(error @ WalError::TooNew { .. }) => return Err(io::Error::other(error)),
         // A directory that can't be read is a reason for a rebuild.
         Err(_) => false,
     };
@@ -303,7 +315,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let first = start(temp.path(), &[]).unwrap();
         assert!(!is_newcomer(&first));
-        assert_eq!(first.replica.raft().last(), EntryId::new(1, 1));
+        assert_eq!(first.replica.raft().last(), EntryId::new(1, 2));
         assert!(!is_pristine(&first.replica), "an entry that isn't applied may be a command");
         let own = first.own.clone();
         drop(first);

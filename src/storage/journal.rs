@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use crate::mutants::{self, Mutant};
 use crate::raft::{DiskWrite, Entry, EntryId, Fetch, Index};
 use crate::replica::Input;
 use crate::wal::{Disk, Result, SECTOR_BYTES, Wal, WalError};
@@ -163,7 +164,7 @@ impl<D: Disk> JournalWorker<D> {
 
     fn write_queued(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         while !self.writes.is_empty() {
-            match self.wal.write_and_sync(&self.writes) {
+            match self.mark_identity().and_then(|()| self.wal.write_and_sync(&self.writes)) {
                 Ok(seq) => {
                     self.writes.retain(|write| write.seq > seq);
                     let (journal_bytes, room_bytes) = self.next_report();
@@ -179,6 +180,18 @@ impl<D: Disk> JournalWorker<D> {
             }
         }
         self.prepare()
+    }
+
+    /// Marks the identity if a queued entry raises the cluster format. Without this, an older
+    /// program would take the entry for damage.
+    fn mark_identity(&mut self) -> Result<()> {
+        let entries = self.writes.iter().flat_map(|write| &write.entries);
+        match entries.filter_map(|entry| entry.payload.format()).max() {
+            Some(format) if !mutants::on(Mutant::EntryBeforeFormatMark) => {
+                self.wal.mark_identity(format)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Lists a new snapshot in the journal, which lets old segments be deleted. On a full disk,
@@ -236,8 +249,9 @@ mod tests {
 
     use super::*;
     use crate::faulty_disk::{Crash, FaultyDisk};
+    use crate::format::Format;
     use crate::raft::{ClusterId, HardState, NodeId, Payload, Recovered, Term, WriteSeq};
-    use crate::wal::Config;
+    use crate::wal::{Config, Identity};
 
     fn config(create: bool) -> Config {
         let sizes = Config::new(NodeId(1), ClusterId(1));
@@ -352,5 +366,31 @@ mod tests {
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert_eq!(settled, [(last + 1, u64::MAX)]);
         assert_eq!(after_a_power_cut(&disk).entries.len() as u64, last + 1);
+    }
+
+    /// Otherwise an upgrade would block the journal of a disk that has filled up unnoticed.
+    #[test]
+    fn the_identity_is_marked_before_the_format_entry_is_stored_even_on_a_full_disk() {
+        let disk = FaultyDisk::default();
+        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "a".to_owned());
+        let identity =
+            Identity { node, cluster, founder: false, has_journal: true, name, format: Format::V1 };
+        identity.save(&disk).unwrap();
+        let mut worker = worker(&disk);
+        while worker.idle_timeout().is_some() {
+            worker.do_idle_work().unwrap();
+        }
+        disk.set_capacity(Some(disk.used_bytes()));
+        let JournalJob::Write(mut write) = write(1) else { unreachable!() };
+        write.entries[0].payload = Payload::Format { format: Format::V2, secret: None };
+        let first = disk.operations();
+        worker.accept_job(JournalJob::Write(write), &mut |_| ()).unwrap();
+        let settled = reported(|mut report| worker.flush(&mut report).unwrap());
+        assert!(matches!(settled[..], [(1, room)] if room < u64::MAX), "{settled:?}");
+        for at in first..=disk.operations() {
+            let image = disk.image(at, Crash::Kept);
+            let is_marked = Identity::load(&image).unwrap().unwrap().format == Format::V2;
+            assert!(is_marked || after_a_power_cut(&image).entries.is_empty(), "{at}");
+        }
     }
 }

@@ -26,5 +26,5 @@ pub mod open;
 pub mod snapshots;
 
 pub use journal::{JournalJob, JournalWorker};
-pub use open::{Opened, adopt, open};
+pub use open::{Founding, Opened, adopt, open};
 pub use snapshots::{SnapshotConfig, SnapshotWorker, restore};

@@ -1,9 +1,10 @@
 //! Opening the data directory of a member, and turning a new node's directory into one.
 
+use crate::format::{Format, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::raft::{
-    ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId, Payload,
-    Recovered, Term, WriteSeq,
+    ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, Payload, Recovered,
+    Term, WriteSeq,
 };
 use crate::replica::snapshots::SnapshotInfo;
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
@@ -20,8 +21,18 @@ pub struct Opened<D: Disk> {
     pub newest_snapshot: Option<SnapshotInfo>,
 }
 
+/// What a new cluster starts with.
+pub struct Founding {
+    /// The first member.
+    pub member: Member,
+    /// The cluster format.
+    pub format: Format,
+    /// The secret, which is ignored in format 1.
+    pub secret: Secret,
+}
+
 /// Opens the journal of a member. If the node founded the cluster and the journal is empty, it gets
-/// its first entry. This makes `founder_member` the first member.
+/// its first entries from `founding`.
 ///
 /// `identity` must name a cluster. It says which node and cluster the journal belongs to, and
 /// whether it exists already; only the sizes are taken from `config`. When this returns, the
@@ -30,14 +41,14 @@ pub fn open<D: Disk>(
     disk: &D,
     identity: &mut Identity,
     config: wal::Config,
-    founder_member: impl FnOnce() -> Member,
+    founding: impl FnOnce() -> Founding,
 ) -> Result<Opened<D>> {
     let cluster = identity.cluster.expect("a member's identity names its cluster");
     let config =
         wal::Config { create: !identity.has_journal, ..owned_by(identity, cluster, config) };
     let (mut wal, mut recovered, state) = Wal::open_with(disk.clone(), config, restore)?;
     if identity.founder && recovered == Recovered::default() {
-        recovered = bootstrap(identity.node, founder_member(), &mut wal)?;
+        recovered = bootstrap(identity, founding(), &mut wal)?;
         log::info!("{}: founded the new cluster {cluster}", identity.name);
     }
     if !identity.has_journal {
@@ -80,13 +91,24 @@ fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, Snapshot
     Ok((fsm, SnapshotInfo { last, size_bytes }))
 }
 
-/// Writes the first entry of a new cluster, which contains its first member.
-fn bootstrap<D: Disk>(node: NodeId, member: Member, wal: &mut Wal<D>) -> Result<Recovered> {
+/// Writes the first entries of a new cluster: its first member, then its format and secret.
+fn bootstrap<D: Disk>(
+    identity: &mut Identity,
+    founding: Founding,
+    wal: &mut Wal<D>,
+) -> Result<Recovered> {
+    let Founding { member, format, secret } = founding;
     let mut membership = Membership::default();
-    membership.insert(node, member);
+    membership.insert(identity.node, member);
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-    let entries = vec![first];
+    let mut entries = vec![first];
+    if format >= Format::V2 {
+        identity.format = format;
+        identity.save(wal.disk())?;
+        let payload = Payload::Format { format, secret: Some(secret) };
+        entries.push(Entry { id: EntryId::new(1, 2), payload });
+    }
     let write = DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries: entries.clone() };
     wal.write_and_sync(&[write])?;
     Ok(Recovered { hard_state, snapshot: None, entries })
@@ -96,13 +118,20 @@ fn bootstrap<D: Disk>(node: NodeId, member: Member, wal: &mut Wal<D>) -> Result<
 mod tests {
     use super::*;
     use crate::faulty_disk::FaultyDisk;
-    use crate::raft::SnapshotMeta;
+    use crate::raft::{NodeId, SnapshotMeta};
     use crate::wal::{SnapshotWriter, snapshot_file};
 
     const CLUSTER: ClusterId = ClusterId(9);
 
     fn identity(cluster: Option<ClusterId>, founder: bool, has_journal: bool) -> Identity {
-        Identity { node: NodeId(7), cluster, founder, has_journal, name: "a".to_owned() }
+        Identity {
+            node: NodeId(7),
+            cluster,
+            founder,
+            has_journal,
+            name: "a".to_owned(),
+            format: Format::V1,
+        }
     }
 
     fn founder() -> Identity {
@@ -114,20 +143,23 @@ mod tests {
         wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(NodeId(1), ClusterId(1)) }
     }
 
-    fn member() -> Member {
+    fn founding() -> Founding {
         let (peer_address, client_address) = ("a:2".to_owned(), "a:1".to_owned());
-        Member { name: "a".to_owned(), peer_address, client_address, voter: true }
+        let member = Member { name: "a".to_owned(), peer_address, client_address, voter: true };
+        Founding { member, format: Format::V2, secret: Secret(5) }
     }
 
     fn start(disk: &FaultyDisk, identity: &mut Identity) -> Result<Opened<FaultyDisk>> {
-        open(disk, identity, config(), member)
+        open(disk, identity, config(), founding)
     }
 
     #[test]
-    fn the_journal_of_a_founder_gets_its_first_entry_once() {
+    fn the_journal_of_a_founder_gets_its_first_entries_once() {
         let (disk, mut identity) = (FaultyDisk::default(), founder());
         let first = start(&disk, &mut identity).unwrap().recovered;
-        assert_eq!(first.entries.last().unwrap().id, EntryId::new(1, 1));
+        let payload = Payload::Format { format: Format::V2, secret: Some(Secret(5)) };
+        assert_eq!(first.entries[1..], [Entry { id: EntryId::new(1, 2), payload }]);
+        assert_eq!(identity.format, Format::V2);
         assert_eq!(Identity::load(&disk).unwrap().unwrap(), identity);
         let again = open(&disk, &mut identity, config(), || {
             panic!("the journal has its first entry already")
@@ -205,7 +237,7 @@ mod tests {
             let mut wal = start(&disk, &mut identity).unwrap().wal;
             let hard_state = HardState { term: Term(1), vote: None, commit: Index(4) };
             let noop = |index| Entry { id: EntryId::new(1, index), payload: Payload::Noop };
-            let entries = (2..=4).map(noop).collect();
+            let entries = (3..=4).map(noop).collect();
             wal.write_and_sync(&[DiskWrite { seq: WriteSeq(1), hard_state, base: None, entries }])
                 .unwrap();
             take_snapshot(&mut wal, 2, Some(2));

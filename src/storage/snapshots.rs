@@ -9,11 +9,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::fsm::{Fsm, Limits, Restore};
+use crate::mutants::{self, Mutant};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
 use crate::replica::{SnapshotJob, SnapshotReport};
 use crate::wal::snapshot_file::BLOCK_LIMIT_BYTES;
 use crate::wal::{
-    Disk, DiskFile, Result, SnapshotReader, SnapshotReceiver, SnapshotWriter, WalError,
+    Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotReceiver, SnapshotWriter, WalError,
 };
 
 /// The settings for snapshot files.
@@ -237,14 +238,25 @@ impl<D: Disk> SnapshotWorker<D> {
         size_bytes: u64,
     ) -> Result<Option<SnapshotReport>> {
         let Some((.., receiver)) = self.receiving.take() else { return Ok(None) };
-        match receiver.finish(restore) {
+        // This node may never have stored the entry that raised the cluster format, so it marks its
+        // identity before the file gets its name.
+        let mut is_intact = false;
+        let finished = receiver.finish(|reader| {
+            let fsm = restore(reader)?;
+            is_intact = true;
+            if !mutants::on(Mutant::SnapshotBeforeFormatMark) {
+                Identity::mark(&self.disk, fsm.format())?;
+            }
+            Ok(fsm)
+        });
+        match finished {
             Ok((meta, fsm)) => {
                 log::info!("received the leader's snapshot at {last}: {size_bytes} bytes");
                 Ok(Some(SnapshotReport::Complete { meta, size_bytes, fsm: Box::new(fsm) }))
             }
             // The file was damaged on the way, or this version can't restore it. The leader will
             // offer a snapshot again.
-            Err(WalError::Damaged { what, .. }) => {
+            Err(WalError::Damaged { what, .. }) if !is_intact => {
                 log::error!(
                     "can't use the leader's snapshot at {last}, waiting for another: {what}"
                 );
@@ -259,6 +271,7 @@ impl<D: Disk> SnapshotWorker<D> {
 mod tests {
     use super::*;
     use crate::faulty_disk::{Crash, FaultyDisk};
+    use crate::format::Format;
     use crate::raft::{Membership, SnapshotMeta, Term};
     use crate::wal::snapshot_file;
 
@@ -355,5 +368,25 @@ mod tests {
         let said = reports(&mut worker, begin());
         assert!(matches!(said[..], [SnapshotReport::NotWritten]), "{said:?}");
         assert_eq!(disk.list().unwrap(), [""; 0], "the unfinished file is deleted");
+    }
+
+    /// Otherwise the node would blame the snapshot, and receive it again and again.
+    #[test]
+    fn a_node_that_cannot_mark_its_identity_stops_without_storing_the_snapshot() {
+        let (from, to) = (FaultyDisk::default(), FaultyDisk::default());
+        let (mut sender, mut receiver) = (worker(&from), worker(&to));
+        let mut fsm = Fsm::new(Limits::default());
+        fsm.apply_non_command(1);
+        fsm.apply_format(2, Format::V2, None);
+        let meta = SnapshotMeta { last: LAST, membership: Membership::default() };
+        reports(&mut sender, SnapshotJob::Begin { meta, head: Box::new(fsm.begin_snapshot()) });
+        reports(&mut sender, SnapshotJob::Finish(LAST.index));
+        let bytes = Bytes::from(from.content(&snapshot_file::name(LAST)).unwrap());
+        let size_bytes = bytes.len() as u64;
+        reports(&mut receiver, SnapshotJob::Receive { last: LAST, size_bytes, resume: false });
+        let store = SnapshotJob::StoreChunk { last: LAST, offset: 0, bytes };
+        let error = receiver.run_job(store, &mut |_| ()).unwrap_err().to_string();
+        assert!(error.contains(Identity::NAME), "{error}");
+        assert_eq!(to.list().unwrap(), [""; 0]);
     }
 }

@@ -17,7 +17,8 @@ use super::error::{Context, Result, WalError};
 use super::mark::Mark;
 use super::record::{Batch, HEADER_BYTES, Kind, SECTOR_BYTES, round_up};
 use super::segment::{self, DATA_START, Header, Spare};
-use super::{Wal, snapshot_file};
+use super::{Identity, Wal, snapshot_file};
+use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::raft::entry::encode_id;
 use crate::raft::{DiskWrite, EntryId, HardState, WriteSeq};
@@ -256,14 +257,30 @@ impl<D: Disk> Wal<D> {
                 if let WalError::Full { .. } = error {
                     // Free the space again. A snapshot may need it, and only a snapshot allows old
                     // segments to be deleted.
-                    self.disk_full = true;
-                    // Creating the file again truncates it, which frees the space at once. The
-                    // space of a removed file may be freed later.
-                    let _ = self.disk.create(segment::SPARE_NAME);
-                    let _ = self.disk.remove(segment::SPARE_NAME);
+                    self.give_up_spare();
                 }
                 Err(error)
             }
+        }
+    }
+
+    /// Notes that the disk is full, and frees the space of the next segment.
+    fn give_up_spare(&mut self) {
+        (self.disk_full, self.spare) = (true, None);
+        // Creating the file again truncates it, which frees the space at once. The space of a
+        // removed file may be freed later.
+        let _ = self.disk.create(segment::SPARE_NAME);
+        let _ = self.disk.remove(segment::SPARE_NAME);
+    }
+
+    /// Calls [`Identity::mark`]. On a full disk, it uses the space of the next segment for that.
+    pub fn mark_identity(&mut self, format: Format) -> Result<()> {
+        match Identity::mark(&self.disk, format) {
+            Err(WalError::Full { .. }) => {
+                self.give_up_spare();
+                Identity::mark(&self.disk, format)
+            }
+            other => other,
         }
     }
 

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use crate::format::{Format, VERSION};
 use crate::raft::{EntryId, Index};
 
 /// The command that rebuilds a node whose disk has lost data. Its peers have all of it.
@@ -37,6 +38,17 @@ pub enum WalError {
         file: String,
         /// What is wrong with the file, for example that it belongs to another cluster.
         what: String,
+    },
+    /// The directory is marked with a cluster format that this program doesn't read.
+    #[error(
+        "{file}: the data has {format}, which version {VERSION} can't read; it is intact, so start \
+         this node with a later version"
+    )]
+    TooNew {
+        /// The path of the identity file.
+        file: String,
+        /// The format of the directory.
+        format: Format,
     },
     /// There is no space. The journal has written nothing, and the call can be repeated. A snapshot
     /// file that was being written or received has to be given up.

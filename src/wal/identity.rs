@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  ┌────────────┬─────────┬─────────┬───────────┬────────────┬───────────┬──────┐
-//!  │ "RAFTNODE" │ version │ crc u32 │ node u128 │ joined u8  │ journal   │ name │
+//!  │ "RAFTNODE" │ format  │ crc u32 │ node u128 │ joined u8  │ journal   │ name │
 //!  │            │ u32     │         │           │ cluster    │ u8        │ u32… │
 //!  └────────────┴─────────┴─────────┴───────────┴─u128───────┴───────────┴──────┘
 //!   joined: 0 no cluster · 1 it founded the cluster · 2 it joined the cluster
@@ -21,23 +21,45 @@
 //!    done.
 //! 4. It saves that the journal exists. From now on, a missing journal is damage, not a first
 //!    start.
+//!
+//! # Keeping older programs out
+//!
+//! Before a node stores anything of a higher cluster format, it marks its identity with that format
+//! ([`Identity::mark`]). A program that doesn't read the format then stops and changes nothing.
+//!
+//! Version 0.1 would call a file with another format damaged and advise a rebuild. An operator who
+//! did that on all machines would set all data aside. So `identity` always has format 1, and the
+//! mark is in its name field: `a (format 2, needs 0.2 or later)`. Version 0.1 prints that as the
+//! name of another node, and stops. The real identity is then in `identity-2`, whose checksum also
+//! covers its format. That file is written first, and counts only once `identity` has the mark.
+
+use std::sync::{Mutex, PoisonError};
 
 use bytes::{BufMut, Bytes};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::Format;
 use crate::raft::{ClusterId, NodeId};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTNODE");
-const VERSION: u32 = 1;
 const TEMPORARY: &str = "identity.tmp";
+
+/// The file with the real identity, from format 2 on.
+const SECOND_FILE: &str = "identity-2";
+
+/// Begins the mark in the name field. No node has such a name, because names have no spaces.
+const MARK: &str = " (format ";
+
+/// Keeps the journal's thread and the snapshot thread from marking the identity at the same time.
+static MARKING: Mutex<()> = Mutex::new(());
 
 /// The longest name.
 const NAME_LIMIT_BYTES: usize = 255;
 
-/// The largest size of the file.
-const LIMIT_BYTES: usize = 16 + 16 + 1 + 16 + 1 + 4 + NAME_LIMIT_BYTES;
+/// The largest size of the file, in this format and in all later ones.
+const LIMIT_BYTES: usize = 64 << 10;
 
 /// The content of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,6 +74,8 @@ pub struct Identity {
     pub has_journal: bool,
     /// The name that the operator has given to the node.
     pub name: String,
+    /// The highest cluster format that files in the directory may have.
+    pub format: Format,
 }
 
 impl Identity {
@@ -61,27 +85,65 @@ impl Identity {
     /// Reads the file; `None` if the directory has none yet. What this returns is durable, even if
     /// the process that wrote it was killed before the sync.
     pub fn load<D: Disk>(disk: &D) -> Result<Option<Self>> {
-        let path = || disk.path(Self::NAME);
-        let Some(file) = disk.open(Self::NAME).if_exists(path)? else { return Ok(None) };
+        let Some(mut identity) = Self::read(disk, Self::NAME)? else { return Ok(None) };
+        if identity.name.contains(MARK) {
+            let real = Self::read(disk, SECOND_FILE)?.filter(|real| real.node == identity.node);
+            let what = "the file is missing, or belongs to another node";
+            identity = real.ok_or_else(|| WalError::damaged(disk.path(SECOND_FILE), 0, what))?;
+        }
+        disk.sync_dir().synced(|| disk.path(""))?;
+        Ok(Some(identity))
+    }
+
+    /// Replaces the identity, durably.
+    pub fn save<D: Disk>(&self, disk: &D) -> Result<()> {
+        if self.format == Format::V1 {
+            return self.write(disk, Self::NAME);
+        }
+        self.write(disk, SECOND_FILE)?;
+        let mark = format!("{MARK}{}, needs {})", self.format.0, self.format.readers());
+        // Version 0.1 would take a longer name for damage.
+        let length = self.name.floor_char_boundary(NAME_LIMIT_BYTES - mark.len());
+        let name = [&self.name[..length], &mark].concat();
+        Self { name, format: Format::V1, ..*self }.write(disk, Self::NAME)
+    }
+
+    /// Records durably that the directory may hold files of this format. The mark is never lowered.
+    pub fn mark<D: Disk>(disk: &D, format: Format) -> Result<()> {
+        if format == Format::V1 {
+            return Ok(());
+        }
+        let _guard = MARKING.lock().unwrap_or_else(PoisonError::into_inner);
+        match Self::load(disk)? {
+            Some(identity) if identity.format >= format => Ok(()),
+            Some(identity) => Self { format, ..identity }.save(disk),
+            None => Err(WalError::damaged(disk.path(Self::NAME), 0, "the file is missing")),
+        }
+    }
+
+    fn read<D: Disk>(disk: &D, name: &str) -> Result<Option<Self>> {
+        let path = || disk.path(name);
+        let Some(file) = disk.open(name).if_exists(path)? else { return Ok(None) };
         let size = file.size().at("get the size", path)?.min(1 + LIMIT_BYTES as u64);
         let mut bytes = vec![0; size as usize];
         file.read_at(0, &mut bytes).at("read", path)?;
         if !bytes.starts_with(&MAGIC.to_le_bytes()) {
             return Err(WalError::Foreign { file: path(), what: "is not a raftcache file".into() });
         }
-        let identity = Self::decode(bytes.into());
-        let identity = identity.map_err(|error| WalError::damaged(path(), 0, error))?;
-        disk.sync_dir().synced(|| disk.path(""))?;
-        Ok(Some(identity))
+        let damaged = |error| WalError::damaged(path(), 0, error);
+        let (format, body) = checked_body(bytes.into()).map_err(damaged)?;
+        if format > Format::NEWEST {
+            return Err(WalError::TooNew { file: path(), format });
+        }
+        Self::decode(format, body).map(Some).map_err(damaged)
     }
 
-    /// Replaces the file, durably.
-    pub fn save<D: Disk>(&self, disk: &D) -> Result<()> {
+    fn write<D: Disk>(&self, disk: &D, name: &str) -> Result<()> {
         let path = || disk.path(TEMPORARY);
         let file = disk.create(TEMPORARY).growing("create", path)?;
         file.write_at(0, &self.encode()).growing("write", path)?;
-        file.sync_data().synced(path)?;
-        disk.rename(TEMPORARY, Self::NAME).at("rename", path)?;
+        file.sync_data().synced_growing(path)?;
+        disk.rename(TEMPORARY, name).growing("rename", path)?;
         disk.sync_dir().synced(|| disk.path(""))
     }
 
@@ -102,23 +164,13 @@ impl Identity {
         put_bytes(&mut body, self.name.as_bytes());
         let mut bytes = Vec::new();
         bytes.put_u64_le(MAGIC);
-        bytes.put_u32_le(VERSION);
-        bytes.put_u32_le(crc32fast::hash(&body));
+        bytes.put_u32_le(self.format.0.into());
+        bytes.put_u32_le(checksum(self.format, &body));
         bytes.put_slice(&body);
         bytes
     }
 
-    fn decode(bytes: Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
-        reader.u64()?;
-        if reader.u32()? != VERSION {
-            return Err(Malformed("the file has an unknown version"));
-        }
-        let crc = reader.u32()?;
-        let body = reader.take(reader.remaining())?;
-        if crc != crc32fast::hash(&body) {
-            return Err(Malformed("the checksum is wrong"));
-        }
+    fn decode(format: Format, body: Bytes) -> Result<Self, Malformed> {
         let mut reader = Reader::new(body);
         let node = NodeId(reader.u128()?);
         let joined = reader.u8()?;
@@ -130,8 +182,29 @@ impl Identity {
         let name = reader.string()?;
         reader.finish()?;
         let (cluster, founder) = ((joined > 0).then_some(cluster), joined == 1);
-        Ok(Self { node, cluster, founder, has_journal, name })
+        Ok(Self { node, cluster, founder, has_journal, name, format })
     }
+}
+
+/// Returns the format and the body of a file whose checksum is right. The header is the same in all
+/// formats, so that a later format can be told from damage.
+fn checked_body(bytes: Bytes) -> Result<(Format, Bytes), Malformed> {
+    let mut reader = Reader::new(bytes);
+    reader.u64()?;
+    let format = u8::try_from(reader.u32()?).ok().map(Format).filter(|&it| it >= Format::V1);
+    let format = format.ok_or(Malformed("the file has an invalid format"))?;
+    let (crc, body) = (reader.u32()?, reader.take(reader.remaining())?);
+    if crc != checksum(format, &body) {
+        return Err(Malformed("the checksum is wrong"));
+    }
+    Ok((format, body))
+}
+
+/// For format 1, this is the plain CRC-32 of the body.
+fn checksum(format: Format, body: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new_with_initial(u32::from(format.0) - 1);
+    hasher.update(body);
+    hasher.finalize()
 }
 
 #[cfg(test)]
@@ -147,6 +220,7 @@ mod tests {
             founder: has_journal,
             has_journal,
             name: "alpha".to_owned(),
+            format: Format::V1,
         }
     }
 
@@ -196,6 +270,56 @@ mod tests {
             }
         }
         disk.damage(Identity::NAME, |content| content.truncate(20)).unwrap();
+        assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })));
+    }
+
+    fn marked(format: Format) -> Identity {
+        Identity { format, ..identity(true) }
+    }
+
+    #[test]
+    fn after_a_crash_while_marking_both_versions_agree_on_the_format() {
+        let disk = FaultyDisk::default();
+        identity(true).save(&disk).unwrap();
+        let first = disk.operations();
+        Identity::mark(&disk, Format::V2).unwrap();
+        for at in first..=disk.operations() {
+            for crash in [Crash::Lost, Crash::Kept, Crash::Torn(1), Crash::Killed] {
+                let image = disk.image(at, crash);
+                let seen_by_old = Identity::read(&image, Identity::NAME).unwrap().unwrap();
+                assert_eq!(seen_by_old.format, Format::V1);
+                let format = match &seen_by_old.name[..] {
+                    "alpha" if at < disk.operations() => Format::V1,
+                    "alpha (format 2, needs 0.2 or later)" => Format::V2,
+                    other => panic!("{at} {crash:?}: {other}"),
+                };
+                assert_eq!(Identity::load(&image).unwrap(), Some(marked(format)));
+            }
+        }
+    }
+
+    #[test]
+    fn the_longest_name_can_be_marked() {
+        for name in ["ä".repeat(127) + "a", "a".to_owned() + &"ä".repeat(127)] {
+            let (disk, long) = (FaultyDisk::default(), Identity { name, ..marked(Format::V2) });
+            long.save(&disk).unwrap();
+            assert_eq!(Identity::load(&disk).unwrap(), Some(long));
+        }
+    }
+
+    #[test]
+    fn a_later_format_is_told_from_damage() {
+        let disk = FaultyDisk::default();
+        marked(Format(Format::NEWEST.0 + 1)).save(&disk).unwrap();
+        let error = Identity::load(&disk).unwrap_err().to_string();
+        assert!(error.contains("later version") && !error.contains("rebuild"), "{error}");
+        marked(Format::V2).save(&disk).unwrap();
+        for bit in 8 * 8..8 * disk.content(SECOND_FILE).unwrap().len() as u64 {
+            let disk = disk.crash(Crash::Lost);
+            disk.flip_bit(SECOND_FILE, bit / 8, bit as u8 % 8).unwrap();
+            assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })), "{bit}");
+        }
+        disk.remove(SECOND_FILE).unwrap();
         assert!(matches!(Identity::load(&disk), Err(WalError::Damaged { .. })));
     }
 }

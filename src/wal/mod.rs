@@ -7,7 +7,7 @@
 //! # The data directory
 //!
 //! ```text
-//!  identity               the node's id, its name, and its cluster
+//!  identity, identity-2   the node's id, its name, its cluster, and the format of its files
 //!  lock                   locked by the process that uses the directory
 //!  journal-…01  …02  …    the segments; batches are added to the last one
 //!  journal-next.tmp       the next segment, prepared in advance: a file of zeros
@@ -77,8 +77,6 @@
 //!
 //! Segments are not reused. A damaged record is not repaired from a peer; the whole node is rebuilt
 //! instead. Nothing is compressed.
-//!
-#![doc = include_str!("../docs/formats.md")]
 
 mod append;
 mod compaction;

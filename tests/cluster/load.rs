@@ -48,15 +48,18 @@ struct Shared {
 struct Gaps {
     last_success: Option<Instant>,
     longest: Duration,
+    /// The longest time between two successes of the same writer.
+    longest_wait: Duration,
 }
 
 impl Shared {
-    fn succeeded(&self) {
+    fn succeeded(&self, waited: Duration) {
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
         let mut gaps = self.gaps.lock().expect("no writer panics");
         let now = Instant::now();
         let last = gaps.last_success.replace(now).unwrap_or(now);
         gaps.longest = gaps.longest.max(now - last);
+        gaps.longest_wait = gaps.longest_wait.max(waited);
     }
 }
 
@@ -98,12 +101,14 @@ impl Load {
         for writer in self.writers {
             written.keys.extend(writer.join().expect("no writer panics"));
         }
+        written.longest_wait = self.shared.gaps.lock().expect("no writer panics").longest_wait;
         written
     }
 }
 
 fn write(mut user: User, prefix: &str, shared: &Shared) -> BTreeMap<String, Counts> {
     let mut all_counts = BTreeMap::new();
+    let mut waiting_since = Instant::now();
     for number in 0.. {
         let key = format!("{prefix}:{number}");
         let counts: &mut Counts = all_counts.entry(key.clone()).or_default();
@@ -115,7 +120,8 @@ fn write(mut user: User, prefix: &str, shared: &Shared) -> BTreeMap<String, Coun
             match user.set(&key, value(&key, counts.attempted)) {
                 Ok(_) => {
                     counts.acknowledged = counts.attempted;
-                    shared.succeeded();
+                    shared.succeeded(waiting_since.elapsed());
+                    waiting_since = Instant::now();
                 }
                 Err(Error::Unknown(_)) => break,
                 // The write had no effect, so the writer repeats it after a pause.
@@ -137,6 +143,8 @@ fn value(key: &str, count: u64) -> Bytes {
 /// The keys that a load has written.
 #[derive(Debug, Default)]
 pub struct Written {
+    /// The longest time that a writer has waited for a success, retries included.
+    pub longest_wait: Duration,
     keys: BTreeMap<String, Counts>,
 }
 

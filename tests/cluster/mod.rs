@@ -34,6 +34,9 @@ pub mod churn;
 pub mod disk;
 pub mod load;
 
+/// The program under test.
+pub const CACHED: &str = env!("CARGO_BIN_EXE_cached");
+
 /// Maximum time to wait for an event. In a working cluster it takes about a second.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -99,6 +102,8 @@ pub struct Node {
     pub peer_address: String,
     pub data_dir: PathBuf,
     log: PathBuf,
+    /// The program for the next start.
+    pub program: PathBuf,
     /// Further flags, besides the name, the addresses and the directory.
     pub flags: Vec<String>,
     /// The addresses for `--join`.
@@ -111,7 +116,7 @@ pub struct Node {
 impl Node {
     /// The command that starts the node.
     fn command(&self) -> Command {
-        let mut command = cached();
+        let mut command = command_for(&self.program);
         command.args(["--id", &self.name, "--listen", &self.address]);
         command.args(["--peer-listen", &self.peer_address]);
         command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
@@ -217,7 +222,11 @@ impl Node {
 
 /// The command `cached`, without the variables that are set for the tests.
 pub fn cached() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_cached"));
+    command_for(Path::new(CACHED))
+}
+
+fn command_for(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("CACHED_") {
             command.env_remove(name);
@@ -285,6 +294,7 @@ impl Cluster {
             name,
             flags: self.flags.clone(),
             join: Vec::new(),
+            program: CACHED.into(),
             disk: None,
             process: None,
         });

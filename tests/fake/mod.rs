@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use ::bytes::BytesMut;
+use raftcache::format::{Format, Program};
 use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::{Codec, Decoded};
@@ -167,6 +168,13 @@ impl Fake {
             (Request::Run { batch, session, .. }, _) => state.run(batch, session),
             (Request::OpenSession, _) => state.apply(Action::OpenSession),
             (Request::Ping, _) => Reply::Pong,
+            (Request::Version, _) => Reply::Version(Box::new(Version {
+                program: Program { version: "0.2.7".to_owned(), reads: Format::V2 },
+                format: Format::V1,
+            })),
+            (Request::Upgrade { .. }, _) => {
+                Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
+            }
             (Request::Members, _) => Reply::Members(state.members.clone()),
             (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
             (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {

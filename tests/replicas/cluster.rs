@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::files::Files;
+use crate::old_program::needs_format_2;
+use raftcache::format::Program;
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
@@ -66,6 +68,8 @@ pub struct Cluster {
     pub duplicates_messages: bool,
     /// How far the wall clock of each node is ahead.
     pub wall_ahead_ms: BTreeMap<NodeId, i64>,
+    /// The nodes that run version 0.1 from their next start on.
+    pub old: BTreeSet<NodeId>,
     last_number: u64,
 }
 
@@ -124,6 +128,7 @@ impl Cluster {
             silent_about_state: BTreeSet::new(),
             duplicates_messages: false,
             wall_ahead_ms: BTreeMap::new(),
+            old: BTreeSet::new(),
             last_number: 0,
         };
         set(&mut cluster);
@@ -152,6 +157,7 @@ impl Cluster {
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             memory: self.memory,
+            program: self.program_of(id(number)),
             ..Config::new(format!("node{number}"), 0)
         };
         let last = journal.snapshot.as_ref().map(|meta| meta.last);
@@ -170,6 +176,15 @@ impl Cluster {
             room_bytes: u64::MAX,
         };
         self.nodes.insert(id(number), node);
+        let others: Vec<_> = self.nodes.keys().copied().filter(|&it| it != id(number)).collect();
+        for other in others {
+            self.input(other, Input::PeerConnected(id(number), self.program_of(id(number))));
+            self.input(id(number), Input::PeerConnected(other, self.program_of(other)));
+        }
+    }
+
+    fn program_of(&self, node: NodeId) -> Program {
+        if self.old.contains(&node) { Program::first() } else { Program::current() }
     }
 
     /// Starts a node that is no member yet, and that probes find at `peerN`.
@@ -177,7 +192,15 @@ impl Cluster {
         self.start(number, Recovered::default());
         let Member { name, peer_address, client_address, .. } = member(number);
         let (rebuild, member) = (false, false);
-        let peer = Peer { node: id(number), cluster: None, name, client_address, rebuild, member };
+        let peer = Peer {
+            node: id(number),
+            cluster: None,
+            name,
+            client_address,
+            rebuild,
+            member,
+            program: self.program_of(id(number)),
+        };
         self.nodes_by_address.insert(peer_address, peer);
     }
 
@@ -294,6 +317,7 @@ impl Cluster {
             let is_state = matches!(message, PeerMessage::State(_));
             let lost = self.cut_links.contains(&(from, to))
                 || !self.nodes.contains_key(&from)
+                || (self.old.contains(&to) && needs_format_2(&message))
                 || (is_state && self.silent_about_state.contains(&from))
                 || (self.loses_snapshot_messages && matches!(message, PeerMessage::Snapshot(_)));
             if let (false, Some(node)) = (lost, self.nodes.get_mut(&to)) {

@@ -13,13 +13,17 @@ mod files;
 mod full_disk;
 mod lease_reads;
 mod members;
+#[path = "../sim/old_program.rs"]
+mod old_program;
 mod order;
 mod pipelines;
 mod slow_links;
 mod turns;
+mod upgrade;
 
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};
+use raftcache::format::Program;
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
 use raftcache::raft::{ReadMode, Recovered};
 use raftcache::replica::{Input, Peer};
@@ -497,6 +501,7 @@ fn a_join_is_refused_if_no_node_or_the_wrong_one_is_at_the_address() {
         client_address: "client".to_owned(),
         rebuild,
         member: false,
+        program: Program::current(),
     };
     cluster.nodes_by_address.insert("other".into(), peer(8, "node8", Some(1234), false));
     let reply = cluster.call(leader, 1, join("node8", "other"));

@@ -1,5 +1,6 @@
 //! Members join and leave while nodes fail and clients write.
 
+use raftcache::format::Program;
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::replica::{Peer, Ticket};
 use raftcache::request::{ErrorKind, Reply, Request};
@@ -241,6 +242,7 @@ fn a_leader_keeps_its_address_if_it_finds_itself_at_a_loopback_address() {
     let name = format!("node{}", leader.0);
     let here = "127.0.0.1:4001".to_owned();
     let known = Peer {
+        program: Program::current(),
         node: leader,
         cluster: Some(CLUSTER),
         name: name.clone(),

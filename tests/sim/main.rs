@@ -14,6 +14,7 @@
 //!  faults     single faults                   operator    adds, removes and moves nodes
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
+//!  versions   old and new programs, upgrades  old_program what version 0.1 can't decode
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -34,10 +35,12 @@ mod logs;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
+mod old_program;
 mod operator;
 mod plan;
 mod scenarios;
 mod trace;
+mod versions;
 mod world;
 
 use std::collections::BTreeMap;
@@ -60,7 +63,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 56] = [
+const EVENT_KINDS: [&str; 59] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -76,6 +79,7 @@ const EVENT_KINDS: [&str; 56] = [
     "delayed answers",
     "disks damaged",
     "disks lost",
+    "downgrades",
     "elections with crashes",
     "elections",
     "full disks",
@@ -92,6 +96,7 @@ const EVENT_KINDS: [&str; 56] = [
     "nodes that joined",
     "nodes that left",
     "nodes that stopped themselves",
+    "old programs refused",
     "one-way cuts",
     "pauses",
     "promotions",
@@ -115,6 +120,7 @@ const EVENT_KINDS: [&str; 56] = [
     "torn writes",
     "truncations",
     "unknown outcomes",
+    "upgrades during faults",
     "wall clock jumps",
     "wrong states",
 ];
@@ -191,6 +197,7 @@ impl World {
         self.has_faults = true;
         self.after(1, Event::Fault);
         self.after(1, Event::Heal);
+        self.after(1, Event::RollOut);
         let end = self.now + FAULTS_US;
         self.run_until(end, |_| false);
         self.heal_all();
@@ -198,7 +205,11 @@ impl World {
         // the entries behind the snapshot that it receives are deleted too early. So the clients
         // pause.
         self.rest_all(true);
+        // A disk that has stalled, and a request of the operator, may need this long to finish.
+        self.run_until(self.now + 4 * SECOND, |_| false);
+        self.end_rollout();
         self.wait_for("a healthy cluster", TIMEOUT_US, Self::is_healthy);
+        self.finish_upgrade();
         self.rest_all(false);
         for _ in 0..2 * TIMEOUT_US / SECOND {
             self.wake_clients(SECOND);

@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
 use raftcache::replica::{self, Driver, Input, Now, Peer, Replica, SnapshotJob};
-use raftcache::storage::{self, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker};
+use raftcache::storage::{
+    self, Founding, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
+};
 use raftcache::wal::{self, Identity, Wal, WalError};
 
 use super::clock::Clock;
@@ -24,6 +27,8 @@ pub enum StateFault {
 /// A machine. Its disk and its clocks outlive the process of the node.
 pub struct Machine {
     pub name: String,
+    /// The program that is installed.
+    pub program: Program,
     pub disk: FaultyDisk,
     pub clock: Clock,
     pub process: Option<Process>,
@@ -60,6 +65,7 @@ impl Machine {
     pub fn new(name: String, clock: Clock) -> Self {
         Self {
             name,
+            program: Program::current(),
             disk: FaultyDisk::default(),
             clock,
             process: None,
@@ -144,6 +150,8 @@ pub struct Process {
     pub log_addresses: BTreeMap<NodeId, String>,
     pub heard_addresses: BTreeMap<NodeId, String>,
     pub probed_addresses: BTreeMap<NodeId, String>,
+    /// The last process of each node that has connected to this one, and the format that it reads.
+    pub connected: BTreeMap<NodeId, (u64, Format)>,
     pub pinned: Option<Index>,
     /// The process crashes at the next event of this kind.
     pub crash_point: Option<CrashPoint>,
@@ -177,7 +185,14 @@ pub fn boot(
             let cluster = machine.founder.then_some(fresh_cluster);
             let name = machine.name.clone();
             let (founder, has_journal) = (machine.founder, false);
-            let identity = Identity { node: fresh_node, cluster, founder, has_journal, name };
+            let identity = Identity {
+                node: fresh_node,
+                cluster,
+                founder,
+                has_journal,
+                name,
+                format: Format::V1,
+            };
             identity.save(&disk)?;
             identity
         }
@@ -185,14 +200,16 @@ pub fn boot(
     let (wal, recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
             let config = wal_config(plan, &identity, cluster);
-            let member = || Member {
+            let member = Member {
                 name: machine.name.clone(),
                 peer_address: machine.peer_address(),
                 client_address: machine.client_address(),
                 voter: true,
             };
+            let founding =
+                || Founding { member, format: machine.program.reads, secret: Secret(seed.into()) };
             let Opened { wal, recovered, fsm, newest_snapshot } =
-                storage::open(&disk, &mut identity, config, member)?;
+                storage::open(&disk, &mut identity, config, founding)?;
             (Some(wal), recovered, fsm, newest_snapshot)
         }
         None => (None, Recovered::default(), Fsm::new(Limits::default()), None),
@@ -208,6 +225,7 @@ pub fn boot(
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let config = replica::Config {
         cluster: identity.cluster,
+        program: machine.program.clone(),
         snapshot_log_bytes: plan.snapshot_log_bytes,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
@@ -229,6 +247,7 @@ pub fn boot(
         log_addresses: BTreeMap::new(),
         heard_addresses: BTreeMap::new(),
         probed_addresses: BTreeMap::new(),
+        connected: BTreeMap::new(),
         pinned: None,
         crash_point: None,
         reported_operations: disk.operations(),
@@ -301,13 +320,14 @@ impl Process {
     }
 
     /// What a probe of this node returns.
-    pub fn peer(&self, machine_rebuild: bool, client_address: String) -> Peer {
+    pub fn peer(&self, machine: &Machine) -> Peer {
         Peer {
             node: self.node(),
             cluster: self.identity.cluster,
             name: self.identity.name.clone(),
-            client_address,
-            rebuild: machine_rebuild,
+            client_address: machine.client_address(),
+            rebuild: machine.rebuild,
+            program: machine.program.clone(),
             member: self.raft().applied_membership().contains(self.node()),
         }
     }

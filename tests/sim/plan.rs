@@ -165,6 +165,8 @@ pub struct Plan {
     /// The shortest and the longest time of a sync.
     pub sync_us: (u64, u64),
     pub faults: Vec<Fault>,
+    /// Whether the cluster starts with version 0.1, and is upgraded while faults happen.
+    pub mixes_versions: bool,
     /// The longest time between two faults.
     pub fault_every_ms: u64,
     /// The longest time until faults are healed.
@@ -232,6 +234,7 @@ impl Plan {
         if faults.is_empty() {
             faults.push(Fault::Crash);
         }
+        let has_restarts = faults.iter().any(|fault| !NO_RESTARTS.contains(fault));
         Self {
             nodes: rng.random_range(3..=5),
             clients: rng.random_range(5..=10),
@@ -258,6 +261,7 @@ impl Plan {
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
+            mixes_versions: has_restarts && rng.random_bool(0.35),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::iter;
 
 use bytes::BytesMut;
+use raftcache::format::{Format, Program};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
@@ -22,10 +23,12 @@ use super::clock::{self, Clock};
 use super::faulty_disk::Crash;
 use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
+use super::old_program::needs_format_2;
 use super::operator::Operator;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::scenarios::Scenarios;
 use super::trace::Trace;
+use super::versions::Rollout;
 
 /// A time that no run reaches.
 const NEVER_US: u64 = 1 << 50;
@@ -122,6 +125,13 @@ pub enum Event {
     Fault,
     Heal,
     Operate,
+    /// The operator replaces a program, or asks for an upgrade.
+    RollOut,
+    /// The other nodes notice that this process is gone.
+    KeepAliveFailed {
+        node: NodeId,
+        epoch: u64,
+    },
 }
 
 /// A message on its way, as bytes.
@@ -131,6 +141,7 @@ pub struct Frame {
     /// The process that has sent it, and the identity and address that it gave.
     epoch: u64,
     sender: NodeId,
+    reads: Format,
     address: String,
     cluster: ClusterId,
     to: usize,
@@ -178,6 +189,7 @@ pub struct World {
     pub clients: Vec<Client>,
     pub invariants: Invariants,
     pub operator: Operator,
+    pub rollout: Rollout,
     pub scenarios: Scenarios,
     /// The pairs of machines between which messages are lost, as sender and receiver.
     pub blocked: BTreeSet<(usize, usize)>,
@@ -224,6 +236,7 @@ impl World {
             clients: Vec::new(),
             invariants: Invariants::default(),
             operator: Operator::default(),
+            rollout: Rollout::default(),
             scenarios: Scenarios::default(),
             blocked: BTreeSet::new(),
             severed: BTreeSet::new(),
@@ -239,6 +252,9 @@ impl World {
         for number in 0..world.plan.nodes {
             world.add_machine();
             world.machines[number].founder = number == 0;
+            if world.plan.mixes_versions {
+                world.machines[number].program = Program::first();
+            }
         }
         for number in 0..world.plan.clients {
             let client = Client::new(&mut world.rng, world.plan.padding_bytes);
@@ -332,6 +348,8 @@ impl World {
             Event::Fault => self.fault(),
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
+            Event::RollOut => self.roll_out(),
+            Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
         }
     }
 
@@ -346,10 +364,11 @@ impl World {
         let node = NodeId(self.rng.random());
         let cluster = ClusterId(self.rng.random());
         let seed = self.rng.random();
-        let machine = &mut self.machines[number];
-        if machine.process.is_some() || machine.retired {
+        if self.machines[number].process.is_some() || self.machines[number].retired {
             return;
         }
+        self.replace_refused_program(number);
+        let machine = &mut self.machines[number];
         let before = machine.disk.operations();
         match boot(machine, &self.plan, (node, cluster, seed), self.now) {
             Ok(mut process) => {
@@ -360,6 +379,7 @@ impl World {
                     process.reported_operations = before;
                 }
                 machine.process = Some(process);
+                self.check_start(number);
                 self.trace.record(self.now, "start", &[number as u64, epoch]);
                 self.invariants.started(number, &self.machines[number]);
                 if fragile {
@@ -429,6 +449,7 @@ impl World {
         self.trace.record(self.now, "crash", &[number as u64, at as u64]);
         self.trace.count("crashes");
         self.invariants.ended(number);
+        self.close_connections(number, process.node());
         for client in 0..self.clients.len() {
             if let Some(ticket) = self.clients[client].waits_for(number, process.epoch) {
                 let delay = self.within(self.plan.delay_us);
@@ -533,6 +554,7 @@ impl World {
     }
 
     fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects) {
+        self.check_formats(number, &effects);
         let fault = effects.fault.clone();
         let machine = &mut self.machines[number];
         machine.state_fault = match (machine.state_fault, &fault) {
@@ -749,6 +771,7 @@ impl World {
                 from,
                 epoch,
                 sender,
+                reads: self.machines[from].program.reads,
                 address: address.clone(),
                 cluster,
                 to: target,
@@ -780,7 +803,8 @@ impl World {
     }
 
     fn arrive(&mut self, frame: Frame) {
-        let Frame { from, epoch, sender, address, cluster, to, addressee, reaches, bytes } = frame;
+        let Frame { from, epoch, sender, reads, address, cluster, to, addressee, reaches, bytes } =
+            frame;
         let is_same = self.machines[from].epoch == epoch;
         if reaches.is_some_and(|reaches| !is_same || reaches != self.machines[to].epoch) {
             return;
@@ -789,6 +813,7 @@ impl World {
             return;
         }
         let disk = self.machines[to].disk.clone();
+        let is_old = self.machines[to].program.reads == Format::V1;
         let Some(process) = &mut self.machines[to].process else {
             return self.lose(from, epoch, addressee);
         };
@@ -809,7 +834,12 @@ impl World {
         let endpoints = Endpoints::new(cluster, sender, addressee);
         let mut bytes = BytesMut::from(&bytes[..]);
         match decode_frame(&endpoints, FRAME_BYTES, &mut bytes) {
+            Ok(Some(message)) if is_old && needs_format_2(&message) => {
+                self.trace.count("messages too new for their receiver");
+                self.lose(from, epoch, addressee);
+            }
             Ok(Some(message)) => {
+                process.note_connection(sender, epoch, reads);
                 process.heard_addresses.insert(sender, address);
                 self.input(to, Input::Peer { from: sender, message });
             }
@@ -829,7 +859,7 @@ impl World {
         let found = there.and_then(|there| {
             let machine = &self.machines[there];
             let process = machine.process.as_ref()?;
-            Some(process.peer(machine.rebuild, machine.client_address()))
+            Some(process.peer(machine))
         });
         let Some(process) = self.process(number, epoch) else { return };
         if let Some(peer) = &found

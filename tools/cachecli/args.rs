@@ -219,6 +219,12 @@ pub enum Command {
         /// The next leader. By default it is the voter whose log is most complete
         to: Option<String>,
     },
+    /// Raise the cluster format once all nodes run the new version. This can't be undone
+    Upgrade {
+        /// Tell whether the upgrade is possible, and change nothing
+        #[arg(long)]
+        check: bool,
+    },
     /// Measure throughput and latency, and verify the values that are read
     Bench(Bench),
 }

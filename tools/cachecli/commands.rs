@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Command, Options, Output};
 use crate::output::{self, Shown, item_json};
-use crate::{bench, diagnosis, load, seed, status};
+use crate::{bench, diagnosis, load, seed, status, upgrade};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -162,6 +162,7 @@ impl Session {
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
             Command::Status => status::show(self).await,
+            Command::Upgrade { check } => upgrade::run(self, check).await,
             Command::Members => status::members(self).await,
             Command::Join { name, peer_address } => {
                 self.client.join(name.clone(), peer_address).await?;

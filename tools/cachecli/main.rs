@@ -14,6 +14,7 @@ mod output;
 mod prompt;
 mod seed;
 mod status;
+mod upgrade;
 
 use std::process::ExitCode;
 

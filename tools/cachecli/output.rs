@@ -37,8 +37,7 @@ impl Shown {
 
     /// A table with a header. Raw output has tabs between the columns and no header.
     pub fn rows(header: &[&str], rows: &[Vec<String>], json: Value) -> Self {
-        let raw: String = rows.iter().map(|row| row.join("\t") + "\n").collect();
-        Self { table: columns(header, rows).into_bytes(), raw: raw.into_bytes(), json, exit: 0 }
+        Self { table: columns(header, rows).into_bytes(), raw: raw_rows(rows), json, exit: 0 }
     }
 
     /// Adds lines below the table. JSON and raw output don't have them.
@@ -71,6 +70,11 @@ impl Shown {
         });
         if written { self.exit.into() } else { NOT_WRITTEN.into() }
     }
+}
+
+/// A line for each row, with tabs between the columns.
+pub fn raw_rows(rows: &[Vec<String>]) -> Vec<u8> {
+    rows.iter().flat_map(|row| (row.join("\t") + "\n").into_bytes()).collect()
 }
 
 /// Writes to standard output, and returns whether that worked. Without this check, a full disk

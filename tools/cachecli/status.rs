@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::args::Output;
 use raftcache::client::Error;
-use raftcache::request::{MemberInfo, Status};
+use raftcache::request::{MemberInfo, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::commands::{Outcome, Session, client_of};
-use crate::output::{Shown, size};
+use crate::output::{Shown, raw_rows, size};
+use crate::upgrade::version_at;
 
 /// How long to wait for a node's status. A healthy node answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -21,10 +23,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
 
-/// A member, and the status that it reported.
+/// A member, and the status and version that it reported.
 pub struct Node {
     pub member: MemberInfo,
     pub status: Result<Status, Error>,
+    pub version: Option<Version>,
 }
 
 impl Node {
@@ -55,8 +58,10 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     let mut asked = JoinSet::new();
     for member in members {
         asked.spawn(async move {
-            let status = client_of(&[&member.client_address], timeout).status().await;
-            Node { member, status }
+            let mut client = client_of(&[&member.client_address], timeout);
+            let (status, version) =
+                tokio::join!(client.status(), version_at(&member.client_address, timeout));
+            Node { member, status, version }
         });
     }
     let mut nodes = asked.join_all().await;
@@ -73,7 +78,27 @@ pub async fn show(session: &mut Session) -> Outcome {
     let rows: Vec<_> = nodes.iter().map(|node| row(node, lag(node))).collect();
     let json: Vec<_> = nodes.iter().map(|node| node_json(node, lag(node))).collect();
     let warnings: String = nodes.iter().map(|node| warnings(node, home)).collect();
-    Ok(Shown::rows(&HEADER, &rows, json.into()).with_note(&warnings))
+    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&warnings))
+}
+
+/// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get
+/// these columns, because scripts may rely on the last one.
+fn with_versions(
+    nodes: &[Node],
+    header: &[&str],
+    mut rows: Vec<Vec<String>>,
+    mut json: Vec<Value>,
+) -> Shown {
+    let raw = raw_rows(&rows);
+    for ((node, row), json) in nodes.iter().zip(&mut rows).zip(&mut json) {
+        let version = node.version.as_ref();
+        row.push(version.map_or("-".to_owned(), |it| it.program.version.clone()));
+        row.push(version.map_or("-".to_owned(), |it| it.format.0.to_string()));
+        json["version"] = json!(version.map(|it| &it.program.version));
+        json["max_format"] = json!(version.map(|it| it.program.reads.0));
+        json["cluster_format"] = json!(version.map(|it| it.format.0));
+    }
+    Shown::rows(&[header, &["version", "format"]].concat(), &rows, json.into()).with_raw(raw)
 }
 
 /// Returns the warnings that a node reports, and one if it belongs to another cluster.
@@ -151,7 +176,7 @@ fn member_json(member: &MemberInfo) -> Value {
 
 /// `members`
 pub async fn members(session: &mut Session) -> Outcome {
-    let members = session.client.members().await?;
+    const HEADER: [&str; 5] = ["id", "client", "peer", "part", "leads"];
     let row = |member: &MemberInfo| {
         let part = if member.voter { "voter" } else { "learner" };
         let leads = if member.leader { "leader" } else { "" };
@@ -163,7 +188,14 @@ pub async fn members(session: &mut Session) -> Outcome {
             leads.to_owned(),
         ]
     };
-    let rows: Vec<_> = members.iter().map(row).collect();
-    let json: Vec<_> = members.iter().map(member_json).collect();
-    Ok(Shown::rows(&["id", "client", "peer", "part", "leads"], &rows, json.into()))
+    // Raw output has no versions, so it need not wait for a member that doesn't answer.
+    if session.options.output == Output::Raw {
+        let rows: Vec<_> = session.client.members().await?.iter().map(row).collect();
+        return Ok(Shown::rows(&HEADER, &rows, Value::Null));
+    }
+    let nodes = ask_all(session).await?;
+    let members = || nodes.iter().map(|node| &node.member);
+    let rows: Vec<_> = members().map(row).collect();
+    let json: Vec<_> = members().map(member_json).collect();
+    Ok(with_versions(&nodes, &HEADER, rows, json))
 }

@@ -4,6 +4,7 @@
 
 mod conditions;
 mod edit;
+mod formats;
 mod memory;
 mod oracle;
 mod random;

@@ -95,6 +95,11 @@ impl Writer<'_> {
                 frame.name(to.as_deref().unwrap_or_default())
             }),
             Request::Status => self.frame(&[op::EXTENDED, op::STATUS], |_| Ok(())),
+            Request::Version => self.frame(&[op::EXTENDED, op::VERSION], |_| Ok(())),
+            Request::Upgrade { check } => self.frame(&[op::EXTENDED, op::UPGRADE], |frame| {
+                frame.output.put_u8((*check).into());
+                Ok(())
+            }),
             Request::AwaitDurable { .. } | Request::Usage(_) => Err(ProtocolError::Unspoken),
         }
     }

@@ -1,4 +1,4 @@
-//! The payloads of MEMBERS and STATUS, which the reference draws.
+//! The payloads of MEMBERS, STATUS and VERSION, which the reference draws.
 //!
 //! Later versions may append fields, so a reader skips what follows those that it knows. They change
 //! the version byte only if a field gets another meaning.
@@ -6,7 +6,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::request::{MemberInfo, RoleName, Status};
+use crate::format::{Format, Program};
+use crate::request::{MemberInfo, RoleName, Status, Version};
 
 const VERSION: u8 = 1;
 const VOTER: u8 = 1;
@@ -127,6 +128,16 @@ pub(super) fn status(payload: Bytes) -> Result<Status, Malformed> {
         members: members(reader.bytes()?)?,
         warnings: strings(&mut reader)?,
     })
+}
+
+pub(super) fn put_version(output: &mut BytesMut, version: &Version) {
+    output.put_slice(&[VERSION, version.format.0]);
+    version.program.encode(output);
+}
+
+pub(super) fn version(payload: Bytes) -> Result<Version, Malformed> {
+    let mut reader = versioned(payload)?;
+    Ok(Version { format: Format(reader.u8()?), program: Program::decode(&mut reader)? })
 }
 
 fn strings(reader: &mut Reader) -> Result<Vec<String>, Malformed> {

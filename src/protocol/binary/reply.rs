@@ -7,9 +7,10 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{info, status};
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::Format;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{
-    Answer, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl,
+    Answer, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl, Upgrade,
 };
 
 /// The reply to TTL for a key without a deadline.
@@ -54,6 +55,10 @@ pub(super) fn encode_one(reply: &Reply, output: &mut BytesMut) {
             put_reply(output, status::OK, |output| info::put_members(output, members));
         }
         Reply::Status(of) => put_reply(output, status::OK, |output| info::put_status(output, of)),
+        Reply::Version(of) => put_reply(output, status::OK, |output| info::put_version(output, of)),
+        Reply::Upgrade(Upgrade { from, to }) => {
+            put_reply(output, status::OK, |output| output.put_slice(&[from.0, to.0]));
+        }
         Reply::Error(kind, message) => put_error(output, *kind, message),
     }
 }
@@ -187,6 +192,10 @@ pub enum Awaited {
     Members,
     /// STATUS.
     Status,
+    /// The version of a node.
+    Version,
+    /// The result of an upgrade.
+    Upgrade,
     /// A single command.
     One(Form),
     /// MGET, MSET or BATCH, with one form for each command.
@@ -234,6 +243,8 @@ impl Awaited {
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => Self::Done,
             Request::Members => Self::Members,
             Request::Status => Self::Status,
+            Request::Version => Self::Version,
+            Request::Upgrade { .. } => Self::Upgrade,
             Request::AwaitDurable { .. } | Request::Usage(_) => Self::List(vec![Form::Integer; 2]),
         }
     }
@@ -295,6 +306,12 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
         (status::OK, Awaited::Members) => return Ok(Reply::Members(info::members(payload)?)),
         (status::OK, Awaited::Status) => {
             return Ok(Reply::Status(Box::new(info::status(payload)?)));
+        }
+        (status::OK, Awaited::Version) => {
+            return Ok(Reply::Version(info::version(payload)?.into()));
+        }
+        (status::OK, Awaited::Upgrade) => {
+            Reply::Upgrade(Upgrade { from: Format(reader.u8()?), to: Format(reader.u8()?) })
         }
         (status::OK, Awaited::List(forms)) => Reply::Answers(list(forms, &mut reader)?),
         (status::OK, _) => return Err(Malformed("a reply to another request")),

@@ -404,7 +404,7 @@ fn unknown_opcodes_end_the_connection() {
         assert_eq!(decode_error(&hex(&[opcode])), ProtocolError::UnknownOpcode(opcode));
     }
     assert_eq!(decode_error("1f00"), ProtocolError::UnknownOpcode(0));
-    assert_eq!(decode_error("1f08"), ProtocolError::UnknownOpcode(8));
+    assert_eq!(decode_error("1f0a"), ProtocolError::UnknownOpcode(10));
     // A batch can't contain an MGET, and a stamped request can't contain another.
     assert_eq!(
         decode_error("1e 0b000000 00 00000000 01000000 1a 00"),
@@ -758,5 +758,38 @@ fn print_golden() {
         let mut output = BytesMut::new();
         formats_of(name).0.write(&reply, &Limits::default(), &mut output);
         println!("reply | {name} | {} |", hex(&output));
+    }
+}
+
+#[test]
+fn version_and_upgrade_have_the_bytes_of_the_reference() {
+    use crate::format::{Format, Program};
+    use crate::request::{Upgrade, Version};
+    let program = Program { version: "0.2.0".to_owned(), reads: Format::V2 };
+    let version = Reply::Version(Box::new(Version { program, format: Format::V1 }));
+    let upgrade = Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 });
+    let table: [(_, &[u8], _, &[u8]); 2] = [
+        (
+            Request::Version,
+            b"\x1f\x08\0\0\0\0",
+            version,
+            b"\x01\x0c\0\0\0\x01\x01\x02\x05\0\0\x000.2.0",
+        ),
+        (
+            Request::Upgrade { check: true },
+            b"\x1f\x09\x01\0\0\0\x01",
+            upgrade,
+            b"\x01\x02\0\0\0\x01\x02",
+        ),
+    ];
+    for (request, request_bytes, reply, reply_bytes) in table {
+        let (mut codec, limits, mut bytes) =
+            (BinaryCodec::default(), Limits::default(), BytesMut::new());
+        let awaited = encode_request(&request, &limits, &mut bytes).unwrap();
+        assert_eq!(bytes, request_bytes);
+        assert_eq!(codec.decode(&mut bytes), Ok(Some(Decoded::Request(request))));
+        codec.encode(&reply, &mut bytes);
+        assert_eq!(bytes, reply_bytes);
+        assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
     }
 }

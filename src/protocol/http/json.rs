@@ -7,6 +7,7 @@ use serde::Deserializer as _;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
+use crate::format::{Format, VERSION};
 use crate::request::{MemberInfo, RoleName, Status};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
@@ -56,7 +57,7 @@ pub fn pair(key: &str, value: &str) -> Value {
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.
-pub fn status(status: &Status) -> Value {
+pub fn status(status: &Status, format: Format) -> Value {
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
@@ -72,6 +73,9 @@ pub fn status(status: &Status) -> Value {
         "warnings": warnings,
         "cluster": format!("{:032x}", status.cluster),
         "node": format!("{:032x}", status.node),
+        "version": VERSION,
+        "max_format": Format::NEWEST.0,
+        "cluster_format": format.0,
         "term": status.term,
         "last_index": status.last,
         "durable_index": status.durable,

@@ -56,7 +56,9 @@ impl ReplyFormat {
             (Self::Ready, Reply::Error(_, why)) => Response::unavailable(why),
             (_, Reply::Error(kind, why)) => error_response(*kind, why),
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
-            (Self::Status, Reply::Status(status)) => Response::json(200, &json::status(status)),
+            (Self::Status, Reply::Status(status)) => {
+                Response::json(200, &json::status(status, node_context.node_info().format))
+            }
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status), *is_open_metrics)
             }

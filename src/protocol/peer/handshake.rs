@@ -6,6 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{LinkClass, PeerError, VERSION};
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::{Format, Program};
 use crate::raft::{ClusterId, Membership, NodeId};
 use crate::replica::Peer;
 
@@ -15,7 +16,7 @@ const WELCOME: &[u8; 8] = b"RAFTHERE";
 /// Size of magic, version, length and checksum.
 const HEAD_BYTES: usize = 8 + 2 + 2 + 4;
 
-/// The largest body of a hello or a welcome. A hello has three texts and five numbers.
+/// The largest body of a hello or a welcome. A hello has four texts and six numbers.
 const BODY_LIMIT_BYTES: usize = 1024;
 
 const HAS_CLUSTER: u8 = 1;
@@ -56,12 +57,13 @@ impl Hello {
         put_bytes(&mut body, self.sender.name.as_bytes());
         put_bytes(&mut body, self.sender.client_address.as_bytes());
         put_bytes(&mut body, self.peer_address.as_bytes());
-        with_header(HELLO, &body)
+        let version = put_program(&mut body, &self.sender.program);
+        with_header(HELLO, version, &body)
     }
 
     /// Takes a hello off the front of `input`, or returns `None` while it is incomplete.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, PeerError> {
-        let Some(body) = take_body(HELLO, input)? else { return Ok(None) };
+        let Some((version, body)) = take_body(HELLO, input)? else { return Ok(None) };
         let mut reader = Reader::new(body);
         let class = match reader.u8()? {
             0 => LinkClass::Urgent,
@@ -75,9 +77,10 @@ impl Hello {
         let to = options.if_set(HAS_ADDRESSEE, NodeId(reader.u128()?));
         let (name, client_address) = (text(&mut reader)?, text(&mut reader)?);
         let peer_address = text(&mut reader)?;
+        let program = decode_program(version, &mut reader)?;
         reader.finish()?;
         let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-        let sender = Peer { node, cluster, name, client_address, rebuild, member };
+        let sender = Peer { node, cluster, name, client_address, rebuild, member, program };
         Ok(Some(Self { class, sender, peer_address, to }))
     }
 }
@@ -123,7 +126,7 @@ impl fmt::Display for Refusal {
 impl Welcome {
     /// Encodes the answer as the [module](super) draws it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut body = Vec::new();
+        let (mut body, mut version) = (Vec::new(), 1);
         match self {
             Self::Accepted(peer) => {
                 body.put_slice(&[0, options(peer)]);
@@ -131,6 +134,7 @@ impl Welcome {
                 body.put_u128_le(peer.node.0);
                 put_bytes(&mut body, peer.name.as_bytes());
                 put_bytes(&mut body, peer.client_address.as_bytes());
+                version = put_program(&mut body, &peer.program);
             }
             Self::Refused(Refusal::ForeignCluster(theirs)) => {
                 body.put_u8(1);
@@ -144,15 +148,15 @@ impl Welcome {
             Self::Refused(Refusal::TooMany) => body.put_u8(4),
             Self::Refused(Refusal::NoCluster) => body.put_u8(5),
         }
-        with_header(WELCOME, &body)
+        with_header(WELCOME, version, &body)
     }
 
     /// Takes an answer off the front of `input`, or returns `None` while it is incomplete.
     pub fn decode(input: &mut BytesMut) -> Result<Option<Self>, PeerError> {
-        let Some(body) = take_body(WELCOME, input)? else { return Ok(None) };
+        let Some((version, body)) = take_body(WELCOME, input)? else { return Ok(None) };
         let mut reader = Reader::new(body);
         let welcome = match reader.u8()? {
-            0 => Self::Accepted(decode_peer(&mut reader)?),
+            0 => Self::Accepted(decode_peer(version, &mut reader)?),
             1 => Self::Refused(Refusal::ForeignCluster(ClusterId(reader.u128()?))),
             2 => Self::Refused(Refusal::WrongAddressee(NodeId(reader.u128()?))),
             3 => Self::Refused(Refusal::UnknownVersion),
@@ -165,13 +169,27 @@ impl Welcome {
     }
 }
 
-fn decode_peer(reader: &mut Reader) -> Result<Peer, Malformed> {
+/// Appends the program, unless it is the first release. Returns the version of the handshake.
+fn put_program(body: &mut Vec<u8>, program: &Program) -> u16 {
+    if program.reads == Format::V1 {
+        return 1;
+    }
+    program.encode(body);
+    VERSION
+}
+
+fn decode_program(version: u16, reader: &mut Reader) -> Result<Program, Malformed> {
+    if version == 1 { Ok(Program::first()) } else { Program::decode(reader) }
+}
+
+fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
     let options = Options::decode(reader, PEER_OPTIONS)?;
     let cluster = options.if_set(HAS_CLUSTER, ClusterId(reader.u128()?));
     let node = NodeId(reader.u128()?);
     let (name, client_address) = (text(reader)?, text(reader)?);
     let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-    Ok(Peer { node, cluster, name, client_address, rebuild, member })
+    let program = decode_program(version, reader)?;
+    Ok(Peer { node, cluster, name, client_address, rebuild, member, program })
 }
 
 fn options(peer: &Peer) -> u8 {
@@ -211,23 +229,23 @@ fn text(reader: &mut Reader) -> Result<String, Malformed> {
     Ok(text)
 }
 
-fn with_header(magic: &[u8; 8], body: &[u8]) -> Vec<u8> {
+fn with_header(magic: &[u8; 8], version: u16, body: &[u8]) -> Vec<u8> {
     assert!(
         body.len() <= BODY_LIMIT_BYTES,
         "names and addresses are limited when a node reads them"
     );
     let mut bytes = Vec::with_capacity(HEAD_BYTES + body.len());
     bytes.put_slice(magic);
-    bytes.put_u16_le(VERSION);
+    bytes.put_u16_le(version);
     bytes.put_u16_le(body.len() as u16);
     bytes.put_u32_le(crc32fast::hash(body));
     bytes.put_slice(body);
     bytes
 }
 
-/// Takes a handshake message off the front of `input` and returns its body. A sender that isn't a
-/// node is recognised by its first wrong byte.
-fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<Bytes>, PeerError> {
+/// Takes a handshake message off the front of `input` and returns its version and its body. A
+/// sender that isn't a node is recognised by its first wrong byte.
+fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<(u16, Bytes)>, PeerError> {
     let opening = &input[..input.len().min(magic.len())];
     if !magic.starts_with(opening) {
         return Err(PeerError::NotAPeer);
@@ -237,7 +255,7 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<Bytes>, Pee
     }
     let mut head = &input[magic.len()..HEAD_BYTES];
     let (version, length, crc) = (head.get_u16_le(), head.get_u16_le() as usize, head.get_u32_le());
-    if version != VERSION {
+    if !(1..=VERSION).contains(&version) {
         return Err(PeerError::OtherVersion(version));
     }
     if length > BODY_LIMIT_BYTES {
@@ -247,5 +265,5 @@ fn take_body(magic: &[u8; 8], input: &mut BytesMut) -> Result<Option<Bytes>, Pee
         return Ok(None);
     }
     let body = input.split_to(HEAD_BYTES + length).freeze().split_off(HEAD_BYTES);
-    if crc32fast::hash(&body) != crc { Err(PeerError::Checksum) } else { Ok(Some(body)) }
+    if crc32fast::hash(&body) != crc { Err(PeerError::Checksum) } else { Ok(Some((version, body))) }
 }

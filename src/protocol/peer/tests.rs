@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::*;
+use crate::format::{Format, Program};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
@@ -33,6 +34,7 @@ fn peer(cluster: Option<u128>) -> Peer {
         client_address: "a:3001".into(),
         rebuild: cluster.is_none(),
         member: false,
+        program: Program::first(),
     }
 }
 
@@ -195,6 +197,25 @@ fn the_bytes_of_handshakes_and_frames_do_not_change() {
 }
 
 #[test]
+fn the_second_version_of_the_handshake_ends_with_the_program() {
+    let with_version = |version: &str| {
+        let mut hello = hello(Some(TO));
+        hello.sender.program = Program { version: version.to_owned(), reads: Format(7) };
+        hello
+    };
+    let decode = |hello: &Hello| Hello::decode(&mut BytesMut::from(&hello.encode()[..]));
+    let (old, new) = (hello(Some(TO)), with_version("1.5"));
+    assert_eq!(new.encode()[8..10], [2, 0]);
+    assert_eq!(new.encode()[16..], [&old.encode()[16..], b"\x07\x03\0\0\x001.5"].concat());
+    assert_eq!(decode(&new), Ok(Some(new.clone())), "a later format uses the same handshake");
+    let welcome = Welcome::Accepted(new.sender);
+    assert_eq!(Welcome::decode(&mut BytesMut::from(&welcome.encode()[..])), Ok(Some(welcome)));
+    for invalid in ["1\nforged line", &"1".repeat(65)] {
+        assert!(decode(&with_version(invalid)).is_err(), "{invalid}");
+    }
+}
+
+#[test]
 fn a_handshake_arrives_byte_by_byte() {
     let mut of_member = hello(Some(TO));
     of_member.sender.member = true;
@@ -229,7 +250,7 @@ fn other_protocols_and_versions_are_recognised() {
         bytes[at] = byte;
         decode(&bytes)
     };
-    assert_eq!(with(8, 2), Err(PeerError::OtherVersion(2)));
+    assert_eq!(with(8, 3), Err(PeerError::OtherVersion(3)));
     assert!(matches!(with(11, 0xff), Err(PeerError::OverLimit { .. })));
     for (at, byte) in good.iter().enumerate().skip(12) {
         assert_eq!(with(at, byte ^ 1), Err(PeerError::Checksum), "byte {at}");

@@ -4,7 +4,8 @@ use bytes::BufMut;
 
 use super::{decode_list, decode_nested_lists};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum};
-use crate::request::{Answer, ErrorKind, Failure, Item, Reply, Ttl};
+use crate::format::Format;
+use crate::request::{Answer, ErrorKind, Failure, Item, Reply, Ttl, Upgrade};
 
 /// Appends a reply.
 pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
@@ -20,8 +21,9 @@ pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
             buffer.put_u8(4);
             buffer.put_u64_le(*session);
         }
+        Reply::Upgrade(Upgrade { from, to }) => buffer.put_slice(&[8, from.0, to.0]),
         // Every node answers these requests itself, so such a reply is never sent to another node.
-        Reply::Members(_) | Reply::Status(_) => {
+        Reply::Members(_) | Reply::Status(_) | Reply::Version(_) => {
             let why = "every node answers that itself".to_owned();
             encode_reply(buffer, &Reply::Error(ErrorKind::Invalid, why));
         }
@@ -43,6 +45,7 @@ pub fn decode_reply(reader: &mut Reader) -> Result<Reply, Malformed> {
         4 => Reply::SessionOpened { session: reader.u64()? },
         5 | 6 => return Err(Malformed("a reply that is not sent between nodes")),
         7 => Reply::Error(ErrorKind::decode(reader)?, reader.string()?),
+        8 => Reply::Upgrade(Upgrade { from: Format(reader.u8()?), to: Format(reader.u8()?) }),
         _ => return Err(Malformed("unknown kind of reply")),
     })
 }

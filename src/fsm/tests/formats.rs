@@ -1,0 +1,77 @@
+//! What format 2 changes: the secret, the head of a snapshot, and the replies that sessions keep.
+
+use super::*;
+
+fn node_of(format: Format, secret: Option<u128>) -> Node {
+    let mut node = Node::new();
+    node.fsm.apply_format(1, format, secret.map(Secret));
+    node
+}
+
+/// Nodes of different versions compare these hashes, so they must never change.
+#[test]
+fn format_and_secret_are_in_the_state_hash_and_in_snapshots() {
+    let clusters =
+        [(Format::V1, None), (Format::V2, None), (Format::V2, Some(1)), (Format::V2, Some(2))];
+    let hashes = clusters.map(|(format, secret)| {
+        let mut node = node_of(format, secret);
+        for i in 0..200 {
+            node.run(1, set(&format!("{{tag}}{i}"), "value", Expiry::AfterMs(5)));
+        }
+        let (head, mut pieces) = (node.fsm.begin_snapshot(), Vec::new());
+        while let SnapshotProgress::Piece(piece) = node.fsm.next_snapshot_piece(50) {
+            let mut bytes = Vec::new();
+            piece.encode(&mut bytes);
+            pieces.push(bytes.into());
+        }
+        let mut restored =
+            Node { fsm: restore(&head, pieces, Limits::default()).unwrap(), log: Vec::new() };
+        assert_eq!(restored.fsm.format(), format);
+        // The secret decides which of the expired keys are removed first.
+        node.tick(10);
+        restored.tick(10);
+        assert_eq!(restored.fsm.contents_hash(), node.fsm.contents_hash());
+        format!("{:016x}", node.fsm.contents_hash())
+    });
+    assert_eq!(
+        hashes,
+        ["b3d1aa4b7cf59d88", "363e9d1b9c5bf6e5", "6ed10402bed5e1d0", "175540e66c11f69a"]
+    );
+}
+
+#[test]
+fn a_secret_that_comes_too_late_hides_no_key() {
+    let mut node = Node::new();
+    node.run(1, set("a", "1", Expiry::Never));
+    node.fsm.apply_format(2, Format::V2, Some(Secret(1)));
+    assert_eq!(node.value("a").unwrap(), "1");
+}
+
+/// Executes writes of one session whose replies have values of these sizes. Returns the sizes of
+/// those whose reply is still known afterwards.
+fn kept_replies(format: Format, sizes: &[usize]) -> Vec<usize> {
+    let mut node = node_of(format, None);
+    let session = node.open(1);
+    let writes = || (1..).zip(sizes.iter().copied());
+    for (sequence, size) in writes() {
+        node.run(1, set("k", &"v".repeat(size), Expiry::Never));
+        node.retry(1, session, sequence, Command::Get(key("k")));
+        assert!(node.fsm.sessions_bytes() <= SessionLimits::FORMAT.replies_bytes);
+    }
+    let mut is_kept = |sequence| {
+        matches!(node.retry(1, session, sequence, Command::Get(key("k"))), Reply::Answers(_))
+    };
+    writes().filter(|&(sequence, _)| is_kept(sequence)).map(|(_, size)| size).collect()
+}
+
+#[test]
+fn a_large_reply_displaces_small_ones_only_in_format_1() {
+    let two_large = [1, 2, 150_000, 3, 160_000];
+    assert_eq!(kept_replies(Format::V1, &two_large), [3, 160_000]);
+    assert_eq!(kept_replies(Format::V2, &two_large), [1, 2, 3, 160_000]);
+    let one_too_large = [1, 5000, 2, (256 << 10) - 100];
+    assert_eq!(kept_replies(Format::V1, &one_too_large), [0; 0]);
+    assert_eq!(kept_replies(Format::V2, &one_too_large), [1, 5000, 2]);
+    let many_small = [&[200_000][..], &[100; 1023]].concat();
+    assert_eq!(kept_replies(Format::V2, &many_small), [100; 1023]);
+}

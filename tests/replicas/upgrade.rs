@@ -1,0 +1,189 @@
+//! Clusters of two versions, and raising their format. All of them start with format 1.
+
+use raftcache::format::Format;
+use raftcache::raft::{Entry, EntryId, NodeId, Payload};
+use raftcache::replica::Input;
+use raftcache::request::{ErrorKind, Reply, Request, Upgrade};
+
+use crate::cluster::{Cluster, id, remaining_node};
+use crate::{error, get, is_stored, members, set, value};
+
+const UPGRADE: Request = Request::Upgrade { check: false };
+const CHECK: Request = Request::Upgrade { check: true };
+const RAISED: Reply = Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 });
+
+/// Three nodes that could be upgraded: the leader, and both followers.
+fn three() -> (Cluster, [NodeId; 3]) {
+    let mut cluster = Cluster::new(3);
+    assert_eq!(cluster.call(cluster.follower(), 1, CHECK), RAISED);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    (cluster, [leader, follower, remaining_node(leader, follower)])
+}
+
+/// The formats of all running nodes, once they have heard of the last commit.
+fn formats(cluster: &mut Cluster) -> Vec<u8> {
+    cluster.run_ms(200);
+    cluster.nodes.values().map(|node| node.driver.replica().fsm().format().0).collect()
+}
+
+fn go_back(cluster: &mut Cluster, node: NodeId) {
+    cluster.old.insert(node);
+    cluster.restart(node);
+}
+
+fn join(number: u128) -> Request {
+    Request::Join { name: format!("node{number}"), peer_address: format!("peer{number}") }
+}
+
+#[track_caller]
+fn assert_refused(reply: Reply, part: &str) {
+    let (kind, reason) = error(&reply);
+    assert!(kind == ErrorKind::Refused && reason.contains(part), "no {part:?} in {reply:?}");
+}
+
+#[test]
+fn only_an_upgrade_raises_the_format_and_a_second_one_changes_nothing() {
+    let (mut cluster, [leader, follower, _]) = three();
+    assert_eq!(formats(&mut cluster), [1, 1, 1]);
+    let (first, second) = (cluster.send(leader, 1, UPGRADE), cluster.send(follower, 1, UPGRADE));
+    assert_eq!(cluster.wait_for(first), RAISED);
+    assert_eq!(
+        cluster.wait_for(second),
+        Reply::Upgrade(Upgrade { from: Format::V2, to: Format::V2 })
+    );
+    assert_eq!(formats(&mut cluster), [2, 2, 2]);
+}
+
+#[test]
+fn a_member_that_is_not_ready_blocks_the_upgrade_and_is_named() {
+    type Fault = fn(&mut Cluster, NodeId);
+    let faults: [(Fault, &str); 5] = [
+        (|cluster, node| cluster.stuck_disks.extend([node]), "lags behind"),
+        (go_back, "runs 0.1.0, which can't read format 2"),
+        (|cluster, node| drop(cluster.kill(node)), "doesn't respond"),
+        (
+            |cluster, node| cluster.input(cluster.leader().unwrap(), Input::PeerDisconnected(node)),
+            "doesn't respond",
+        ),
+        (|cluster, node| cluster.nodes.get_mut(&node).unwrap().set_room(1000), "has a full disk"),
+    ];
+    for (fault, reason) in faults {
+        let (mut cluster, [_, follower, victim]) = three();
+        fault(&mut cluster, victim);
+        cluster.run_ms(1000);
+        assert!(is_stored(&cluster.call(follower, 1, set("k", "v"))));
+        for request in [CHECK, UPGRADE] {
+            assert_refused(
+                cluster.call(follower, 1, request),
+                &format!("node{} {reason}", victim.0),
+            );
+        }
+        assert!(!formats(&mut cluster).contains(&2));
+    }
+}
+
+#[test]
+fn an_old_learner_blocks_the_upgrade() {
+    let (mut cluster, [leader, ..]) = three();
+    cluster.old.insert(id(4));
+    cluster.stuck_disks.insert(id(4));
+    cluster.start_newcomer(4);
+    assert_eq!(cluster.call(leader, 1, join(4)), Reply::Done);
+    cluster.run_ms(200);
+    assert_eq!(members(&mut cluster), "node1 node2 node3 node4+");
+    assert_refused(cluster.call(leader, 1, UPGRADE), "node4 runs 0.1.0");
+}
+
+#[test]
+fn an_upgrade_is_not_forwarded_to_an_old_leader() {
+    let (mut cluster, [leader, follower, old]) = three();
+    go_back(&mut cluster, old);
+    cluster.run_ms(500);
+    let name = format!("node{}", old.0);
+    assert_eq!(cluster.call(leader, 1, Request::Transfer { to: Some(name.clone()) }), Reply::Done);
+    assert_refused(cluster.call(follower, 1, UPGRADE), &format!("{name} runs 0.1.0"));
+}
+
+#[test]
+fn an_old_node_is_not_admitted_once_the_entry_is_in_the_log() {
+    let (mut cluster, nodes @ [leader, ..]) = three();
+    cluster.old.insert(id(4));
+    cluster.start_newcomer(4);
+    cluster.stuck_disks.extend(nodes);
+    let upgrade = cluster.send(leader, 1, UPGRADE);
+    assert_refused(cluster.call(leader, 2, join(4)), "node4 runs 0.1.0");
+    cluster.stuck_disks.clear();
+    assert_eq!(cluster.wait_for(upgrade), RAISED);
+    assert_refused(cluster.call(leader, 2, join(4)), "node4 runs 0.1.0");
+}
+
+#[test]
+fn a_member_that_goes_back_at_the_last_moment_is_left_out_until_it_is_new_again() {
+    let (mut cluster, [leader, _, late]) = three();
+    let upgrade = cluster.send(leader, 1, UPGRADE);
+    cluster.run_ms(1);
+    go_back(&mut cluster, late);
+    assert_eq!(cluster.wait_for(upgrade), RAISED);
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+    assert_eq!(error(&cluster.call(late, 1, set("k", "w"))).0, ErrorKind::NoLeader);
+    let Reply::Status(status) = cluster.call(leader, 1, Request::Status) else { panic!() };
+    assert!(status.warnings[0].starts_with(&format!("node{} runs 0.1.0", late.0)), "{status:?}");
+    cluster.old.clear();
+    cluster.restart(late);
+    assert_eq!(value(&cluster.call(late, 1, get("k"))).unwrap(), "v");
+}
+
+#[test]
+fn the_cluster_keeps_its_format_if_a_majority_goes_back_at_the_last_moment() {
+    let (mut cluster, [leader, second, third]) = three();
+    let upgrade = cluster.send(leader, 1, UPGRADE);
+    cluster.run_ms(1);
+    go_back(&mut cluster, second);
+    go_back(&mut cluster, third);
+    assert_eq!(error(&cluster.wait_for(upgrade)).0, ErrorKind::Unknown);
+    cluster.run_until("an old leader", |it| it.leader().is_some_and(|next| next != leader));
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+    assert_eq!(formats(&mut cluster), [1, 1, 1]);
+    assert_eq!(cluster.nodes[&leader].driver.replica().raft().format(), None);
+}
+
+/// The cluster gets the made-up format 0, for which even SET and GET are too new.
+#[test]
+fn a_command_of_a_higher_format_is_refused_until_the_upgrade() {
+    let (mut cluster, nodes) = three();
+    for node in nodes {
+        cluster.restart_with(node, |journal| {
+            let last = journal.entries.last().unwrap().id;
+            let payload = Payload::Format { format: Format(0), secret: None };
+            journal
+                .entries
+                .push(Entry { id: EntryId { index: last.index.next(), ..last }, payload });
+        });
+    }
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+    assert_eq!(formats(&mut cluster), [0, 0, 0]);
+    for node in nodes {
+        for request in [set("k", "v"), get("k")] {
+            assert_refused(cluster.call(node, 1, request), "`cachecli upgrade`");
+        }
+    }
+    assert!(matches!(cluster.call(cluster.leader().unwrap(), 1, UPGRADE), Reply::Upgrade(_)));
+    // This follower has yet to apply the entry again.
+    let follower = cluster.follower();
+    cluster.restart(follower);
+    cluster.run_ms(1);
+    assert!(is_stored(&cluster.call(follower, 1, set("k", "v"))));
+}
+
+/// Its journal would have to wait for space to mark the identity, and so would its votes.
+#[test]
+fn a_follower_whose_disk_has_just_filled_up_stores_the_entry_later() {
+    let (mut cluster, [leader, _, full]) = three();
+    let upgrade = cluster.send(leader, 1, UPGRADE);
+    cluster.nodes.get_mut(&full).unwrap().set_room(1000);
+    assert_eq!(cluster.wait_for(upgrade), RAISED);
+    assert_eq!(cluster.nodes[&full].driver.replica().raft().format(), None);
+    cluster.nodes.get_mut(&full).unwrap().set_room(u64::MAX);
+    cluster.run_ms(1000);
+    assert_eq!(formats(&mut cluster), [2, 2, 2]);
+}

@@ -1,0 +1,18 @@
+//! What version 0.1 can't decode. Simulated old nodes run today's code, so the network has to keep
+//! such messages from them.
+
+use raftcache::raft::{Envelope, Message};
+use raftcache::replica::PeerMessage;
+use raftcache::request::{Reply, Request};
+
+/// Whether version 0.1 would close the connection on which this message arrives.
+pub fn needs_format_2(message: &PeerMessage) -> bool {
+    match message {
+        PeerMessage::Raft {
+            envelope: Envelope { message: Message::Append(append), .. }, ..
+        } => append.entries.iter().any(|entry| entry.payload.format().is_some()),
+        PeerMessage::Forward(forward) => matches!(forward.request, Request::Upgrade { .. }),
+        PeerMessage::ForwardReply { answer, .. } => matches!(answer.reply, Reply::Upgrade(_)),
+        _ => false,
+    }
+}

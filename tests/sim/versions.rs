@@ -1,0 +1,173 @@
+//! Clusters of two versions. While faults happen, the operator replaces programs in both directions
+//! and asks for the upgrade, whether or not the cluster is ready for it.
+//!
+//! An old node runs today's code and names version 0.1. The checks here make sure that it never
+//! finds anything on its disk that the real one couldn't read; `tests/upgrade.rs` runs that one.
+
+use raftcache::format::{Format, Program};
+use raftcache::raft::NodeId;
+use raftcache::replica::{Effects, Input, SnapshotJob, Ticket};
+use raftcache::request::Request;
+use raftcache::wal::Identity;
+use rand::RngExt;
+
+use super::TIMEOUT_US;
+use super::faulty_disk::Crash;
+use super::node::Process;
+use super::operator::OPERATOR;
+use super::plan::{MS, SECOND};
+use super::world::{Event, World};
+
+/// How long a real node needs to notice that the other end of an idle connection is gone.
+const KEEPALIVE_US: u64 = 8 * SECOND;
+
+/// The progress of an upgrade.
+#[derive(Default)]
+pub struct Rollout {
+    /// Whether a leader has written the entry that raises the format.
+    is_proposed: bool,
+}
+
+impl Process {
+    /// Tells the replica about the program of a process when its first message arrives.
+    pub fn note_connection(&mut self, node: NodeId, epoch: u64, reads: Format) {
+        if self.connected.get(&node).is_none_or(|&(known, _)| known < epoch) {
+            self.connected.insert(node, (epoch, reads));
+            self.inbox.push(Input::PeerConnected(node, Program { reads, ..Program::current() }));
+        }
+    }
+}
+
+impl World {
+    /// Takes the operator's next step.
+    pub fn roll_out(&mut self) {
+        if !self.plan.mixes_versions || !self.has_faults {
+            return;
+        }
+        let next = self.within((MS, 3 * SECOND));
+        self.after(next, Event::RollOut);
+        let machine = self.rng.random_range(0..self.machines.len());
+        let old = self.machines.iter().position(|it| it.program == Program::first());
+        if self.rng.random_bool(0.5) {
+            self.ask_for_upgrade();
+        }
+        if self.rng.random_bool(0.2) {
+            self.trace.count("downgrades");
+            self.install(machine, Program::first());
+        } else if let Some(old) = old {
+            self.install(old, Program::current());
+        }
+    }
+
+    /// Restarts a machine with another program.
+    fn install(&mut self, machine: usize, program: Program) {
+        if self.machines[machine].program != program {
+            self.trace.record(self.now, "install", &[machine as u64, program.reads.0.into()]);
+            if self.crash(machine, Crash::Killed) {
+                let back = self.soon();
+                self.after(back, Event::Start { machine });
+            }
+            self.machines[machine].program = program;
+        }
+    }
+
+    fn install_everywhere(&mut self) {
+        (0..self.machines.len()).for_each(|machine| self.install(machine, Program::current()));
+    }
+
+    fn ask_for_upgrade(&mut self) {
+        let machine = self.rng.random_range(0..self.machines.len());
+        if self.machines[machine].program == Program::current() {
+            let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
+            let (epoch, request) =
+                (self.machines[machine].epoch, Box::new(Request::Upgrade { check: false }));
+            self.after(MS, Event::Request { machine, epoch, ticket, request });
+        }
+    }
+
+    /// Ends the rollout with the faults. A cluster that was not upgraded has to recover as it is.
+    pub fn end_rollout(&mut self) {
+        if self.rollout.is_proposed {
+            self.install_everywhere();
+        }
+    }
+
+    /// Upgrades a healthy cluster, which has to succeed.
+    pub fn finish_upgrade(&mut self) {
+        self.install_everywhere();
+        let is_upgraded = |world: &Self| {
+            let mut processes = world.machines.iter().filter_map(|it| it.process.as_ref());
+            world.is_healthy()
+                && processes.all(|it| it.driver.replica().fsm().format() == Format::NEWEST)
+        };
+        let until = self.now + TIMEOUT_US;
+        while !self.run_until(self.now + SECOND / 4, is_upgraded) {
+            assert!(self.now < until, "the upgrade doesn't succeed:\n{}", self.states());
+            self.ask_for_upgrade();
+        }
+    }
+
+    /// Ends the connections of a process that has crashed. If its machine went down without a word,
+    /// the other nodes notice that only by TCP keep-alive.
+    pub fn close_connections(&mut self, machine: usize, node: NodeId) {
+        let epoch = self.machines[machine].epoch;
+        if self.machines[machine].silent_up_to < epoch {
+            self.disconnect(node, epoch);
+        }
+        self.after(KEEPALIVE_US, Event::KeepAliveFailed { node, epoch });
+    }
+
+    /// Tells the nodes to which this process was connected that it no longer is.
+    pub fn disconnect(&mut self, node: NodeId, epoch: u64) {
+        for process in self.machines.iter_mut().filter_map(|it| it.process.as_mut()) {
+            if process.connected.get(&node).is_some_and(|&(known, _)| known == epoch) {
+                process.inbox.push(Input::PeerDisconnected(node));
+            }
+        }
+    }
+
+    /// Installs the new program on a machine whose disk refuses the old one.
+    pub fn replace_refused_program(&mut self, machine: usize) {
+        let machine = &mut self.machines[machine];
+        let is_marked = |identity: Identity| identity.format > Format::V1;
+        if machine.program == Program::first()
+            && Identity::load(&machine.disk).ok().flatten().is_some_and(is_marked)
+        {
+            assert!(self.rollout.is_proposed, "{} can't go back before the upgrade", machine.name);
+            self.trace.count("old programs refused");
+            machine.program = Program::current();
+        }
+    }
+
+    /// Checks that a node has found nothing on its disk that is newer than its identity says.
+    pub fn check_start(&self, machine: usize) {
+        let Some(process) = &self.machines[machine].process else { return };
+        let stored = process.raft().format().unwrap_or(process.driver.replica().fsm().format());
+        let Identity { name, format, .. } = &process.identity;
+        assert!(stored <= *format, "{name} has stored {stored}, but is marked with {format}");
+    }
+
+    /// Checks that a node writes nothing of the new format too early.
+    pub fn check_formats(&mut self, machine: usize, effects: &Effects) {
+        let process = self.machines[machine].process.as_ref();
+        let Some(process) = process.filter(|_| self.plan.mixes_versions) else { return };
+        for job in &effects.snapshots {
+            let is_new = matches!(job, SnapshotJob::Begin { head, .. } if head.format > Format::V1);
+            assert!(!is_new || self.rollout.is_proposed, "a new snapshot is written too early");
+        }
+        let mut entries = effects.write.iter().flat_map(|write| &write.entries);
+        let Some(format) = entries.find_map(|entry| entry.payload.format()) else { return };
+        if !process.leads() {
+            return;
+        }
+        for (node, member) in process.raft().applied_membership().iter() {
+            let has_agreed = node == process.node()
+                || process.connected.get(&node).is_some_and(|&(_, reads)| reads >= format);
+            assert!(has_agreed, "a new record is written before {} can read it", member.name);
+        }
+        self.rollout.is_proposed = true;
+        if self.has_faults {
+            self.trace.count("upgrades during faults");
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Runs this version beside the first release, which `make upgrades` builds from the history of the
+//! repository. Without that program, these tests are ignored.
+
+#![expect(clippy::unwrap_used, reason = "a test fails at the first unexpected error")]
+
+#[expect(dead_code, reason = "other tests use the rest")]
+mod cluster;
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use cluster::churn::COMPACTING;
+use cluster::load::{Load, Written};
+use cluster::{CACHED, Cluster, Node, contents, eventually};
+use raftcache::format::VERSION;
+use raftcache::request::Consistency;
+use serde_json::Value;
+
+const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
+
+/// By this much, two rolling restarts of one version can differ: a node tries to connect to one
+/// that was away once a second, and an election can fall into that time.
+const RESTART_SPREAD: Duration = Duration::from_secs(2);
+
+fn released(program: &str) -> PathBuf {
+    Path::new(&std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED")).join(program)
+}
+
+/// Runs `cachecli`, checks its exit code, and returns all that it has printed.
+#[track_caller]
+fn cli(program: impl AsRef<Path>, node: &Node, args: &str, code: i32) -> String {
+    let output = Command::new(program.as_ref())
+        .args(["--addr", &node.address])
+        .args(args.split(' '))
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{args}: {text}");
+    text
+}
+
+fn http_get(node: &Node, path: &str) -> String {
+    let (mut stream, mut response) = (TcpStream::connect(&node.address).unwrap(), String::new());
+    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
+    stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// A cluster, and everything that was written to it.
+struct Rollout {
+    cluster: Cluster,
+    written: Vec<Written>,
+}
+
+impl Rollout {
+    /// Starts three nodes of the first release, which take snapshots often.
+    fn start() -> Self {
+        let mut cluster = Cluster::empty(&COMPACTING);
+        for _ in 0..3 {
+            let node = cluster.add_joining();
+            cluster.nodes[node].program = released("cached");
+            cluster.nodes[node].start();
+            cluster.wait_voter(node);
+        }
+        Self { cluster, written: Vec::new() }
+    }
+
+    /// Takes a step while two clients of each node write. Returns the longest wait of a write.
+    fn under_load(&mut self, step: impl FnOnce(&mut Cluster, &Load)) -> Duration {
+        let load = Load::start(&self.cluster, &self.written.len().to_string(), 6);
+        // Nodes compare their state hashes every 1,024 entries.
+        load.wait_for(1100);
+        step(&mut self.cluster, &load);
+        load.wait_for(1100);
+        self.written.push(load.stop());
+        self.written.last().unwrap().longest_wait
+    }
+
+    /// Restarts each node in turn with this program, as the manual says.
+    fn roll(&mut self, program: &Path) -> Duration {
+        let replace = |node: usize| {
+            self.under_load(|cluster, load| {
+                assert!(cluster.nodes[node].sigterm().success());
+                load.wait_for(200);
+                cluster.nodes[node].program = program.to_owned();
+                cluster.nodes[node].start();
+                cluster.wait_serving(node);
+            })
+        };
+        let longest = (0..3).map(replace).max().unwrap();
+        self.verify();
+        longest
+    }
+
+    /// Checks that every node has every acknowledged write, and that no state hash ever differed.
+    fn verify(&self) {
+        for node in &self.cluster.nodes {
+            for written in &self.written {
+                written.verify(&mut node.user(), Consistency::Linearizable);
+            }
+            assert!(!node.log().contains(" ERROR"), "{} has logged an error", node.name);
+        }
+    }
+
+    /// Waits until `status` and `members` show these versions and this format.
+    fn expect(&self, versions: [&str; 3], format: u8) {
+        for args in ["status --output json", "members --output json"] {
+            eventually(args, || {
+                let text = cli(CACHECLI, &self.cluster.nodes[0], args, 0);
+                let rows: Value = serde_json::from_str(&text).unwrap();
+                let is_right = |i: usize| {
+                    rows[i]["version"] == versions[i] && rows[i]["cluster_format"] == format
+                };
+                if (0..3).all(is_right) { Ok(()) } else { Err(text) }
+            });
+        }
+    }
+}
+
+/// Checks that the first release ends with one sentence on a node's directory, and changes nothing.
+fn assert_refuses_old_program(node: &mut Node) {
+    node.kill9();
+    let (files, logged) = (contents(&node.data_dir), node.log().len());
+    node.program = released("cached");
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    let said = node.log().split_off(logged);
+    assert!(
+        said.contains(" (format 2, needs 0.2 or later)") && !said.contains("rebuild"),
+        "{said}"
+    );
+    assert_eq!(said.lines().count(), 1, "{said}");
+    assert!(contents(&node.data_dir) == files, "the old program has changed a file");
+    node.program = CACHED.into();
+    node.start();
+}
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
+fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
+    let (mut rollout, old, new) = (Rollout::start(), released("cached"), Path::new(CACHED));
+    let restart = rollout.roll(&old);
+    let forward = rollout.roll(new);
+    assert!(
+        cli(CACHECLI, &rollout.cluster.nodes[0], "upgrade --check", 0)
+            .contains("all members read format 2")
+    );
+    rollout.expect([VERSION; 3], 1);
+    let back = rollout.roll(&old);
+    rollout.expect(["0.1.0"; 3], 1);
+    let again = rollout.roll(new);
+    let upgrade = rollout.under_load(|cluster, _| {
+        let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
+        assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 2 now"));
+    });
+    rollout.expect([VERSION; 3], 2);
+    assert!(http_get(&rollout.cluster.nodes[0], "/status").contains(r#""cluster_format":2"#));
+    assert!(http_get(&rollout.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 2"));
+    for node in 0..3 {
+        rollout.under_load(|cluster, _| {
+            assert_refuses_old_program(&mut cluster.nodes[node]);
+            cluster.wait_serving(node);
+        });
+    }
+    rollout.verify();
+    for args in ["status", "members", "set a 1", "get a"] {
+        cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
+    }
+    println!("longest wait of a write in a rolling restart: {restart:.0?}");
+    for (step, wait) in
+        [("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)]
+    {
+        println!("{step}: {wait:.0?}");
+        assert!(wait <= restart + RESTART_SPREAD, "{step} has held up a write");
+    }
+}
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
+fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade() {
+    let mut rollout = Rollout::start();
+    for (leader, rebuilt, program) in [(0, 1, CACHED.into()), (1, 2, released("cached"))] {
+        rollout.under_load(|cluster, _| {
+            cli(CACHECLI, &cluster.nodes[leader], &format!("transfer node{}", leader + 1), 0);
+            // This is more than the leader keeps of its log, in memory or on disk, so it has to send
+            // a snapshot.
+            let mut user = cluster.user();
+            for _ in 0..200 {
+                eventually("a write", || {
+                    user.set("filler", vec![7; 100_000]).map_err(|error| error.to_string())
+                });
+            }
+            cluster.nodes[rebuilt].kill9();
+            cluster.nodes[rebuilt].program = program;
+            cluster.rebuild(rebuilt);
+            let metrics = http_get(&cluster.nodes[rebuilt], "/metrics");
+            assert!(
+                metrics.lines().any(|line| line.starts_with("raftcache_snapshots_installed_total")
+                    && !line.ends_with(" 0")),
+                "{metrics}"
+            );
+        });
+        for node in &rollout.cluster.nodes {
+            assert!(cli(CACHECLI, node, "upgrade", 4).contains("runs 0.1.0, which can't read"));
+        }
+    }
+    rollout.expect(["0.1.0", VERSION, "0.1.0"], 1);
+    rollout.verify();
+}
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
+fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
+    let mut cluster = Cluster::one(&COMPACTING);
+    let node = cluster.add_joining();
+    cluster.nodes[node].program = released("cached");
+    cluster.nodes[node].start();
+    eventually("the old node is told why", || {
+        let log = cluster.nodes[node].log();
+        if log.contains("node2 runs 0.1.0, which can't read format 2") { Ok(()) } else { Err(log) }
+    });
+    assert_eq!(cluster.nodes[0].user().status().unwrap().members.len(), 1);
+    cluster.nodes[node].program = CACHED.into();
+    cluster.nodes[node].restart();
+    cluster.wait_voter(node);
+    cluster.nodes.iter_mut().for_each(assert_refuses_old_program);
+}

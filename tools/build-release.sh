@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# Builds cached and cachecli of an earlier commit into a folder, unless they are there already.
+# Usage: build-release.sh COMMIT FOLDER
+set -euo pipefail
+commit=$1 folder=$2
+
+if [[ -x $folder/cached && -x $folder/cachecli ]]; then exit 0; fi
+if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+    echo "commit $commit is not in this checkout: fetch the history with 'git fetch --unshallow'" >&2
+    exit 1
+fi
+mkdir -p "$folder/source"
+git archive "$commit" | tar -x -C "$folder/source"
+"${CARGO:-cargo}" build --locked --bins --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build"
+mv "$folder/build/debug/cached" "$folder/build/debug/cachecli" "$folder"
+rm -rf "$folder/source" "$folder/build"

@@ -1,0 +1,62 @@
+//! `upgrade`, and finding out which version a node runs.
+
+use std::time::Duration;
+
+use raftcache::client::Error;
+use raftcache::format::{Format, Program};
+use raftcache::request::{ErrorKind, Upgrade, Version};
+use serde_json::json;
+
+use crate::commands::{Outcome, Session, client_of};
+use crate::output::Shown;
+use crate::status::ask_all;
+
+/// Asks a node for its version. `None` if it doesn't answer.
+pub async fn version_at(address: &str, timeout: Duration) -> Option<Version> {
+    let mut client = client_of(&[address], timeout);
+    match client.version().await {
+        // Version 0.1 closes the connection at this request, but answers others.
+        Err(Error::Unreachable(reason)) if reason.contains("closed the connection") => {
+            client.ping().await.ok()?;
+            Some(Version { program: Program::first(), format: Format::V1 })
+        }
+        outcome => outcome.ok(),
+    }
+}
+
+/// `upgrade`
+pub async fn run(session: &mut Session, check: bool) -> Outcome {
+    refuse_first_version(session).await?;
+    let client = &mut session.client;
+    let Upgrade { from, to } =
+        if check { client.check_upgrade().await? } else { client.upgrade().await? };
+    let text = if from == to {
+        format!("the cluster has {to}, the newest that its nodes read")
+    } else if check {
+        format!("all members read {to}: `cachecli upgrade` raises the cluster from {from}")
+    } else {
+        format!("the cluster has {to} now; its nodes need {}", to.readers())
+    };
+    Ok(Shown::text(text, json!({ "from": from.0, "to": to.0, "changed": !check && from != to })))
+}
+
+/// A node of version 0.1 can't even refuse an upgrade, so this does it if the client is connected
+/// to one.
+async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
+    let is_first = |version: &Option<Version>| {
+        version.as_ref().is_some_and(|it| it.program == Program::first())
+    };
+    session.client.ping().await?;
+    let address = session.client.address().to_owned();
+    if !is_first(&version_at(&address, session.options.timeout()).await) {
+        return Ok(());
+    }
+    let old = ask_all(session).await?.into_iter().filter(|node| is_first(&node.version));
+    let mut names: Vec<_> = old.map(|node| node.member.name).collect();
+    if names.is_empty() {
+        names.push(address);
+    }
+    let reasons =
+        names.iter().filter_map(|name| Program::first().explain_too_old(name, Format::V2));
+    Err(Error::Refused(ErrorKind::Refused, reasons.collect::<Vec<_>>().join("; ")))
+}
