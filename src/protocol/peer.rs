@@ -119,7 +119,7 @@ impl LinkClass {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// The first bytes aren't those of a node.
-    #[error("the other side is not a node")]
+    #[error("the other side is not a node; nodes connect to --peer-listen, clients to --listen")]
     NotAPeer,
     /// The node uses a version that this one doesn't know.
     #[error("unknown version {0} of the peer protocol")]

@@ -116,7 +116,10 @@ impl Joiner {
                 && logged.len() < MAX_LOGGED_OUTCOMES
                 && logged.insert(outcome.clone())
             {
-                log::info!("{}: {outcome}", self.own.name);
+                match outcome {
+                    Ok(success) => log::info!("{}: {success}", self.own.name),
+                    Err(failure) => log::warn!("{}: {failure}", self.own.name),
+                }
             }
             sleep(wait).await;
             wait = (wait * 2).min(LONGEST_WAIT);
@@ -139,15 +142,19 @@ impl Joiner {
         }
     }
 
-    async fn ask(&self, round: usize) -> String {
+    /// Asks once, and describes the success or the failure for the log.
+    async fn ask(&self, round: usize) -> Result<String, String> {
         let (addresses, peer_address) = self.addresses_to_ask(round);
         let mut client = Client::new(&addresses).with_timeout(REQUEST_TIMEOUT);
         let outcome = client.join(self.own.name.clone(), peer_address).await;
         let address = client.address();
-        match (outcome, (self.status)().is_member) {
-            (Ok(()), false) => format!("{address} is adding this node to its cluster"),
+        let is_accepted = outcome.is_ok();
+        let text = match (outcome, (self.status)().is_member) {
+            (Ok(()), false) => format!("{address} has accepted the request to join"),
             (Ok(()), true) => format!("{address} knows the address of this node"),
-            (Err(error), true) => format!("no leader has found this node, trying again: {error}"),
+            (Err(error), true) => {
+                format!("can't reach a leader; check that most nodes run: {error}")
+            }
             (Err(Error::Unreachable(reason)), false) => format!(
                 "can't join yet, because no member answers ({reason}); this node keeps trying: \
                  start a member there, or name another one with --join"
@@ -157,7 +164,8 @@ impl Joiner {
                 format!("can't join yet, trying again: {reason}")
             }
             (Err(error), false) => format!("can't join yet, trying again: {address}: {error}"),
-        }
+        };
+        if is_accepted { Ok(text) } else { Err(text) }
     }
 
     /// Finds out whether an address that didn't reply as a member does is the port for other nodes,
@@ -284,7 +292,8 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap().to_string();
             drop(listener);
-            let outcome = joiner(address.clone(), MembershipStatus::default).ask(0).await;
+            let outcome =
+                joiner(address.clone(), MembershipStatus::default).ask(0).await.unwrap_err();
             for part in ["no member answers", &address, "this node keeps trying", "--join"] {
                 assert!(outcome.contains(part), "no {part:?} in {outcome:?}");
             }

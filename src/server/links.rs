@@ -220,7 +220,8 @@ impl Link {
             if self.reset() {
                 return;
             }
-            peers.log_rate_limited(peers.describe(self.to), log::Level::Info, &reason);
+            let subject = format!("no connection to {}", peers.describe(self.to));
+            peers.log_rate_limited(subject, log::Level::Info, &reason);
             // A connection that lasted this long didn't fail to connect, so the next attempt may
             // follow soon.
             if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
@@ -251,7 +252,7 @@ impl Link {
                 LinkClass::Urgent => log::Level::Info,
                 _ => log::Level::Debug,
             };
-            log::log!(level, "{}: connected to {address}", self.peers.describe(self.to));
+            log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
             state.stream = Some(Rc::clone(&stream));
             (state.address, state.stalled_since) = (address, Instant::now());
             self.flush(&mut state);

@@ -193,7 +193,7 @@ pub enum StartError {
 fn advice(error: &WalError) -> &'static str {
     match error {
         WalError::Full { .. } => {
-            "; a smaller --segment-bytes helps as well, because the log needs two segments"
+            " (the log needs two segments: 128 MiB by default, less with a smaller --segment-bytes)"
         }
         _ => "",
     }

@@ -187,7 +187,10 @@ impl Peers {
         let announced = self.announced.borrow().get(&node).map(|node| node.name.clone());
         match announced.or_else(|| self.hub.member_name(node)) {
             Some(name) => name.escape_debug().to_string(),
-            None => format!("unknown node {node}"),
+            None => match self.address_of(node) {
+                Some(address) => format!("the former member at {}", address.escape_debug()),
+                None => format!("unknown node {node}"),
+            },
         }
     }
 
@@ -309,7 +312,7 @@ impl Peers {
         let has_joined = self.journal.adopt(cluster);
         if has_joined {
             log::info!(
-                "{}: joined cluster {cluster}; {} has added this one",
+                "{}: joined cluster {cluster} through {}",
                 self.own.borrow().name,
                 member.escape_debug()
             );

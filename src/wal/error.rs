@@ -52,10 +52,7 @@ pub enum WalError {
     },
     /// There is no space. The journal has written nothing, and the call can be repeated. A snapshot
     /// file that was being written or received has to be given up.
-    #[error(
-        "{file}: the disk is full; free some disk space or set smaller --segment-bytes, then start \
-         this node again"
-    )]
+    #[error("{file}: the disk is full; free some disk space, then start this node again")]
     Full {
         /// The path of the file that could not grow.
         file: String,

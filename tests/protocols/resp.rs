@@ -330,7 +330,7 @@ impl Client for Resp2 {
     }
 
     fn reply_to_long_value(&self) -> &'static str {
-        "-ERR Protocol error: invalid bulk length\r\n"
+        "-ERR Protocol error: invalid bulk length: a size of 16777217 is over the limit of 16777216\r\n"
     }
 }
 
@@ -373,6 +373,6 @@ impl Client for Resp3 {
     }
 
     fn reply_to_long_value(&self) -> &'static str {
-        "-ERR Protocol error: invalid bulk length\r\n"
+        "-ERR Protocol error: invalid bulk length: a size of 16777217 is over the limit of 16777216\r\n"
     }
 }

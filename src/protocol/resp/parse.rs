@@ -124,9 +124,8 @@ impl Parser {
         let found = self.number(input, b'$', TOO_LONG_LENGTH, BAD_LENGTH)?;
         let Some((length, start)) = found else { return Ok(false) };
         let length = usize::try_from(length).map_err(|_| BAD_LENGTH)?;
-        if length > limits.value_bytes {
-            return Err(BAD_LENGTH);
-        }
+        // The error begins with the words of Redis, which clients may look for.
+        Limits::check("invalid bulk length: a size", length, limits.value_bytes)?;
         let end = start + length;
         Limits::check("request", end, limits.request_bytes)?;
         if input.len() < end + 2 {

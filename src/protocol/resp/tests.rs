@@ -567,7 +567,7 @@ fn the_size_of_a_transaction_is_limited() {
     assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"));
 }
 
-/// The texts are those of Redis 7.0.
+/// The texts are those of Redis 7.0. The one for a long value also names the limit.
 #[test]
 fn protocol_errors_have_the_texts_of_redis() {
     let table: &[(&[u8], &str)] = &[
@@ -576,7 +576,10 @@ fn protocol_errors_have_the_texts_of_redis() {
         (b"*1\r\n+PING\r\n", "expected '$', got '+'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$x\r\n", "invalid bulk length"),
-        (b"*1\r\n$16777217\r\n", "invalid bulk length"),
+        (
+            b"*1\r\n$16777217\r\n",
+            "invalid bulk length: a size of 16777217 is over the limit of 16777216",
+        ),
         (b"get \"k\r\n", "unbalanced quotes in request"),
         (b"get \"k\"x\r\n", "unbalanced quotes in request"),
     ];
