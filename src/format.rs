@@ -14,6 +14,10 @@ use crate::encoding::{Malformed, Reader, put_bytes};
 /// The version of this program.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// The version with its commit and the date of that commit, as `--version` prints it.
+pub const LONG_VERSION: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("RAFTCACHE_SOURCE"), ")");
+
 /// The maximum length of a version that another program reports.
 const VERSION_LIMIT_BYTES: usize = 64;
 

@@ -13,6 +13,7 @@ use clap::{Arg, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
 use super::os;
 use crate::client::without_scheme;
+use crate::format::LONG_VERSION;
 use crate::raft::{Membership, ReadMode};
 use crate::request::{EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 use crate::units;
@@ -38,7 +39,7 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// There is no authentication and no TLS yet: listen only on loopback, or on a
 /// network that you trust.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "cached", version, max_term_width = 100, after_help = ENVIRONMENT)]
+#[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
 pub struct Flags {
     /// The name of this node. Each member of a cluster needs a different one.
     #[arg(long, env = "CACHED_ID", default_value = "node1", value_name = "NAME")]

@@ -7,6 +7,7 @@ use clap::builder::{OsStringValueParser, StyledStr, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args as Group, Parser, Subcommand, ValueEnum};
 use raftcache::client::without_scheme;
+use raftcache::format::LONG_VERSION;
 use raftcache::units::{self, duration};
 
 const EXIT_CODES: &str = "\
@@ -25,7 +26,7 @@ const DEFAULT_PORT: u16 = 3001;
 
 /// Talk to a raftcache cluster.
 #[derive(Debug, Parser)]
-#[command(name = "cachecli", version, after_help = EXIT_CODES)]
+#[command(name = "cachecli", version = LONG_VERSION, after_help = EXIT_CODES)]
 pub struct Args {
     #[command(flatten)]
     pub options: Options,

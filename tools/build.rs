@@ -1,0 +1,37 @@
+//! The build script. It finds the commit and its date for `--version`.
+
+use std::path::Path;
+use std::process::Command;
+
+fn main() {
+    println!("cargo::rerun-if-changed=tools/build.rs");
+    let source = from_git().or_else(from_package).unwrap_or_else(|| "unknown commit".to_owned());
+    println!("cargo::rustc-env=RAFTCACHE_SOURCE={source}");
+}
+
+fn from_git() -> Option<String> {
+    // A copy of the sources may lie inside another project's repository.
+    if !Path::new(".git").exists() {
+        return None;
+    }
+    for name in ["HEAD", "logs/HEAD"] {
+        let path = git(&["rev-parse", "--git-path", name])?;
+        // A missing file would make cargo build again each time.
+        if Path::new(&path).exists() {
+            println!("cargo::rerun-if-changed={path}");
+        }
+    }
+    git(&["log", "-1", "--no-show-signature", "--abbrev=7", "--format=%h %cs"])
+}
+
+/// `cargo package` records the commit, but not its date.
+fn from_package() -> Option<String> {
+    let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let commit = info.split('"').skip_while(|&part| part != "sha1").nth(2)?;
+    commit.get(..7).map(str::to_owned)
+}
+
+fn git(args: &[&str]) -> Option<String> {
+    let output = Command::new("git").args(args).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
