@@ -15,36 +15,37 @@
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
-//! | [`replica`] | one node without its disk and sockets: `raft`, `fsm`, and the requests that wait for them | `raft` `fsm` `request` `encoding` |
-//! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `replica` |
-//! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `replica` `request` `encoding` |
+//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `request` `encoding` |
+//! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `group` `raft` `request` |
+//! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
+//! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`server`] | the event loop, client connections, links between nodes, flags, metrics | all |
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
 //!
-//! `tests/tidy.rs` checks these rules.
+//! `tests/tidy.rs` checks these rules, and that the files of the central folders import in no circle.
 //!
 //! # Where does it happen?
 //!
 //! | question | start at |
 //! |---|---|
-//! | What becomes of a request? | [`replica`]: it follows a write, a read and a failover through the files |
+//! | What becomes of a request? | [`router`]: it follows a write, a read and a failover through the files |
 //! | Who gets a vote, and when does an election start? | `raft/election.rs` |
 //! | When is an entry committed? | `raft/leader.rs`, `raft/quorum.rs` |
-//! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `replica/lease_reads.rs` |
+//! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/lease_reads.rs` |
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
-//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `replica/dispatch.rs` refuses writes |
+//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/admission.rs` refuses writes |
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` |
 //! | What does a command do? | `fsm/execute.rs`; its definition is in `request/command.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
-//! | When does a key expire? | `replica/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `replica/serving.rs` advance an idle log |
-//! | Which keys are evicted when memory is full? | `replica/eviction.rs`, `request/eviction.rs` |
-//! | How is a write forwarded to the leader? | `replica/forward.rs` |
-//! | How does a follower serve reads? | `replica/reads.rs`, `raft/reads.rs` |
-//! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `replica/snapshots.rs` sends a snapshot |
-//! | How are snapshots made, sent and installed? | `replica/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
-//! | How does a node join, move or leave? | `replica/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
-//! | How do two versions run together, and how is a cluster upgraded? | `replica/upgrade.rs`; `wal/identity.rs` stops an older program |
+//! | When does a key expire? | `group/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/log_time.rs` advance an idle log |
+//! | Which keys are evicted when memory is full? | `group/eviction.rs`, `request/eviction.rs` |
+//! | How is a write forwarded to the leader? | `router/forward.rs` |
+//! | How does a follower serve reads? | `group/reads.rs`, `raft/reads.rs` |
+//! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |
+//! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
+//! | How does a node join, move or leave? | `group/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
+//! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | What does a Redis command become? | `protocol/resp/table.rs` |
 //!
 //! # Glossary
@@ -59,9 +60,11 @@
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
+//! | replica | A router with its group: one node without its sockets, disks and clocks. |
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
+//! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. |
 //! | ticket | Identifies a request: the number of its connection and its number there. |
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
 
@@ -77,11 +80,12 @@ pub mod client;
 pub mod encoding;
 pub mod format;
 pub mod fsm;
+pub mod group;
 pub mod mutants;
 pub mod protocol;
 pub mod raft;
-pub mod replica;
 pub mod request;
+pub mod router;
 pub mod server;
 pub mod storage;
 pub mod units;

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache::group::Input;
 use raftcache::protocol;
-use raftcache::replica::Input;
 use raftcache::request::MemoryLimit;
 use raftcache::request::{Answer, Item, Reply, Request};
 use raftcache::server::config::ClientLimits;

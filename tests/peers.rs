@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
+use raftcache::group::{Input, LeaderReply, Peer, PeerMessage, Probe};
 use raftcache::protocol;
 use raftcache::protocol::peer::{
     Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
 };
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
-use raftcache::replica::{Input, LeaderReply, Peer, PeerMessage, Probe};
 use raftcache::request::{Answer, Item, MemoryLimit, Reply};
 use raftcache::server::config::{ClientLimits, PeerLimits};
 use raftcache::server::dial::dial;

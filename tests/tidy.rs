@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
@@ -18,7 +18,8 @@ const PURE: [&str; 11] = [
     "src/raft",
     "src/fsm",
     "src/wal",
-    "src/replica",
+    "src/group",
+    "src/router",
     "src/protocol",
     "src/storage",
     "tests/faulty_disk",
@@ -30,8 +31,8 @@ const FORBIDDEN: [(&str, &str); 12] = [
     ("std::net", "sockets belong to `server`; take the bytes as a value"),
     ("std::fs", "go through the `Disk` seam; only `wal/disk.rs` implements it on files"),
     ("std::thread", "threads belong to `server`"),
-    ("Instant::now", "take `now: Time` as a parameter; the driver reads the clock"),
-    ("SystemTime::now", "take the wall clock as a value; the driver reads it"),
+    ("Instant::now", "take `now: Time` as a parameter; the server reads the clock"),
+    ("SystemTime::now", "take the wall clock as a value; the server reads it"),
     ("rand::rng()", "use a generator seeded from `Config`"),
     ("thread_rng", "use a generator seeded from `Config`"),
     ("rand::random", "use a generator seeded from `Config`"),
@@ -43,30 +44,31 @@ const FORBIDDEN: [(&str, &str); 12] = [
     ("RandomState", "hash with fixed keys, so that runs repeat"),
 ];
 
-/// For each layer, the modules that it must not import.
-const LAYERS: [(&str, &[&str]); 10] = [
+/// For each layer, the modules that it may import besides `mutants`.
+const LAYERS: [(&str, &str); 11] = [
+    ("mutants.rs", ""),
+    ("encoding.rs", ""),
+    ("format.rs", "encoding"),
+    ("request", "encoding format"),
+    ("raft", "encoding format"),
+    ("fsm", "encoding format request"),
+    ("wal", "encoding format raft"),
+    ("group", "encoding format request raft fsm"),
+    ("router", "request raft group"),
+    ("protocol", "encoding format units request"),
+    ("storage", "encoding format request raft fsm wal group"),
+];
+
+/// The files of a folder, from the bottom up. A file may import only those before it, and not the
+/// folder's own module, which is on top. A subfolder counts as a part of the file with its name.
+const FOLDERS: [(&str, &str); 2] = [
     (
-        "src/mutants.rs",
-        &[
-            "encoding", "request", "raft", "fsm", "wal", "replica", "protocol", "storage",
-            "server", "client",
-        ],
+        "group",
+        "clock config pending snapshot_jobs messages turn usage eviction reads writes core \
+         stopping await_durable upgrade admin agreement own_snapshots snapshots admission streams \
+         log_time apply group status lease_reads requests",
     ),
-    (
-        "src/encoding.rs",
-        &["request", "raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"],
-    ),
-    (
-        "src/format.rs",
-        &["request", "raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"],
-    ),
-    ("src/request", &["raft", "fsm", "wal", "replica", "protocol", "storage", "server", "client"]),
-    ("src/raft", &["request", "fsm", "wal", "replica", "protocol", "storage", "server", "client"]),
-    ("src/fsm", &["raft", "wal", "replica", "protocol", "storage", "server", "client"]),
-    ("src/wal", &["request", "fsm", "replica", "protocol", "storage", "server", "client"]),
-    ("src/replica", &["wal", "protocol", "storage", "server", "client"]),
-    ("src/protocol", &["fsm", "wal", "storage", "server", "client"]),
-    ("src/storage", &["protocol", "server", "client"]),
+    ("router", "peers queue forward_ids clients forward router"),
 ];
 
 fn root() -> PathBuf {
@@ -139,26 +141,87 @@ fn pure_layers_are_functions_of_their_inputs() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
+/// Returns the names that follow a path in some code: `a` and `b` for `super::{a::C, b}`.
+fn names_after<'a>(code: &'a str, path: &str) -> Vec<&'a str> {
+    let first_name = |text: &'a str| {
+        text.trim_start().split(|c: char| !c.is_alphanumeric() && !"_*".contains(c)).next()
+    };
+    let mut names = Vec::new();
+    for rest in code.split(path).skip(1) {
+        names.extend(first_name(rest));
+        let mut depth = 0;
+        for (at, c) in rest.char_indices() {
+            depth += i32::from(c == '{') - i32::from(c == '}');
+            match (depth, c) {
+                (0, _) => break,
+                (1, '{' | ',') => names.extend(first_name(&rest[at + 1..])),
+                _ => {}
+            }
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+/// Returns the files of the product at or below a path in `src`, with their code.
+fn product_code(path: &str) -> impl Iterator<Item = (String, String)> {
+    let files = sources(&format!("src/{path}")).into_iter();
+    let text = |file: &Path| code(file).into_iter().map(|(_, line)| line + "\n").collect();
+    files.map(move |file| (short(&file), text(&file))).filter(|(file, _)| !file.contains("/tests"))
+}
+
 #[test]
 fn layers_import_only_what_lies_below() {
     let mut wrong = Vec::new();
-    for (layer, others) in LAYERS {
-        for file in sources(layer) {
-            // The codec for messages between nodes has to know the messages of consensus.
-            let is_peer = short(&file).starts_with("src/protocol/peer");
-            for (line, text) in code(&file) {
-                for other in others {
-                    if text.contains(&format!("crate::{other}")) && !is_peer {
-                        let at = format!("{}:{line}", short(&file));
-                        wrong.push(format!(
-                            "{at}: {layer} must not import `{other}`; see src/lib.rs"
-                        ));
-                    }
+    for (layer, below) in LAYERS {
+        for (file, code) in product_code(layer) {
+            // The codec for messages between nodes has to know those messages.
+            let more = if file.starts_with("src/protocol/peer") { "raft group" } else { "" };
+            let allowed = format!("mutants {} {below} {more}", layer.trim_end_matches(".rs"));
+            for name in names_after(&code, "crate::") {
+                if !allowed.split(' ').any(|module| module == name) {
+                    wrong.push(format!("{file} must not import `{name}`; see src/lib.rs"));
                 }
             }
         }
     }
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+/// Returns what a file imports from its folder against the `order` of the files. `inner` is the
+/// file's path in the folder, without `.rs`.
+fn imports_from_above<'a>(folder: &str, order: &str, inner: &str, code: &'a str) -> Vec<&'a str> {
+    let own = inner.split('/').next().unwrap();
+    assert!(order.split(' ').any(|name| name == own), "add `{own}` of {folder} to FOLDERS");
+    let below = order.split(' ').take_while(|&name| name != own);
+    let allowed: Vec<&str> = below.chain([own]).collect();
+    let mut names = names_after(code, &"super::".repeat(inner.split('/').count()));
+    names.extend(names_after(code, &format!("crate::{}::", folder.replace('/', "::"))));
+    names.retain(|name| !allowed.contains(name));
+    names
+}
+
+#[test]
+fn the_files_of_a_folder_import_in_no_circle() {
+    let mut wrong = Vec::new();
+    for (folder, order) in FOLDERS {
+        for (file, code) in product_code(folder).filter(|(file, _)| !file.ends_with("/mod.rs")) {
+            let inner = file[format!("src/{folder}/").len()..].trim_end_matches(".rs");
+            for name in imports_from_above(folder, order, inner, &code) {
+                wrong.push(format!("{file} imports `{name}`, which is not below it in FOLDERS"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn circles_are_found() {
+    let found = |inner, code| imports_from_above("a/b", "low middle high", inner, code);
+    assert_eq!(found("middle", "use super::{\n low::{X, Y},\n high,\n};"), ["high"]);
+    assert_eq!(found("middle", "let x = crate::a::b::high::f(super::low::X, y);"), ["high"]);
+    assert_eq!(found("high", "use super::FromTheModule; use super::*;"), ["FromTheModule", "*"]);
+    assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle"]);
 }
 
 #[test]
@@ -306,7 +369,7 @@ fn riddles_are_found() {
     for comment in [
         "/// Whether the key exists.",
         "/// How many connections a client may open is a setting of the node.",
-        "/// See [`Driver::turn`] and [the page on formats](../docs/formats.md).",
+        "/// See [`Router::turn`] and [the page on formats](../docs/formats.md).",
     ] {
         assert_eq!(riddle(comment), None, "{comment}");
     }

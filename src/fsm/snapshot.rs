@@ -19,7 +19,7 @@
 //! [`Restore`] stores the items as they arrive, and so computes their number, memory and hash
 //! again. If these differ from the head, the snapshot is damaged and is refused.
 //!
-//! Files, checksums and the transfer to other nodes are the tasks of `wal` and `replica`.
+//! Files, checksums and the transfer to other nodes are the tasks of `wal` and `group`.
 
 use bytes::{BufMut, Bytes};
 

@@ -82,8 +82,8 @@ pub use frames::{Endpoints, FRAME_HEAD_BYTES, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
 
 use crate::encoding::Malformed;
+use crate::group::PeerMessage;
 use crate::raft::Message;
-use crate::replica::PeerMessage;
 
 /// The highest version of the handshake.
 pub const VERSION: u16 = 2;

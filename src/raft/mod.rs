@@ -24,7 +24,7 @@
 //! # How to use it
 //!
 //! This module does no I/O, reads no clock and starts no threads. Its random choices depend only on
-//! the seed in [`Config`]. The caller, which is the module `replica`, passes inputs to the methods
+//! the seed in [`Config`]. The caller, which is the module `group`, passes inputs to the methods
 //! of [`Raft`], which only change its state. [`Raft::ready`] then returns everything that there is
 //! to do. Of that, the caller has to report only when the write is durable ([`Raft::durable`]),
 //! which entries it has read from the journal ([`Raft::entries_read`]), and when a snapshot is no
@@ -78,7 +78,7 @@
 //! | [`candidate`] | pre-candidate and candidate: requesting and counting votes |
 //! | [`follower`] | appending the leader's entries and acknowledging them |
 //! | [`leader`] | committing entries, confirming reads, heartbeats |
-//! | [`replication`] [`progress`] | what the leader sends to each follower, and what it knows of it |
+//! | [`grouption`] [`progress`] | what the leader sends to each follower, and what it knows of it |
 //! | [`membership_change`] | adding, promoting and removing members |
 //! | [`leadership_transfer`] | handing leadership to another node |
 //! | [`snapshots`] | installing a snapshot on a follower |

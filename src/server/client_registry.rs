@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use super::metrics::Metrics;
 use super::os;
 use super::pause::ClientPause;
+use crate::group::Counts;
 use crate::protocol::node_context::{ClientDescription, ClientInfo, NodeContext, NodeInfo, Pause};
 use crate::protocol::slow_log::{SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
-use crate::replica::Counts;
 use crate::request::{Answer, MemoryLimit, Reply, Status};
 
 /// The clients of one node and its statistics. Only the event loop's thread uses it.

@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::os;
 use crate::format::Program;
+use crate::group::Peer;
 use crate::protocol::peer::{Hello, Refusal, Welcome};
-use crate::replica::Peer;
 
 /// The system checks a connection that was idle for this time, and repeats the check at this
 /// interval (TCP keep-alive).

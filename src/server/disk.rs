@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::replica::Input;
+use crate::group::Input;
 use crate::storage::{JournalJob, JournalWorker};
 use crate::wal::{StdDisk, Wal, WalError};
 

@@ -1,6 +1,6 @@
 //! The hub connects the event loop with the client connections.
 //!
-//! The event loop runs the replica in turns; see [`driver`](crate::replica::driver). Between
+//! The event loop runs the replica in turns; see [`router`](crate::router). Between
 //! two turns, connections read requests and write replies. Messages from other nodes have to
 //! wait in the meantime, so each turn gives the clients a limited budget of work.
 //!
@@ -20,10 +20,11 @@ use super::client_registry::ClientRegistry;
 use super::config::ClientLimits;
 use super::connection::Connection;
 use super::os;
+use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol;
 use crate::raft::NodeId;
-use crate::replica::{Driver, Input, ReadPermit, Ticket};
 use crate::request::{Expected, MemoryLimit, Reply, Request};
+use crate::router::Router;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
 const BYTES_PER_COMMAND: usize = 1 << 10;
@@ -37,7 +38,7 @@ pub struct Hub {
     pub protocol: protocol::Limits,
     /// The connected clients, and statistics about their requests.
     pub registry: Rc<ClientRegistry>,
-    driver: OnceCell<Rc<RefCell<Driver>>>,
+    router: OnceCell<Rc<RefCell<Router>>>,
     /// Inputs for the next turn.
     inbox: RefCell<Vec<Input>>,
     turn_requested: Notify,
@@ -63,7 +64,7 @@ impl Hub {
             budget: Cell::new(limits.work_per_turn),
             limits,
             protocol,
-            driver: OnceCell::new(),
+            router: OnceCell::new(),
             inbox: RefCell::default(),
             turn_requested: Notify::new(),
             turn_started: Notify::new(),
@@ -76,9 +77,9 @@ impl Hub {
         }
     }
 
-    /// Sets the driver that serves reads between turns. Until then, all reads wait for a turn.
-    pub fn set_driver(&self, driver: Rc<RefCell<Driver>>) {
-        assert!(self.driver.set(driver).is_ok(), "the driver is set once");
+    /// Sets the router that serves reads between turns. Until then, all reads wait for a turn.
+    pub fn set_router(&self, router: Rc<RefCell<Router>>) {
+        assert!(self.router.set(router).is_ok(), "the router is set once");
     }
 
     /// Serves a read without a turn, if this node leads and its lease is valid. Returns `None`
@@ -92,23 +93,23 @@ impl Hub {
         connection: u64,
         request: &Request,
     ) -> Option<Reply> {
-        let mut driver = self.driver.get()?.borrow_mut();
-        let reply = driver.try_serve_read(permit, connection, request, os::now)?;
+        let mut router = self.router.get()?.borrow_mut();
+        let reply = router.try_serve_read(permit, connection, request, os::now)?;
         self.registry.count_reply(&reply);
         Some(reply)
     }
 
     /// Loads keys into the processor's caches, because the next requests will use them.
     pub fn prefetch(&self, keys: &Expected) {
-        if let Some(driver) = self.driver.get() {
-            driver.borrow().replica().fsm().prefetch(keys);
+        if let Some(router) = self.router.get() {
+            router.borrow().group().fsm().prefetch(keys);
         }
     }
 
     /// The name of a member, if the log knows it.
     pub fn member_name(&self, node: NodeId) -> Option<String> {
-        let driver = self.driver.get()?.borrow();
-        driver.replica().raft().membership().get(node).map(|member| member.name.clone())
+        let router = self.router.get()?.borrow();
+        router.group().raft().membership().get(node).map(|member| member.name.clone())
     }
 
     /// Queues an input for the replica and requests a turn. Tasks that are ready run before

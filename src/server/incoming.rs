@@ -27,11 +27,11 @@ use super::dial::configure_socket;
 use super::listen;
 use super::peers::Peers;
 use crate::format::{Format, Program};
+use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
     Endpoints, FRAME_HEAD_BYTES, Hello, PeerError, Refusal, Welcome, decode_frame,
 };
 use crate::raft::NodeId;
-use crate::replica::{Input, PeerMessage};
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 64 << 10;

@@ -25,9 +25,9 @@ use tokio::time::{sleep, timeout};
 use super::address;
 use super::dial::dial;
 use crate::client::{Client, Error};
+use crate::group::Peer;
 use crate::protocol::peer::{Hello, LinkClass};
 use crate::raft::{ClusterId, Raft};
-use crate::replica::Peer;
 
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 const LONGEST_WAIT: Duration = Duration::from_secs(2);

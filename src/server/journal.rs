@@ -12,8 +12,8 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk::{DiskThread, Report};
 use super::snapshots::SnapshotThread;
+use crate::group::SnapshotJob;
 use crate::raft::ClusterId;
-use crate::replica::SnapshotJob;
 use crate::storage::{self, JournalJob};
 use crate::wal::{self, Identity, StdDisk, Wal, WalError};
 

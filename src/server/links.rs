@@ -24,9 +24,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::peers::Peers;
+use crate::group::{Input, LeaderReply, PeerMessage};
 use crate::protocol::peer::{Endpoints, LinkClass, encode_frame};
 use crate::raft::NodeId;
-use crate::replica::{Input, LeaderReply, PeerMessage};
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
 
 /// An empty buffer that has grown larger than this is freed.

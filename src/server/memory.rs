@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::os;
-use crate::replica::Driver;
+use crate::router::Router;
 
 /// Memory that a node needs besides 5/4 of its data set: for the log, for buffers, and for free
 /// space within the data set. Only a node that occupies more tries to return memory.
@@ -26,12 +26,12 @@ const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(32);
 
 /// Returns memory for as long as the node runs, less often if the last attempt had little effect.
-pub async fn return_unused(driver: Rc<RefCell<Driver>>) {
+pub async fn return_unused(router: Rc<RefCell<Router>>) {
     let held_bytes = || os::resident_bytes().unwrap_or(0);
     let mut pause = SHORTEST_PAUSE;
     loop {
         sleep(pause).await;
-        let used_bytes = driver.borrow().replica().fsm().memory_bytes();
+        let used_bytes = router.borrow().group().fsm().memory_bytes();
         let before = held_bytes();
         let expected_bytes = used_bytes + used_bytes / 4 + SPARE_BYTES;
         if !(expected_bytes..MAX_RESIDENT_BYTES).contains(&before) {

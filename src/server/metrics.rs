@@ -18,9 +18,9 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::format::{Format, VERSION};
+use crate::group::Counts;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeInfo;
-use crate::replica::Counts;
 use crate::request::{ErrorKind, RoleName, Status};
 
 type Counters<K> = RefCell<HashMap<K, u64, FixedState>>;

@@ -1,7 +1,7 @@
 //! The server: everything that uses sockets, threads and clocks.
 //!
 //! Begin here to see how a node runs. The server decides nothing about data: it hands requests and
-//! messages to the [`replica`](crate::replica) and carries out what the replica asks for.
+//! messages to the [`router`](crate::router) and carries out what the replica asks for.
 //!
 //! # Threads
 //!
@@ -104,9 +104,10 @@ use tokio::time::{Instant, Sleep, sleep};
 
 pub use config::{Flags, ServerConfig};
 
+use crate::group::{Effects, Input};
 use crate::protocol;
 use crate::raft::{ClusterId, Index};
-use crate::replica::{Driver, Effects, Input};
+use crate::router::Router;
 use crate::storage::JournalJob;
 use crate::wal::WalError;
 use config::{ClientLimits, PeerLimits};
@@ -238,7 +239,7 @@ fn set_alarm(alarm: &mut Pin<Box<Sleep>>, wait: Duration) {
 
 struct EventLoop {
     name: String,
-    driver: Rc<RefCell<Driver>>,
+    router: Rc<RefCell<Router>>,
     hub: Rc<Hub>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
@@ -294,23 +295,23 @@ impl EventLoop {
         }
         let (clients, nodes) = (config.listen.join(", "), config.peer_listen.join(", "));
         log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
-        let driver = Rc::new(RefCell::new(Driver::new(started.replica)));
+        let router = Rc::new(RefCell::new(Router::new(started.group)));
         let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
-        let shared_driver = Rc::clone(&driver);
+        let shared_router = Rc::clone(&router);
         let joiner = Joiner {
             join_addresses: config.join.clone(),
             own: peers.own(),
             peer_address: config.peer_advertise.clone(),
             status: Box::new(move || {
-                MembershipStatus::of(shared_driver.borrow().replica().raft(), &peer, &client)
+                MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
             }),
         };
         spawn_local(joiner.run());
-        hub.set_driver(Rc::clone(&driver));
-        spawn_local(memory::return_unused(Rc::clone(&driver)));
+        hub.set_router(Rc::clone(&router));
+        spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             name: config.name.clone(),
-            driver,
+            router,
             hub,
             peers,
             journal,
@@ -388,7 +389,7 @@ impl EventLoop {
         let (begun, applied) = (Instant::now(), self.applied());
         let mut inbox = self.hub.open_inbox();
         let arrived = memory.into_iter().chain(inbox.drain(..));
-        let mut effects = self.driver.borrow_mut().turn(arrived, os::now);
+        let mut effects = self.router.borrow_mut().turn(arrived, os::now);
         drop(inbox);
         let metrics = &self.hub.registry.metrics;
         if self.applied() > applied {
@@ -418,21 +419,21 @@ impl EventLoop {
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
-        self.hub.registry.counts.set(self.driver.borrow().replica().counts());
+        self.hub.registry.counts.set(self.router.borrow().counts());
         self.hub.deliver(std::mem::take(&mut effects.replies));
         self.check_membership(effects.removed);
         Ok(effects)
     }
 
     fn applied(&self) -> u64 {
-        self.driver.borrow().replica().fsm().applied()
+        self.router.borrow().group().fsm().applied()
     }
 
     /// Handles the claim of a node in another cluster that this node is a member there. The node
     /// stops only if its own cluster has no other member and no data, so that a message from
     /// outside can never end a node that is in use.
     fn handle_claim(&self, ForeignClaim { by, cluster }: ForeignClaim) -> Result<(), StartError> {
-        if start::is_pristine(self.driver.borrow().replica()) {
+        if start::is_pristine(self.router.borrow().group()) {
             return Err(StartError::Claimed { by, cluster });
         }
         let problem = "expects this node there, but it belongs to another cluster and has data or \
@@ -444,11 +445,11 @@ impl EventLoop {
     }
 
     fn check_membership(&mut self, removed: bool) {
-        let driver = self.driver.borrow();
-        let raft = driver.replica().raft();
+        let router = self.router.borrow();
+        let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
-        drop(driver);
+        drop(router);
         if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \

@@ -10,8 +10,8 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 
 use super::discard::discard;
+use crate::group::Now;
 use crate::raft::Time;
-use crate::replica::Now;
 use crate::wal::SystemCalls;
 
 /// Reads the monotonic clock and the wall clock.

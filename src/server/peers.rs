@@ -36,9 +36,9 @@ use super::hub::Hub;
 use super::journal::Journal;
 use super::links::Link;
 use crate::format::Program;
+use crate::group::{Input, Peer, PeerMessage, Probe};
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
 use crate::raft::{ClusterId, NodeId};
-use crate::replica::{Input, Peer, PeerMessage, Probe};
 
 /// The same warning is repeated only after this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);

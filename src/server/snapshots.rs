@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::disk::Report;
+use crate::group::{Input, SnapshotJob};
 use crate::raft::ClusterId;
-use crate::replica::{Input, SnapshotJob};
 use crate::storage::SnapshotWorker;
 use crate::wal::StdDisk;
 

@@ -9,16 +9,16 @@ use super::journal::Unjoined;
 use super::{StartError, address, os};
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
+use crate::group::SnapshotInfo;
+use crate::group::{self, Group, Peer};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
-use crate::replica::snapshots::SnapshotInfo;
-use crate::replica::{self, Peer, Replica};
 use crate::storage;
 use crate::wal::{self, Disk, Identity, StdDisk, Wal, WalError};
 
 /// The parts that a node starts with.
 pub struct Started {
     /// The replica, with the state that was on the disk.
-    pub replica: Replica,
+    pub group: Group,
     /// The journal, if the node is a member of a cluster.
     pub journal: Option<Wal<StdDisk>>,
     /// The data directory, if the node was started to join a cluster and hasn't joined yet.
@@ -52,7 +52,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         program: Program::current(),
     };
     let (mut journal, mut unjoined) = (None, None);
-    let replica = match identity.cluster {
+    let group = match identity.cluster {
         Some(cluster) => {
             let opened = recover(config, &disk, identity, cluster)?;
             journal = Some(opened.wal);
@@ -65,14 +65,14 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
             build(config, &own, Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
-    if !config.join.is_empty() && is_only_member(&replica) {
+    if !config.join.is_empty() && is_only_member(&group) {
         log::warn!(
             "{}: this node is the only member of its cluster, so --join has no effect; to join \
              another cluster, start with an empty data directory",
             config.name
         );
     }
-    Ok(Started { replica, journal, unjoined, own })
+    Ok(Started { group, journal, unjoined, own })
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
@@ -104,14 +104,14 @@ fn recover(
 /// time is 0 until the first command is applied and never goes back. Keys and sessions are checked
 /// as well, because the clock may have been at 0 when the first command came. Entries that aren't
 /// applied yet may be commands, too.
-pub fn is_pristine(replica: &Replica) -> bool {
-    let (raft, fsm) = (replica.raft(), replica.fsm());
+pub fn is_pristine(group: &Group) -> bool {
+    let (raft, fsm) = (group.raft(), group.fsm());
     let is_unused = fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0;
-    is_only_member(replica) && is_unused && raft.applied() == raft.last()
+    is_only_member(group) && is_unused && raft.applied() == raft.last()
 }
 
-fn is_only_member(replica: &Replica) -> bool {
-    let raft = replica.raft();
+fn is_only_member(group: &Group) -> bool {
+    let raft = group.raft();
     raft.membership().iter().map(|(node, _)| node).eq([raft.id()])
 }
 
@@ -272,19 +272,19 @@ fn build(
     recovered: Recovered,
     fsm: Fsm,
     newest_snapshot: Option<SnapshotInfo>,
-) -> Replica {
+) -> Group {
     let seed = os::random_u128() as u64;
     let raft_config =
         raft::Config { read_mode: config.read_mode, ..raft::Config::new(own.node, seed) };
     let raft = Raft::new(raft_config, recovered, os::now().time);
-    let replica_config = replica::Config {
+    let group_config = group::Config {
         cluster: own.cluster,
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
-        ..replica::Config::new(config.name.clone(), config.memory.bytes)
+        ..group::Config::new(config.name.clone(), config.memory.bytes)
     };
-    Replica::new(replica_config, raft, fsm, newest_snapshot)
+    Group::new(group_config, raft, fsm, newest_snapshot)
 }
 
 #[cfg(test)]
@@ -315,8 +315,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let first = start(temp.path(), &[]).unwrap();
         assert!(!is_newcomer(&first));
-        assert_eq!(first.replica.raft().last(), EntryId::new(1, 2));
-        assert!(!is_pristine(&first.replica), "an entry that isn't applied may be a command");
+        assert_eq!(first.group.raft().last(), EntryId::new(1, 2));
+        assert!(!is_pristine(&first.group), "an entry that isn't applied may be a command");
         let own = first.own.clone();
         drop(first);
         // The node is a member now, so `--join` doesn't make it join another cluster.
@@ -339,7 +339,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let first = start(temp.path(), &["--join", "b:1"]).unwrap();
         assert!(is_newcomer(&first));
-        assert!(first.replica.raft().membership().is_empty());
+        assert!(first.group.raft().membership().is_empty());
         let node = first.own.node;
         drop(first);
         let again = start(temp.path(), &["--join", "b:1"]).unwrap();

@@ -9,9 +9,9 @@
 
 use std::time::Duration;
 
+use crate::group::Input;
 use crate::mutants::{self, Mutant};
 use crate::raft::{DiskWrite, Entry, EntryId, Fetch, Index};
-use crate::replica::Input;
 use crate::wal::{Disk, Result, SECTOR_BYTES, Wal, WalError};
 
 /// How long the queue must be empty before idle work begins.

@@ -2,11 +2,11 @@
 
 use crate::format::{Format, Secret};
 use crate::fsm::{Fsm, Limits};
+use crate::group::SnapshotInfo;
 use crate::raft::{
     ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, Payload, Recovered,
     Term, WriteSeq,
 };
-use crate::replica::snapshots::SnapshotInfo;
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
 
 /// The opened data directory of a member.

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::fsm::{Fsm, Limits, Restore};
+use crate::group::{SnapshotJob, SnapshotReport};
 use crate::mutants::{self, Mutant};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
-use crate::replica::{SnapshotJob, SnapshotReport};
 use crate::wal::snapshot_file::BLOCK_LIMIT_BYTES;
 use crate::wal::{
     Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotReceiver, SnapshotWriter, WalError,

@@ -4,14 +4,14 @@
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{all_agree, error, get, is_stored, set, value, with_journals_of, with_small_journals};
 use raftcache::fsm::{Action, Proposal};
+use raftcache::group::agreement::{SAMPLE_EVERY, StateMessage};
+use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::{Index, NodeId, Payload, Recovered};
-use raftcache::replica::agreement::{SAMPLE_EVERY, StateMessage};
-use raftcache::replica::{Input, PeerMessage};
 use raftcache::request::{Command, ErrorKind, Request};
 
 /// Writes until every node has kept the hash of its state once more.
 fn write_until_next_sample(cluster: &mut Cluster, through: NodeId) {
-    let last = |cluster: &Cluster| cluster.nodes[&through].driver.replica().raft().last().index.0;
+    let last = |cluster: &Cluster| cluster.nodes[&through].router.group().raft().last().index.0;
     let until = (last(cluster) / SAMPLE_EVERY + 1) * SAMPLE_EVERY + 10;
     while last(cluster) < until {
         write_hundred_keys(cluster, through);
@@ -204,7 +204,7 @@ fn assert_stores_and_votes(seed: u64) {
     cluster.run_until("the node to stop serving", |cluster| cluster.faults.contains_key(&wrong));
     cluster.kill(leader);
     cluster.run_until("the third node to lead", |cluster| {
-        let role = cluster.nodes[&wrong].driver.replica().raft().role().name();
+        let role = cluster.nodes[&wrong].router.group().raft().role().name();
         assert_eq!(role, "follower", "the node lets others become candidates first");
         cluster.leader() == Some(other)
     });
@@ -308,7 +308,7 @@ fn a_node_with_a_wrong_state_does_not_count_in_checks() {
 fn a_stopped_node_heeds_a_verdict_only_about_a_later_index() {
     for (ahead, expected) in [(0, "no majority"), (1, "differs from a majority")] {
         let (mut cluster, leader, wrong) = two_undecided();
-        let applied = cluster.nodes[&wrong].driver.replica().raft().applied().index;
+        let applied = cluster.nodes[&wrong].router.group().raft().applied().index;
         let index = Index(if ahead == 0 { 1 } else { applied.0 + ahead });
         let message = PeerMessage::State(StateMessage::Verdict { index, hash: Some(1) });
         cluster.input(wrong, Input::Peer { from: leader, message });

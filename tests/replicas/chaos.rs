@@ -15,8 +15,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use raftcache::group::Ticket;
 use raftcache::raft::{NodeId, ReadMode, Recovered};
-use raftcache::replica::Ticket;
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     SessionStamp,
@@ -380,7 +380,7 @@ impl Chaos {
             waited <= TIMEOUT_MS,
             "{:?} got no reply: {:?}",
             asked.name,
-            self.cluster.nodes[&node].driver
+            self.cluster.nodes[&node].router
         );
         None
     }

@@ -7,14 +7,13 @@ use crate::files::Files;
 use crate::old_program::needs_format_2;
 use raftcache::format::Program;
 use raftcache::fsm::{Fsm, Limits};
+use raftcache::group::{Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe, Ticket};
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
     Payload, Raft, ReadMode, Recovered, Role, Term, Time,
 };
-use raftcache::replica::{
-    Config, Driver, Effects, Input, Now, Peer, PeerMessage, Probe, Replica, Ticket,
-};
 use raftcache::request::{MemoryLimit, Reply, Request};
+use raftcache::router::Router;
 
 /// The wall clocks at time 0, in milliseconds since 1970.
 pub const WALL_MS: u64 = 1_700_000_000_000;
@@ -22,7 +21,7 @@ pub const WALL_MS: u64 = 1_700_000_000_000;
 pub const CLUSTER: ClusterId = ClusterId(77);
 
 pub struct Node {
-    pub driver: Driver,
+    pub router: Router,
     inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
     journal: Recovered,
@@ -163,9 +162,9 @@ impl Cluster {
         let last = journal.snapshot.as_ref().map(|meta| meta.last);
         let fsm = last.map_or_else(|| Fsm::new(self.limits.clone()), |last| files.load(last));
         let newest = last.map(|last| files.info(last));
-        let driver = Driver::new(Replica::new(config, raft, fsm, newest));
+        let router = Router::new(Group::new(config, raft, fsm, newest));
         let node = Node {
-            driver,
+            router,
             inbox: Vec::new(),
             disk: Vec::new(),
             journal,
@@ -244,9 +243,9 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<NodeId> {
-        let leads = |node: &Node| matches!(node.driver.replica().raft().role(), Role::Leader(_));
+        let leads = |node: &Node| matches!(node.router.group().raft().role(), Role::Leader(_));
         let terms = self.nodes.iter().filter(|(_, node)| leads(node));
-        terms.max_by_key(|(_, node)| node.driver.replica().raft().term()).map(|(&id, _)| id)
+        terms.max_by_key(|(_, node)| node.router.group().raft().term()).map(|(&id, _)| id)
     }
 
     pub fn follower(&self) -> NodeId {
@@ -301,7 +300,7 @@ impl Cluster {
     }
 
     fn states(&self) -> Vec<String> {
-        self.nodes.values().map(|node| format!("{:?}", node.driver.replica())).collect()
+        self.nodes.values().map(|node| format!("{:?}", node.router.group().raft())).collect()
     }
 
     /// Runs the cluster for a millisecond: disks, then network, then all nodes with something to
@@ -343,7 +342,7 @@ impl Cluster {
             return;
         }
         let arrived = std::mem::take(&mut node.inbox);
-        let effects = node.driver.turn(arrived.into_iter(), || now);
+        let effects = node.router.turn(arrived.into_iter(), || now);
         node.wake_at = effects.wake_at;
         node.drained |= effects.drained;
         node.removed |= effects.removed;

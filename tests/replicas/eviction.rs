@@ -1,7 +1,7 @@
 //! Eviction: when memory is full, the same keys are deleted on every node.
 
+use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
-use raftcache::replica::{Input, Ticket};
 use raftcache::request::{
     Command, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
@@ -24,13 +24,13 @@ fn large(key: &str) -> Request {
 }
 
 fn memory(cluster: &Cluster) -> Vec<u64> {
-    cluster.nodes.values().map(|node| node.driver.replica().fsm().memory_bytes()).collect()
+    cluster.nodes.values().map(|node| node.router.group().fsm().memory_bytes()).collect()
 }
 
 /// Waits until all nodes have applied the same entries, and checks that their states are equal.
 fn assert_agree(cluster: &mut Cluster) {
     let states = |cluster: &Cluster| -> Vec<_> {
-        let fsms = cluster.nodes.values().map(|node| node.driver.replica().fsm());
+        let fsms = cluster.nodes.values().map(|node| node.router.group().fsm());
         fsms.map(|fsm| (fsm.applied(), fsm.contents_hash())).collect()
     };
     cluster.run_until("all nodes to catch up", |cluster| {
@@ -240,7 +240,7 @@ fn no_key_is_evicted_for_a_value_that_cannot_fit() {
     let reply = cluster.call(leader, 1, set("huge", &"v".repeat(LIMIT_BYTES as usize)));
     assert_eq!(error(&reply).0, ErrorKind::OutOfMemory);
     cluster.run_ms(100);
-    assert_eq!(cluster.nodes[&leader].driver.replica().fsm().keys(), 900);
+    assert_eq!(cluster.nodes[&leader].router.group().fsm().keys(), 900);
 }
 
 /// The number of victims per turn is limited. A large value among many small ones must succeed all
@@ -283,7 +283,7 @@ fn copies_evict_no_key_while_there_is_memory() {
     let copied = replies.filter(|reply| matches!(reply, Reply::Answers(_))).count() as u64;
     assert!(copied > 5, "{copied}");
     cluster.run_ms(100);
-    assert_eq!(cluster.nodes[&leader].driver.replica().fsm().keys(), 501 + copied);
+    assert_eq!(cluster.nodes[&leader].router.group().fsm().keys(), 501 + copied);
 }
 
 /// A leader that is cut off chooses victims, but other entries replace those that delete them. When
@@ -326,6 +326,6 @@ fn no_key_is_evicted_while_expired_keys_free_memory() {
     cluster.run_ms(5000);
     let replies = fill(&mut cluster, leader, 1000..1900, 100);
     assert!(replies.iter().all(is_stored));
-    let evicted = cluster.nodes[&leader].driver.replica().counts().evicted;
+    let evicted = cluster.nodes[&leader].router.counts().evicted;
     assert_eq!(evicted, 0, "all keys had expired, or were about to");
 }

@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftcache::group::{Forward, Input, PeerMessage, Ticket};
 use raftcache::raft::{NodeId, ReadMode, Recovered, Term};
-use raftcache::replica::{Driver, Forward, Input, PeerMessage, Ticket};
 use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Reply, Request, Ttl};
+use raftcache::router::Router;
 
 use crate::cluster::{Cluster, id};
 use crate::{error, get, increment, is_stored, set, set_for, stale, value, with_small_journals};
@@ -125,14 +126,14 @@ fn a_paused_leader_serves_no_outdated_reads() {
 fn a_turn_reads_the_clock_once_after_taking_all_inputs() {
     let mut cluster = Cluster::new(1);
     let now = cluster.now();
-    let driver: &mut Driver = &mut cluster.nodes.get_mut(&id(1)).unwrap().driver;
+    let router: &mut Router = &mut cluster.nodes.get_mut(&id(1)).unwrap().router;
     let ticket = Ticket { connection: 1, number: 1 };
     let remaining = std::cell::Cell::new(3);
     let arrived = std::iter::from_fn(|| {
         remaining.set(remaining.get() - 1);
         (remaining.get() > 0).then_some(Input::Request { ticket, request: Request::Ping })
     });
-    let effects = driver.turn(arrived, || {
+    let effects = router.turn(arrived, || {
         assert_eq!(remaining.get(), 0, "the clock is read too early");
         now
     });
@@ -167,7 +168,7 @@ fn reply_to_forward(
     let message = PeerMessage::Forward(forward);
     let now = cluster.now();
     let node = cluster.nodes.get_mut(&to).unwrap();
-    let effects = node.driver.turn([Input::Peer { from, message }].into_iter(), || now);
+    let effects = node.router.turn([Input::Peer { from, message }].into_iter(), || now);
     let mut said = Vec::new();
     for (told, message) in effects.messages {
         match message {
@@ -190,7 +191,7 @@ fn a_forwarded_request_is_never_forwarded_again() {
     let followers: Vec<NodeId> =
         cluster.nodes.keys().copied().filter(|&node| node != leader).collect();
     let link = (followers[1], followers[0]);
-    let term = cluster.nodes[&leader].driver.replica().raft().term();
+    let term = cluster.nodes[&leader].router.group().raft().term();
     let before = Term(term.0 - 1);
     for (number, of) in [(1, term), (2, term.next()), (3, before)] {
         let reply = reply_to_forward(&mut cluster, link, of, number);
@@ -386,7 +387,7 @@ fn run_without_links(count: u128, cut: &[(NodeId, NodeId)]) -> (u64, u64) {
     cluster.run_ms(200);
     cluster.cut_links.extend(cut.iter().copied());
     let term = |cluster: &Cluster| {
-        cluster.nodes.values().map(|node| node.driver.replica().raft().term().0).max().unwrap()
+        cluster.nodes.values().map(|node| node.router.group().raft().term().0).max().unwrap()
     };
     let (begun, before) = (cluster.now_ms, term(&cluster));
     let (mut last, mut gap) = (begun, 0);
@@ -492,7 +493,7 @@ fn a_failed_leadership_transfer_is_forgotten() {
         let begun = cluster.now_ms;
         assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))), "pause {pause}");
         assert!(cluster.now_ms < begun + 500, "pause {pause}");
-        assert!(!cluster.nodes[&leader].driver.replica().raft().is_transferring());
+        assert!(!cluster.nodes[&leader].router.group().raft().is_transferring());
     }
 }
 
@@ -521,7 +522,7 @@ fn the_outcome_of_a_transfer_is_unknown_if_the_next_leader_is() {
     cluster.run_ms(200);
     let (leader, to) = (cluster.leader().unwrap(), cluster.follower());
     let transfer = cluster.send(leader, 1, Request::Transfer { to: Some(format!("node{}", to.0)) });
-    let leads = |cluster: &Cluster| cluster.nodes[&leader].driver.replica().raft().leader();
+    let leads = |cluster: &Cluster| cluster.nodes[&leader].router.group().raft().leader();
     cluster.run_until("the leader to step down", |cluster| leads(cluster).is_none());
     cluster.cut_links.extend((1..=3).map(|node| (id(node), leader)));
     assert_eq!(error(&cluster.wait_for(transfer)).0, ErrorKind::Unknown);

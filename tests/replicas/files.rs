@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use raftcache::encoding::Reader;
 use raftcache::fsm::{Fsm, Limits, Restore};
+use raftcache::group::SnapshotInfo;
+use raftcache::group::{SnapshotJob, SnapshotReport};
 use raftcache::raft::{EntryId, SnapshotMeta};
-use raftcache::replica::snapshots::SnapshotInfo;
-use raftcache::replica::{SnapshotJob, SnapshotReport};
 
 /// The size of a chunk. It is small, so that a transfer takes many messages.
 const CHUNK_BYTES: usize = 1000;

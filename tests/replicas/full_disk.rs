@@ -38,11 +38,11 @@ fn restart(cluster: &mut Cluster, nodes: &[NodeId]) {
 }
 
 fn term(cluster: &Cluster, node: NodeId) -> u64 {
-    cluster.nodes[&node].driver.replica().raft().term().0
+    cluster.nodes[&node].router.group().raft().term().0
 }
 
 fn has_uncommitted(cluster: &Cluster, node: NodeId) -> bool {
-    let raft = cluster.nodes[&node].driver.replica().raft();
+    let raft = cluster.nodes[&node].router.group().raft();
     raft.commit() < raft.last().index
 }
 
@@ -70,7 +70,7 @@ fn a_leader_with_a_full_disk_hands_over_and_no_write_is_refused() {
     assert!(full.room_bytes > 500, "{}", full.room_bytes);
     cluster.nodes.get_mut(&leader).expect("the node runs").set_room(u64::MAX);
     cluster.run_until("the full node to catch up", |cluster| {
-        let applied = |node| cluster.nodes[&node].driver.replica().fsm().applied();
+        let applied = |node| cluster.nodes[&node].router.group().fsm().applied();
         applied(leader) == applied(successor)
     });
 }
@@ -114,7 +114,7 @@ fn if_most_disks_are_full_writes_are_refused_and_reads_work() {
     }
     for node in 1..=3 {
         assert_eq!(value(&cluster.call(id(node), 1, get("short99"))), None, "at {node}");
-        assert_eq!(cluster.nodes[&id(node)].driver.replica().fsm().keys(), 1, "at {node}");
+        assert_eq!(cluster.nodes[&id(node)].router.group().fsm().keys(), 1, "at {node}");
     }
     fill(&mut cluster, others[0].0, u64::MAX);
     assert!(is_stored(&cluster.call(leader, 1, set("k", "after"))));

@@ -1,7 +1,7 @@
 //! Reads that the leader serves without waiting for a turn, and reads that have to wait.
 
+use raftcache::group::ReadPermit;
 use raftcache::raft::{NodeId, ReadMode};
-use raftcache::replica::ReadPermit;
 use raftcache::request::{Expiry, Request};
 
 use crate::cluster::{Cluster, id};
@@ -16,8 +16,8 @@ fn read_without_turn(
     key: &str,
 ) -> Option<String> {
     let now = cluster.now();
-    let driver = &mut cluster.nodes.get_mut(&node).unwrap().driver;
-    let reply = driver.try_serve_read(&mut ReadPermit::default(), connection, &get(key), || now);
+    let router = &mut cluster.nodes.get_mut(&node).unwrap().router;
+    let reply = router.try_serve_read(&mut ReadPermit::default(), connection, &get(key), || now);
     reply.map(|reply| value(&reply).unwrap_or_default())
 }
 
@@ -32,9 +32,9 @@ fn only_the_leader_serves_reads_without_a_turn() {
         assert_eq!(read_without_turn(&mut cluster, node, 2, "k"), expected, "{node}");
     }
     let now = cluster.now();
-    let driver = &mut cluster.nodes.get_mut(&leader).unwrap().driver;
+    let router = &mut cluster.nodes.get_mut(&leader).unwrap().router;
     let mut is_served = |request: Request| {
-        driver.try_serve_read(&mut ReadPermit::default(), 2, &request, || now).is_some()
+        router.try_serve_read(&mut ReadPermit::default(), 2, &request, || now).is_some()
     };
     assert!(
         !is_served(set("k", "w")) && !is_served(Request::Status),
@@ -50,7 +50,7 @@ fn a_read_does_not_overtake_a_write_of_its_connection() {
     cluster.call(leader, 1, set("k", "old"));
     let asked = cluster.send(leader, 1, set("k", "new"));
     cluster.run_until("the write in the log", |cluster| {
-        let raft = cluster.nodes[&leader].driver.replica().raft();
+        let raft = cluster.nodes[&leader].router.group().raft();
         raft.last() > raft.applied()
     });
     assert_eq!(read_without_turn(&mut cluster, leader, 1, "k"), None);

@@ -25,8 +25,8 @@ use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};
 use raftcache::format::Program;
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
+use raftcache::group::{Input, Peer};
 use raftcache::raft::{ReadMode, Recovered};
-use raftcache::replica::{Input, Peer};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     Ttl,
@@ -391,7 +391,7 @@ fn a_key_expires_at_the_same_time_on_every_node_and_stays_away() {
     }
     assert!(gone);
     for node in cluster.nodes.values() {
-        assert_eq!(node.driver.replica().fsm().keys(), 1, "the key is only hidden, not deleted");
+        assert_eq!(node.router.group().fsm().keys(), 1, "the key is only hidden, not deleted");
     }
 }
 
@@ -406,14 +406,14 @@ fn keys_with_the_same_deadline_expire_together() {
         |key| Command::Set { key, value: value.clone(), expiry, condition: Condition::Always };
     cluster.call(leader, 1, together(keys().map(set).collect()));
     let mut were_hidden = false;
-    while cluster.nodes[&leader].driver.replica().fsm().keys() > 0 {
+    while cluster.nodes[&leader].router.group().fsm().keys() > 0 {
         let reply = cluster.call(leader, 1, together(keys().map(Command::Exists).collect()));
         let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
         assert!(
             answers.iter().all(|answer| *answer == answers[0]),
             "some keys are seen longer than others"
         );
-        let stored = cluster.nodes[&leader].driver.replica().fsm().keys();
+        let stored = cluster.nodes[&leader].router.group().fsm().keys();
         were_hidden |= answers[0] == Answer::Integer(0) && stored > 0;
         cluster.run_ms(1);
     }
@@ -472,7 +472,7 @@ fn a_new_node_joins_and_becomes_a_voter_by_itself() {
             "a member has refused the request"
         );
         cluster.run_until("the new node to become a voter", |cluster| {
-            cluster.nodes[&id(1)].driver.replica().raft().membership().is_voter(id(newcomer))
+            cluster.nodes[&id(1)].router.group().raft().membership().is_voter(id(newcomer))
         });
         assert_eq!(
             cluster.call(via, 1, join),
@@ -535,7 +535,7 @@ fn a_node_that_lost_its_disk_joins_as_a_new_member() {
     let leader = cluster.leader().unwrap();
     assert_eq!(cluster.call(leader, 1, Request::Join { name, peer_address }), Reply::Done);
     cluster.run_until("the new node to become a voter", |cluster| {
-        let membership = cluster.nodes[&leader].driver.replica().raft().membership();
+        let membership = cluster.nodes[&leader].router.group().raft().membership();
         membership.is_voter(id(new)) && !membership.contains(lost)
     });
     assert_eq!(members(&mut cluster), "node1 node2 node3");
@@ -610,12 +610,12 @@ fn with_journals_of(count: u128, snapshot_log_bytes: u64) -> Cluster {
 /// Waits until all nodes have applied the same entries, and checks that their states are equal.
 fn all_agree(cluster: &mut Cluster) {
     let position = |cluster: &Cluster| -> Vec<u64> {
-        cluster.nodes.values().map(|node| node.driver.replica().fsm().applied()).collect()
+        cluster.nodes.values().map(|node| node.router.group().fsm().applied()).collect()
     };
     cluster.run_until("all nodes to apply the same entries", |cluster| {
         position(cluster).windows(2).all(|pair| pair[0] == pair[1])
     });
-    let hashes = cluster.nodes.values().map(|node| node.driver.replica().fsm().contents_hash());
+    let hashes = cluster.nodes.values().map(|node| node.router.group().fsm().contents_hash());
     let hashes: std::collections::BTreeSet<u64> = hashes.collect();
     assert_eq!(hashes.len(), 1, "states differ");
 }
@@ -740,7 +740,7 @@ fn a_new_node_joins_by_snapshot_under_load() {
     }
     assert_eq!(cluster.wait_for(joining), Reply::Done);
     cluster.run_until("the new node to become a voter", |cluster| {
-        cluster.nodes[&leader].driver.replica().raft().membership().is_voter(id(4))
+        cluster.nodes[&leader].router.group().raft().membership().is_voter(id(4))
     });
     assert!(cluster.nodes[&id(4)].files.received > 0, "the new node got no snapshot");
     all_agree(&mut cluster);

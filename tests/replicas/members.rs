@@ -1,8 +1,8 @@
 //! Members join and leave while nodes fail and clients write.
 
 use raftcache::format::Program;
+use raftcache::group::{Peer, Ticket};
 use raftcache::raft::{NodeId, Recovered};
-use raftcache::replica::{Peer, Ticket};
 use raftcache::request::{ErrorKind, Reply, Request};
 
 use crate::cluster::{CLUSTER, Cluster, id};
@@ -21,7 +21,7 @@ fn leave(node: NodeId) -> Request {
 
 fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
     cluster.leader().is_some_and(|leader| {
-        cluster.nodes[&leader].driver.replica().raft().membership().is_voter(node)
+        cluster.nodes[&leader].router.group().raft().membership().is_voter(node)
     })
 }
 
@@ -219,12 +219,12 @@ fn a_removed_node_that_does_not_know_it_does_no_harm() {
     // The node's own messages arrive, so the leader counts it as alive and accepts the removal.
     let other = *cluster.nodes.keys().find(|&&node| node != leader && node != out).unwrap();
     assert_eq!(cluster.call(leader, 1, leave(out)), Reply::Done);
-    let term = cluster.nodes[&leader].driver.replica().raft().term();
+    let term = cluster.nodes[&leader].router.group().raft().term();
     let mut writer = Writer::at(other);
     writer.run(&mut cluster, 10_000);
     assert!(writer.slowest_ms < 100, "a write took {} ms", writer.slowest_ms);
     assert_eq!(cluster.leader(), Some(leader));
-    assert_eq!(cluster.nodes[&leader].driver.replica().raft().term(), term);
+    assert_eq!(cluster.nodes[&leader].router.group().raft().term(), term);
     assert!(!cluster.nodes[&out].removed, "the node was cut off, but knows of its removal");
     // When the node can receive messages again, it does no harm, either.
     cluster.cut_links.clear();
@@ -252,7 +252,7 @@ fn a_leader_keeps_its_address_if_it_finds_itself_at_a_loopback_address() {
     };
     cluster.nodes_by_address.insert(here.clone(), known);
     let address = |cluster: &Cluster| {
-        let raft = cluster.nodes[&leader].driver.replica().raft();
+        let raft = cluster.nodes[&leader].router.group().raft();
         raft.membership().get(leader).unwrap().peer_address.clone()
     };
     let before = address(&cluster);

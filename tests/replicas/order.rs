@@ -1,8 +1,8 @@
 //! The requests of one connection take effect in order, even if the leader changes while some of
 //! them are on their way.
 
+use raftcache::group::Input;
 use raftcache::raft::NodeId;
-use raftcache::replica::Input;
 use raftcache::request::{Command, ErrorKind, Expiry, Key, Reply, Request};
 
 use crate::cluster::{Cluster, id};
@@ -34,9 +34,9 @@ fn a_write_is_not_sent_again_after_a_later_read_was_served() {
     });
     // The old leader is the first to be reached by the others again.
     cluster.cut_links.retain(|&(from, to)| from != leader && to != leader);
-    let applied = cluster.nodes[&leader].driver.replica().fsm().applied();
+    let applied = cluster.nodes[&leader].router.group().fsm().applied();
     cluster.run_until("the old leader to apply more", |cluster| {
-        cluster.nodes[&leader].driver.replica().fsm().applied() > applied
+        cluster.nodes[&leader].router.group().fsm().applied() > applied
     });
     cluster.run_ms(3);
     cluster.cut_links.clear();

@@ -1,7 +1,7 @@
 //! The work of a turn is limited, so that a node answers heartbeats in time.
 
+use raftcache::group::Ticket;
 use raftcache::raft::{NodeId, ReadMode};
-use raftcache::replica::Ticket;
 use raftcache::request::{Answer, Command, Condition, Expiry, Key, Reply, Request};
 
 use crate::cluster::Cluster;
@@ -74,7 +74,7 @@ fn expensive_entries_are_applied_in_several_turns() {
     let asked: Vec<Asked> =
         (0..20).map(|_| cluster.send(leader, 1, Request::run(byte()))).collect();
     let applied = |cluster: &Cluster| -> Vec<u64> {
-        cluster.nodes.values().map(|node| node.driver.replica().fsm().applied()).collect()
+        cluster.nodes.values().map(|node| node.router.group().fsm().applied()).collect()
     };
     let mut before = applied(&cluster);
     while reply_count(&cluster, &asked) < asked.len() {
@@ -106,7 +106,7 @@ fn a_follower_that_is_behind_applies_more_per_turn() {
         };
         cluster.send(leader, 1, set("k", &value));
         cluster.run_ms(1);
-        max_bytes = max_bytes.max(cluster.nodes[&slow].driver.replica().raft().memory_bytes());
+        max_bytes = max_bytes.max(cluster.nodes[&slow].router.group().raft().memory_bytes());
     }
     assert!(max_bytes < 64 << 20, "{max_bytes} bytes of log in memory");
 }

@@ -1,8 +1,8 @@
 //! Clusters of two versions, and raising their format. All of them start with format 1.
 
 use raftcache::format::Format;
+use raftcache::group::Input;
 use raftcache::raft::{Entry, EntryId, NodeId, Payload};
-use raftcache::replica::Input;
 use raftcache::request::{ErrorKind, Reply, Request, Upgrade};
 
 use crate::cluster::{Cluster, id, remaining_node};
@@ -23,7 +23,7 @@ fn three() -> (Cluster, [NodeId; 3]) {
 /// The formats of all running nodes, once they have heard of the last commit.
 fn formats(cluster: &mut Cluster) -> Vec<u8> {
     cluster.run_ms(200);
-    cluster.nodes.values().map(|node| node.driver.replica().fsm().format().0).collect()
+    cluster.nodes.values().map(|node| node.router.group().fsm().format().0).collect()
 }
 
 fn go_back(cluster: &mut Cluster, node: NodeId) {
@@ -144,7 +144,7 @@ fn the_cluster_keeps_its_format_if_a_majority_goes_back_at_the_last_moment() {
     cluster.run_until("an old leader", |it| it.leader().is_some_and(|next| next != leader));
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     assert_eq!(formats(&mut cluster), [1, 1, 1]);
-    assert_eq!(cluster.nodes[&leader].driver.replica().raft().format(), None);
+    assert_eq!(cluster.nodes[&leader].router.group().raft().format(), None);
 }
 
 /// The cluster gets the made-up format 0, for which even SET and GET are too new.
@@ -182,7 +182,7 @@ fn a_follower_whose_disk_has_just_filled_up_stores_the_entry_later() {
     let upgrade = cluster.send(leader, 1, UPGRADE);
     cluster.nodes.get_mut(&full).unwrap().set_room(1000);
     assert_eq!(cluster.wait_for(upgrade), RAISED);
-    assert_eq!(cluster.nodes[&full].driver.replica().raft().format(), None);
+    assert_eq!(cluster.nodes[&full].router.group().raft().format(), None);
     cluster.nodes.get_mut(&full).unwrap().set_room(u64::MAX);
     cluster.run_ms(1000);
     assert_eq!(formats(&mut cluster), [2, 2, 2]);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftcache::replica::{Input, Ticket};
+use raftcache::group::{Input, Ticket};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     SessionStamp,

@@ -1,6 +1,6 @@
 //! Single faults, and how they are healed.
 
-use raftcache::replica::Ticket;
+use raftcache::group::Ticket;
 use raftcache::request::Request;
 use rand::RngExt;
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftcache::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::raft::{DiskWrite, Message, NodeId};
-use raftcache::replica::{Input, PeerMessage, SnapshotReport};
 use raftcache::wal::Disk;
 
 use super::checkers::linearizability::History;
@@ -176,7 +176,7 @@ impl Invariants {
         trace: &mut Trace,
     ) {
         let Some(process) = &machine.process else { return };
-        let (raft, fsm) = (process.raft(), process.driver.replica().fsm());
+        let (raft, fsm) = (process.raft(), process.router.group().fsm());
         let now_seen = Seen {
             term: raft.term().0,
             commit: raft.commit().0,
@@ -232,7 +232,7 @@ impl Invariants {
     }
 
     fn compare_states(&mut self, process: &Process, name: &str, trace: &mut Trace) {
-        let (raft, fsm) = (process.raft(), process.driver.replica().fsm());
+        let (raft, fsm) = (process.raft(), process.router.group().fsm());
         let index = raft.applied().index.0;
         assert_eq!(
             index,

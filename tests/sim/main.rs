@@ -177,7 +177,7 @@ impl World {
     pub fn states(&self) -> String {
         let state = |machine: &Machine| match &machine.process {
             Some(process) => {
-                let (replica, members) = (process.driver.replica(), process.raft().membership());
+                let (replica, members) = (process.raft(), process.raft().membership());
                 format!("{}: {replica:?}, {members:?}", machine.name)
             }
             None => format!("{}: down, retired: {}", machine.name, machine.retired),
@@ -266,7 +266,7 @@ impl World {
             self.wait_for("a right state on all nodes", TIMEOUT_US, |world| {
                 let state = |number: usize| {
                     let process = world.machines[number].process.as_ref()?;
-                    Some(process.driver.replica().fsm().contents_hash())
+                    Some(process.router.group().fsm().contents_hash())
                 };
                 let is_right = |leader| state(leader) == state(number);
                 world.is_healthy()

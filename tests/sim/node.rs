@@ -1,12 +1,13 @@
-//! A simulated machine and the node on it. The node runs the real driver, replica, journal,
+//! A simulated machine and the node on it. The node runs the real router, replica, journal,
 //! recovery and snapshot code. Only its disk and its clocks are simulated.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
+use raftcache::group::{self, Group, Input, Now, Peer, SnapshotJob};
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
-use raftcache::replica::{self, Driver, Input, Now, Peer, Replica, SnapshotJob};
+use raftcache::router::Router;
 use raftcache::storage::{
     self, Founding, JournalJob, JournalWorker, Opened, SnapshotConfig, SnapshotWorker,
 };
@@ -136,7 +137,7 @@ pub struct Process {
     pub identity: Identity,
     /// What was on the disk when the process started.
     pub recovered: Recovered,
-    pub driver: Driver,
+    pub router: Router,
     pub inbox: Vec<Input>,
     /// The time of the next turn.
     pub turn_at: u64,
@@ -223,21 +224,21 @@ pub fn boot(
     };
     let raft_config = raft_config(plan, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
-    let config = replica::Config {
+    let config = group::Config {
         cluster: identity.cluster,
         program: machine.program.clone(),
         snapshot_log_bytes: plan.snapshot_log_bytes,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
-        ..replica::Config::new(machine.name.clone(), 1 << 30)
+        ..group::Config::new(machine.name.clone(), 1 << 30)
     };
-    let driver = Driver::new(Replica::new(config, raft, fsm, newest_snapshot));
+    let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
     machine.epoch += 1;
     let mut process = Process {
         epoch: machine.epoch,
         identity,
         recovered,
-        driver,
+        router,
         inbox: Vec::new(),
         turn_at: u64::MAX,
         last_reading: None,
@@ -308,7 +309,7 @@ impl Process {
     }
 
     pub fn raft(&self) -> &Raft {
-        self.driver.replica().raft()
+        self.router.group().raft()
     }
 
     pub fn node(&self) -> NodeId {

@@ -1,8 +1,8 @@
 //! What version 0.1 can't decode. Simulated old nodes run today's code, so the network has to keep
 //! such messages from them.
 
+use raftcache::group::PeerMessage;
 use raftcache::raft::{Envelope, Message};
-use raftcache::replica::PeerMessage;
 use raftcache::request::{Reply, Request};
 
 /// Whether version 0.1 would close the connection on which this message arrives.

@@ -1,7 +1,7 @@
 //! The operator of the cluster: adds, removes, replaces and moves nodes, one at a time.
 
+use raftcache::group::Ticket;
 use raftcache::raft::NodeId;
-use raftcache::replica::Ticket;
 use raftcache::request::Request;
 use rand::RngExt;
 

@@ -5,8 +5,8 @@
 //! finds anything on its disk that the real one couldn't read; `tests/upgrade.rs` runs that one.
 
 use raftcache::format::{Format, Program};
+use raftcache::group::{Effects, Input, SnapshotJob, Ticket};
 use raftcache::raft::NodeId;
-use raftcache::replica::{Effects, Input, SnapshotJob, Ticket};
 use raftcache::request::Request;
 use raftcache::wal::Identity;
 use rand::RngExt;
@@ -98,7 +98,7 @@ impl World {
         let is_upgraded = |world: &Self| {
             let mut processes = world.machines.iter().filter_map(|it| it.process.as_ref());
             world.is_healthy()
-                && processes.all(|it| it.driver.replica().fsm().format() == Format::NEWEST)
+                && processes.all(|it| it.router.group().fsm().format() == Format::NEWEST)
         };
         let until = self.now + TIMEOUT_US;
         while !self.run_until(self.now + SECOND / 4, is_upgraded) {
@@ -142,7 +142,7 @@ impl World {
     /// Checks that a node has found nothing on its disk that is newer than its identity says.
     pub fn check_start(&self, machine: usize) {
         let Some(process) = &self.machines[machine].process else { return };
-        let stored = process.raft().format().unwrap_or(process.driver.replica().fsm().format());
+        let stored = process.raft().format().unwrap_or(process.router.group().fsm().format());
         let Identity { name, format, .. } = &process.identity;
         assert!(stored <= *format, "{name} has stored {stored}, but is marked with {format}");
     }

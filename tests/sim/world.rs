@@ -8,10 +8,10 @@ use std::iter;
 
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
+use raftcache::group::{Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
-use raftcache::replica::{Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
 use raftcache::request::{ErrorKind, Reply, Request};
 use raftcache::storage::JournalJob;
 use raftcache::wal::WalError;
@@ -534,7 +534,7 @@ impl World {
             let now = stopped.filter(|_| !is_drained.get()).unwrap_or(shows);
             clock::read_by_node(&mut process.last_reading, now)
         };
-        let mut effects = process.driver.turn(arrived, read_clock);
+        let mut effects = process.router.turn(arrived, read_clock);
         let points = crash_points_in(&effects, before, process);
         let crash_point = process.crash_point.filter(|point| points.contains(point));
         if crash_point == Some(CrashPoint::Elected) {
@@ -920,8 +920,8 @@ impl World {
         let process = machine.process.as_mut().filter(|process| process.paused.is_none())?;
         let (mut permit, connection) = (ReadPermit::default(), ticket.connection);
         let read_clock = || clock::read_by_node(&mut process.last_reading, now);
-        let reply = process.driver.try_serve_read(&mut permit, connection, request, read_clock)?;
-        let applied = process.driver.replica().fsm().applied();
+        let reply = process.router.try_serve_read(&mut permit, connection, request, read_clock)?;
+        let applied = process.router.group().fsm().applied();
         self.client_is_told(ticket, &reply, applied);
         self.trace.count("reads between turns");
         Some(reply)

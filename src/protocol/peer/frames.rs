@@ -6,13 +6,13 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, wire_enum, wire_structs};
+use crate::group::clock::ClockReading;
+use crate::group::{Forward, LeaderReply, PeerMessage, SnapshotMessage, StateMessage};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
 };
 use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, ReadId, Term};
-use crate::replica::clock::ClockReading;
-use crate::replica::{Forward, LeaderReply, PeerMessage, SnapshotMessage, StateMessage};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
 
 /// Size of the length and the checksum before each frame.

@@ -7,8 +7,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{LinkClass, PeerError, VERSION};
 use crate::encoding::{Malformed, Reader, put_bytes};
 use crate::format::{Format, Program};
+use crate::group::Peer;
 use crate::raft::{ClusterId, Membership, NodeId};
-use crate::replica::Peer;
 
 const HELLO: &[u8; 8] = b"RAFTPEER";
 const WELCOME: &[u8; 8] = b"RAFTHERE";

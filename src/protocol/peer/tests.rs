@@ -7,6 +7,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::format::{Format, Program};
+use crate::group::clock::ClockReading;
+use crate::group::{Forward, LeaderReply, Peer, SnapshotMessage, StateMessage};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
@@ -14,8 +16,6 @@ use crate::raft::message::{
 use crate::raft::{
     ClusterId, Entry, EntryId, Envelope, Index, Member, Membership, NodeId, Payload, ReadId, Term,
 };
-use crate::replica::clock::ClockReading;
-use crate::replica::{Forward, LeaderReply, Peer, SnapshotMessage, StateMessage};
 use crate::request::{Answer, Batch, Command, Consistency, Item, Key, Reply, Request};
 
 const LIMIT: usize = 1 << 20;

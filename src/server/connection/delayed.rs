@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Connection;
 use super::state::SlotReply;
-use crate::replica::{Input, Ticket};
+use crate::group::{Input, Ticket};
 use crate::request::Request;
 use crate::server::os;
 

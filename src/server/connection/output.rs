@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::state::{SlotReply, State};
 use super::{Connection, READ_BYTES};
-use crate::replica::ReadPermit;
+use crate::group::ReadPermit;
 use crate::request::{Reply, Request};
 
 /// Bytes that are written to one client before other tasks run.

@@ -15,15 +15,16 @@ use tokio::task::{LocalSet, yield_now};
 use tokio::time::timeout;
 
 use crate::fsm::{self, Action, Fsm, Proposal};
+use crate::group::{self, Group, Input, Ticket};
 use crate::protocol;
 use crate::raft::{
     self, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId, Payload, Raft,
     Recovered, Term,
 };
-use crate::replica::{self, Driver, Input, Replica, Ticket};
 use crate::request::{
     Batch, Command, Condition, Consistency, Expiry, Key, MemoryLimit, Reply, Request,
 };
+use crate::router::Router;
 use crate::server::config::ClientLimits;
 use crate::server::connection::FAREWELL_TIMEOUT;
 use crate::server::hub::Hub;
@@ -435,8 +436,8 @@ fn the_time_for_a_request_begins_when_the_node_reads_it() {
     });
 }
 
-/// Returns the driver of a leader that is alone and holds this many keys. Their names are numbers.
-fn leader(keys: u32, value: Bytes) -> Rc<RefCell<Driver>> {
+/// Returns the router of a leader that is alone and holds this many keys. Their names are numbers.
+fn leader(keys: u32, value: Bytes) -> Rc<RefCell<Router>> {
     let (node, [name, peer_address, client_address]) = (NodeId(1), ["a", "b", "c"].map(Into::into));
     let mut membership = Membership::default();
     membership.insert(node, Member { name, peer_address, client_address, voter: true });
@@ -445,9 +446,8 @@ fn leader(keys: u32, value: Bytes) -> Rc<RefCell<Driver>> {
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
     let recovered = Recovered { hard_state, snapshot: None, entries };
     let raft = Raft::new(raft::Config::new(node, 1), recovered, os::now().time);
-    let config = replica::Config::new("a", 1 << 30);
-    let mut driver =
-        Driver::new(Replica::new(config, raft, Fsm::new(fsm::Limits::default()), None));
+    let config = group::Config::new("a", 1 << 30);
+    let mut router = Router::new(Group::new(config, raft, Fsm::new(fsm::Limits::default()), None));
     let set = |number: u32| Command::Set {
         key: Key::new(number.to_string()),
         value: value.clone(),
@@ -460,9 +460,9 @@ fn leader(keys: u32, value: Bytes) -> Rc<RefCell<Driver>> {
     let ticket = Ticket { connection: 0, number: 1 };
     let mut arrived = vec![Input::Request { ticket, request }];
     loop {
-        let effects = driver.turn(arrived.drain(..), os::now);
+        let effects = router.turn(arrived.drain(..), os::now);
         if !effects.replies.is_empty() {
-            return Rc::new(RefCell::new(driver));
+            return Rc::new(RefCell::new(router));
         }
         let durable =
             |DiskWrite { seq, .. }| Input::Durable { seq, journal_bytes: 0, room_bytes: u64::MAX };
@@ -476,7 +476,7 @@ fn reads_are_answered_without_a_turn() {
     run(async {
         let limits = ClientLimits { work_per_turn: usize::MAX, ..ClientLimits::default() };
         let server = Server::start(limits).await;
-        server.hub.set_driver(leader(1, "v".into()));
+        server.hub.set_router(leader(1, "v".into()));
         let mut client = server
             .connect_and_send(b"*2\r\n$3\r\nGET\r\n$1\r\n0\r\n".repeat(3000).as_slice())
             .await;
@@ -492,7 +492,7 @@ fn reads_are_answered_without_a_turn() {
 fn a_read_behind_a_write_waits_for_a_turn() {
     run(async {
         let server = Server::start(ClientLimits::default()).await;
-        server.hub.set_driver(leader(1, "v".into()));
+        server.hub.set_router(leader(1, "v".into()));
         let mut client =
             server.connect_and_send(b"*1\r\n$4\r\nPING\r\nSET 0 new\r\nPING\r\nGET 0\r\n").await;
         let asked = server.next_requests().await;
@@ -510,7 +510,7 @@ fn a_read_behind_a_write_waits_for_a_turn() {
 fn only_the_first_step_of_a_request_needs_no_turn() {
     run(async {
         let server = Server::start(ClientLimits::default()).await;
-        server.hub.set_driver(leader(10_000, "v".into()));
+        server.hub.set_router(leader(10_000, "v".into()));
         let _client = server.connect_and_send(b"*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n").await;
         let step = server.next_requests().await;
         let [(_, Request::Run { batch, .. })] = &step[..] else { panic!("{step:?}") };
@@ -524,7 +524,7 @@ fn only_the_first_step_of_a_request_needs_no_turn() {
 fn encoding_without_sending_uses_up_the_budget() {
     run(async {
         let server = Server::start(ClientLimits::default()).await;
-        server.hub.set_driver(leader(1, vec![b'v'; 16 << 20].into()));
+        server.hub.set_router(leader(1, vec![b'v'; 16 << 20].into()));
         let head = b"HEAD /key/0 HTTP/1.1\r\nHost: n\r\n\r\n";
         let _client = server.connect_and_send(&head.repeat(10)).await;
         while server.hub.has_budget() {

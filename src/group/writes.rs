@@ -1,102 +1,14 @@
-//! Requests that wait: writes for their log entry, other requests for a leader.
+//! The writes of clients whose entries are in the log, until those entries are applied.
 //!
-//! - [`Writes`] holds each client's write whose entry is in the log, until that entry is applied.
-//!   Index and term identify the entry, because another leader's entry can get the same index. A
-//!   pending write survives a change of leader, because its entry may still be committed.
-//! - [`RequestQueue`] holds the requests that can't be dispatched yet, mostly because no leader is
-//!   known. They have had no effect.
-//!
-//! Reads that wait are in [`reads`](super::reads). Every request has a deadline.
+//! Index and term identify an entry, because another leader's entry can get the same index. A
+//! pending write survives a change of leader, because its entry may still be committed.
 
 use std::collections::VecDeque;
 
-use super::admin::Operation;
-use super::await_durable::Wait;
-use super::forward::SentForwards;
-use super::reads::Reads;
+use super::pending::{EarliestDeadline, Ticket};
 use crate::fsm::Growth;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
-use crate::request::Request;
-
-/// Identifies a request: the connection that sent it, and its number on that connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket {
-    /// The number of the connection on this node.
-    pub connection: u64,
-    /// Counts the requests of the connection upwards.
-    pub number: u64,
-}
-
-/// A lower bound for the deadlines of a set of requests.
-///
-/// Removing a request doesn't raise the bound, so a check may find that no deadline has passed.
-/// That is cheaper than keeping the deadlines sorted.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct EarliestDeadline(Option<Time>);
-
-impl EarliestDeadline {
-    /// Includes the deadline of another request.
-    pub fn note(&mut self, deadline: Time) {
-        self.0 = Some(self.0.map_or(deadline, |due| due.min(deadline)));
-    }
-
-    /// Whether a deadline may have passed.
-    pub fn is_reached(&self, now: Time) -> bool {
-        self.0.is_some_and(|due| due <= now)
-    }
-
-    /// The bound; `None` if no request was included.
-    pub fn at(&self) -> Option<Time> {
-        self.0
-    }
-}
-
-impl FromIterator<Time> for EarliestDeadline {
-    fn from_iter<T: IntoIterator<Item = Time>>(deadlines: T) -> Self {
-        Self(deadlines.into_iter().min())
-    }
-}
-
-/// All requests without a reply, by what they wait for.
-///
-/// For a new queue, decide what happens to its requests at their deadline, when this node stops
-/// serving, and when the leader changes; see `expire_requests`, `stop_serving` and
-/// `handle_role_change` in [`replica`](super::replica).
-#[derive(Debug, Default)]
-pub(super) struct Queues {
-    pub writes: Writes,
-    pub reads: Reads,
-    /// Requests that can't be dispatched yet.
-    pub requests: RequestQueue,
-    /// Requests that this node has forwarded to the leader.
-    pub forwards: SentForwards,
-    /// The join, leave and transfer requests that this leader works on.
-    pub operations: Vec<Operation>,
-    /// The `AwaitDurable` requests that wait on this leader.
-    pub waits: Vec<Wait>,
-}
-
-impl Queues {
-    /// Number of requests.
-    pub fn len(&self) -> usize {
-        let on_leader = self.operations.len() + self.waits.len();
-        self.writes.len() + self.reads.len() + self.requests.len() + self.forwards.len() + on_leader
-    }
-
-    /// Memory that the requests take, without the writes that are in the log.
-    pub fn bytes(&self) -> usize {
-        self.reads.bytes() + self.requests.bytes() + self.forwards.bytes()
-    }
-
-    /// When a deadline may pass, or a refused request can be dispatched again.
-    pub fn wake_at(&self, now: Time) -> Option<Time> {
-        let bounds = [self.writes.deadline(), self.reads.deadline(), self.forwards.deadline()];
-        let operations = self.operations.iter().map(|operation| operation.pending.deadline);
-        let on_leader = operations.chain(self.waits.iter().map(|wait| wait.until));
-        bounds.into_iter().flatten().chain(self.requests.wake_at(now)).chain(on_leader).min()
-    }
-}
 
 /// A client's write whose entry is in the log.
 #[derive(Debug, Clone)]
@@ -252,106 +164,6 @@ pub struct Settled {
     pub done: Option<Ticket>,
     /// Writes that had no effect, because other entries replaced theirs.
     pub replaced: Vec<Ticket>,
-}
-
-/// A request that was not executed yet.
-#[derive(Debug, Clone)]
-pub struct PendingRequest {
-    /// The request to reply to.
-    pub ticket: Ticket,
-    /// The request itself.
-    pub request: Request,
-    /// When the client is told that the request had no effect.
-    pub deadline: Time,
-    /// The earliest time to dispatch the request. It is in the future if the leader has just
-    /// refused the request.
-    pub not_before: Time,
-}
-
-impl PendingRequest {
-    /// A request that can be dispatched at once.
-    pub fn new(ticket: Ticket, request: Request, deadline: Time) -> Self {
-        Self { ticket, request, deadline, not_before: Time::ZERO }
-    }
-}
-
-/// The requests that can't be dispatched yet, in order of arrival.
-///
-/// Invariant: the requests of one connection are in the order of their numbers.
-#[derive(Debug, Clone, Default)]
-pub struct RequestQueue {
-    requests: Vec<PendingRequest>,
-    bytes: usize,
-    due: EarliestDeadline,
-}
-
-impl RequestQueue {
-    /// Adds a request. No later request of its connection may be in the queue.
-    pub fn push(&mut self, pending: PendingRequest) {
-        self.bytes += pending.request.size_bytes();
-        self.due.note(pending.deadline);
-        self.requests.push(pending);
-    }
-
-    /// Puts a request back that was dispatched before. Later requests of its connection may be in
-    /// the queue; it gets its place before them.
-    pub fn requeue(&mut self, pending: PendingRequest) {
-        let is_its = |other: &PendingRequest| other.ticket.connection == pending.ticket.connection;
-        let is_before =
-            |other: &PendingRequest| is_its(other) && other.ticket.number < pending.ticket.number;
-        // Requests come back in order, so the one before this is near the end if it came back.
-        let place = match self.requests.iter().rposition(is_before) {
-            Some(before) => before + 1,
-            None => self.requests.iter().position(is_its).unwrap_or(self.requests.len()),
-        };
-        self.bytes += pending.request.size_bytes();
-        self.due.note(pending.deadline);
-        self.requests.insert(place, pending);
-    }
-
-    /// Removes all requests, in order.
-    pub fn take_all(&mut self) -> Vec<PendingRequest> {
-        self.bytes = 0;
-        std::mem::take(&mut self.requests)
-    }
-
-    /// Removes the matching requests, in order.
-    pub fn take(&mut self, matches: impl Fn(&PendingRequest) -> bool) -> Vec<PendingRequest> {
-        let taken: Vec<_> = self.requests.extract_if(.., |pending| matches(pending)).collect();
-        self.bytes -= taken.iter().map(|pending| pending.request.size_bytes()).sum::<usize>();
-        taken
-    }
-
-    /// Removes the requests whose deadline has passed.
-    pub fn take_expired(&mut self, now: Time) -> Vec<PendingRequest> {
-        if !self.due.is_reached(now) {
-            return Vec::new();
-        }
-        let taken = self.take(|pending| pending.deadline <= now);
-        self.due = self.requests.iter().map(|pending| pending.deadline).collect();
-        taken
-    }
-
-    /// Memory that the requests take.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Number of requests.
-    pub fn len(&self) -> usize {
-        self.requests.len()
-    }
-
-    /// Whether there are no requests in the queue.
-    pub fn is_empty(&self) -> bool {
-        self.requests.is_empty()
-    }
-
-    /// When a deadline may pass, or a refused request can be dispatched again.
-    pub fn wake_at(&self, now: Time) -> Option<Time> {
-        let tries = self.requests.iter().map(|pending| pending.not_before).filter(|&at| at > now);
-        tries.chain(self.due.at()).min()
-    }
 }
 
 #[cfg(test)]

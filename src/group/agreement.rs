@@ -21,10 +21,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::PeerMessage;
 use super::clock::Now;
-use super::replica::Replica;
-use super::snapshots::SnapshotMessage;
+use super::core::Core;
+use super::messages::{PeerMessage, StateMessage};
+use super::snapshot_jobs::SnapshotMessage;
 use crate::fsm::hash;
 use crate::raft::{Index, Membership, NodeId, Time};
 
@@ -50,30 +50,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes the hash of a membership differ from other hashes of the same bytes.
 const MEMBERSHIP_SEED: u64 = 0x6d65_6d62_6572_7368;
-
-/// The messages of a state check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum StateMessage {
-    /// The leader asks for the hash of the receiver's state.
-    Ask {
-        /// The index of the state.
-        index: Index,
-    },
-    /// A member answers.
-    Answer {
-        /// The index from the question.
-        index: Index,
-        /// The hash; `None` if the member doesn't know it any more, or doesn't trust its state.
-        hash: Option<u64>,
-    },
-    /// The leader tells a member what the majority has.
-    Verdict {
-        /// The index from the question.
-        index: Index,
-        /// The hash of a majority; `None` if no majority agrees.
-        hash: Option<u64>,
-    },
-}
 
 /// The hash of a membership, which is a part of the state hash.
 pub fn membership_hash(membership: &Membership) -> u64 {
@@ -184,6 +160,11 @@ impl Agreement {
         self.membership_hash = membership_hash(membership);
     }
 
+    /// Whether this node has no reason to doubt its state.
+    pub fn is_trusted(&self) -> bool {
+        self.doubt.is_none()
+    }
+
     /// Whether this node's state has to be replaced by a snapshot.
     pub fn is_wrong(&self) -> bool {
         matches!(self.doubt, Some(Doubt::Wrong(_)))
@@ -206,28 +187,26 @@ impl Agreement {
         };
         self.check.iter().map(StateCheck::wake_at).chain(doubt).min()
     }
-}
 
-impl Replica {
-    fn state_hash(&self) -> u64 {
-        self.fsm.state_hash(self.agreement.membership_hash)
+    fn state_hash(&self, core: &Core) -> u64 {
+        core.fsm.state_hash(self.membership_hash)
     }
 
     /// After an entry is applied, keeps the hash of the state if the index is a multiple of
     /// [`SAMPLE_EVERY`], or if a node waits for it.
-    pub(super) fn sample_state(&mut self, index: Index) {
-        let is_due = self.agreement.deferred_answer.is_some_and(|(_, asked)| asked <= index);
+    pub fn sample_state(&mut self, core: &mut Core, index: Index) {
+        let is_due = self.deferred_answer.is_some_and(|(_, asked)| asked <= index);
         if !index.0.is_multiple_of(SAMPLE_EVERY) && !is_due {
             return;
         }
-        self.note_sample(index, self.state_hash());
-        if let Some((to, asked)) = self.agreement.deferred_answer.take_if(|_| is_due) {
-            self.answer_state_check(to, asked);
+        self.note_sample(index, self.state_hash(core));
+        if let Some((to, asked)) = self.deferred_answer.take_if(|_| is_due) {
+            self.answer_state_check(core, to, asked);
         }
     }
 
     fn note_sample(&mut self, index: Index, hash: u64) {
-        let samples = &mut self.agreement.samples;
+        let samples = &mut self.samples;
         if samples.back().is_some_and(|&(last, _)| last >= index) {
             return;
         }
@@ -237,144 +216,136 @@ impl Replica {
         samples.push_back((index, hash));
     }
 
-    pub(super) fn on_state_message(&mut self, now: Now, from: NodeId, message: StateMessage) {
+    pub fn on_message(&mut self, core: &mut Core, now: Now, from: NodeId, message: StateMessage) {
         match message {
-            StateMessage::Ask { index } if index > self.applied.index && self.fault.is_none() => {
-                self.agreement.deferred_answer = Some((from, index));
+            StateMessage::Ask { index } if index > core.applied.index && core.fault.is_none() => {
+                self.deferred_answer = Some((from, index));
             }
-            StateMessage::Ask { index } => self.answer_state_check(from, index),
+            StateMessage::Ask { index } => self.answer_state_check(core, from, index),
             StateMessage::Answer { index, hash } => {
-                if let Some(check) = &mut self.agreement.check
+                if let Some(check) = &mut self.check
                     && check.index == index
-                    && self.raft.membership().contains(from)
+                    && core.raft.membership().contains(from)
                 {
                     check.note(from, hash);
                     // More answers may already have arrived in this turn, so it isn't late yet.
-                    self.evaluate_check(now.time, false);
+                    self.evaluate_check(core, now.time, false);
                 }
             }
             StateMessage::Verdict { index, hash } => {
-                if self.raft.leader() == Some(from) {
-                    self.on_verdict(now.time, index, self.hash_at(index), hash);
+                if core.raft.leader() == Some(from) {
+                    self.on_verdict(core, now.time, index, self.hash_at(core, index), hash);
                 }
             }
         }
     }
 
-    fn send_state_message(&mut self, to: NodeId, message: StateMessage) {
-        self.out.messages.push((to, PeerMessage::State(message)));
-    }
-
     /// The hash of the state at an index, if it is still known.
-    fn hash_at(&self, index: Index) -> Option<u64> {
-        let current = (index == self.applied.index).then(|| self.state_hash());
-        current.or_else(|| self.agreement.sample_at(index))
+    fn hash_at(&self, core: &Core, index: Index) -> Option<u64> {
+        let current = (index == core.applied.index).then(|| self.state_hash(core));
+        current.or_else(|| self.sample_at(index))
     }
 
-    fn answer_state_check(&mut self, to: NodeId, index: Index) {
+    fn answer_state_check(&mut self, core: &mut Core, to: NodeId, index: Index) {
         // A state that is known to be wrong must not count.
-        let hash = self.hash_at(index).filter(|_| !self.agreement.is_wrong());
+        let hash = self.hash_at(core, index).filter(|_| !self.is_wrong());
         if let Some(hash) = hash {
             // The verdict may arrive after more entries are applied.
             self.note_sample(index, hash);
         }
-        self.send_state_message(to, StateMessage::Answer { index, hash });
+        core.send(to, PeerMessage::State(StateMessage::Answer { index, hash }));
     }
 
-    /// Continues the state check if this node leads. Requests a snapshot if its state is wrong.
-    pub(super) fn advance_state_check(&mut self, now: Time) {
-        if self.agreement.is_wrong() {
-            self.request_snapshot(now);
-            self.advance_receiving(now);
-        }
-        if !self.leads {
-            self.agreement.check = None;
+    /// Continues the state check if this node leads.
+    pub fn advance(&mut self, core: &mut Core, now: Time) {
+        if !core.leads {
+            self.check = None;
             return;
         }
-        match &self.agreement.check {
-            Some(check) if check.is_closed => self.start_next_check(now),
+        match &self.check {
+            Some(check) if check.is_closed => self.start_next_check(core, now),
             Some(check) if now.since(check.sent) < RESEND_INTERVAL => {}
             Some(check) => {
                 let is_late = now.since(check.begun) >= ANSWER_TIMEOUT;
-                self.evaluate_check(now, is_late);
+                self.evaluate_check(core, now, is_late);
                 let is_open = |check: &StateCheck| !check.is_closed && check.sent < now;
-                if self.agreement.check.as_ref().is_some_and(is_open) {
-                    self.ask_members(now);
+                if self.check.as_ref().is_some_and(is_open) {
+                    self.ask_members(core, now);
                 }
             }
-            None => self.start_next_check(now),
+            None => self.start_next_check(core, now),
         }
     }
 
     /// Starts the next check if it is time: of the newest sample or, after a longer interval, of
     /// the current state. On an idle cluster, all nodes have applied the same index then.
-    fn start_next_check(&mut self, now: Time) {
-        let last = self.agreement.check.as_ref();
+    fn start_next_check(&mut self, core: &mut Core, now: Time) {
+        let last = self.check.as_ref();
         let (asked, rested) =
             last.map_or((Index(0), IDLE_INTERVAL), |last| (last.index, now.since(last.begun)));
         let let_node_resume = last.is_some_and(|last| last.let_node_resume);
-        let sample = self.agreement.sample_after(asked).filter(|_| !let_node_resume);
+        let sample = self.sample_after(asked).filter(|_| !let_node_resume);
         let has_reason = let_node_resume || sample.is_some();
         if rested >= IDLE_INTERVAL || (rested >= CHECK_INTERVAL && has_reason) {
-            self.start_check(now, sample, now);
+            self.start_check(core, now, sample, now);
         }
     }
 
     /// Starts a check of this sample or, without one, of the current state.
-    fn start_check(&mut self, now: Time, sample: Option<(Index, u64)>, open_since: Time) {
-        let (index, own) = sample.unwrap_or_else(|| (self.applied.index, self.state_hash()));
+    fn start_check(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        sample: Option<(Index, u64)>,
+        open_since: Time,
+    ) {
+        let (index, own) = sample.unwrap_or_else(|| (core.applied.index, self.state_hash(core)));
         self.note_sample(index, own);
         let new =
             StateCheck { index, own, open_since, begun: now, sent: now, ..StateCheck::default() };
-        self.agreement.check = Some(new);
-        self.ask_members(now);
+        self.check = Some(new);
+        self.ask_members(core, now);
     }
 
     /// Asks all members, even those that have answered: a restarted node may answer differently.
-    fn ask_members(&mut self, now: Time) {
-        let Some(check) = &mut self.agreement.check else { return };
+    fn ask_members(&mut self, core: &mut Core, now: Time) {
+        let Some(check) = &mut self.check else { return };
         check.sent = now;
         let index = check.index;
-        for node in self.other_members() {
-            self.send_state_message(node, StateMessage::Ask { index });
+        for node in other_members(core) {
+            core.send(node, PeerMessage::State(StateMessage::Ask { index }));
         }
-    }
-
-    fn other_members(&self) -> Vec<NodeId> {
-        let members = self.raft.membership().iter().map(|(node, _)| node);
-        members.filter(|&node| node != self.raft.id()).collect()
     }
 
     /// Compares the answers, and sends the verdict if there is one. If there is no majority yet
     /// because some voters had forgotten their hashes before they were asked, starts a new check.
-    fn evaluate_check(&mut self, now: Time, is_late: bool) {
-        let Some(check) = &self.agreement.check else { return };
-        let (index, own, id) = (check.index, check.own, self.raft.id());
+    fn evaluate_check(&mut self, core: &mut Core, now: Time, is_late: bool) {
+        let Some(check) = &self.check else { return };
+        let (index, own, id) = (check.index, check.own, core.raft.id());
         let hash_of = |node: NodeId| match node == id {
-            true => Some(own).filter(|_| !self.agreement.is_wrong()),
+            true => Some(own).filter(|_| !self.is_wrong()),
             false => check.answers.get(&node).copied().flatten(),
         };
-        let others = self.other_members();
+        let others = other_members(core);
         let all_answered = others.iter().all(|node| check.answers.contains_key(node));
-        let hashes: Vec<Option<u64>> = self.raft.membership().voters().map(hash_of).collect();
+        let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
         let can_answer = |&voter: &NodeId| {
-            let raft = &self.raft;
+            let raft = &core.raft;
             let is_up = raft.heard_lately(voter, now) && raft.is_serving(voter);
             hash_of(voter).is_none() && is_up && !raft.needs_snapshot(voter)
         };
-        let awaited: Vec<NodeId> = self.raft.membership().voters().filter(can_answer).collect();
+        let awaited: Vec<NodeId> = core.raft.membership().voters().filter(can_answer).collect();
         let open_since = check.open_since;
-        let can_ask_again = self.agreement.doubt.is_none()
-            && now.since(open_since) < IDLE_INTERVAL
-            && !awaited.is_empty();
+        let can_ask_again =
+            self.doubt.is_none() && now.since(open_since) < IDLE_INTERVAL && !awaited.is_empty();
         let was_closed = check.is_closed;
         let (verdict, recipients) = match finding {
             Comparison::Majority(hash) => {
                 // Nodes that stopped serving although they are right are told as well.
                 let needs_verdict = |node: &NodeId| {
                     hash_of(*node).is_some_and(|theirs| theirs != hash)
-                        || !self.raft.is_serving(*node)
+                        || !core.raft.is_serving(*node)
                 };
                 let mut recipients = others;
                 recipients.push(id);
@@ -385,21 +356,21 @@ impl Replica {
             Comparison::Pending if !is_late => return,
             Comparison::Pending if can_ask_again => {
                 if awaited.iter().any(|voter| check.answers.contains_key(voter)) {
-                    self.start_check(now, self.agreement.sample_after(index), open_since);
+                    self.start_check(core, now, self.sample_after(index), open_since);
                 }
                 return;
             }
             Comparison::NoMajority | Comparison::Pending => (None, [others, vec![id]].concat()),
         };
-        let lets_resume = recipients.iter().any(|&node| !self.raft.is_serving(node));
+        let lets_resume = recipients.iter().any(|&node| !core.raft.is_serving(node));
         // A member that can't be reached gets its verdict in a later check.
-        let is_in_touch = |&node: &NodeId| node == id || self.raft.heard_lately(node, now);
+        let is_in_touch = |&node: &NodeId| node == id || core.raft.heard_lately(node, now);
         let is_delivered = recipients.is_empty()
             || (verdict.is_some()
                 && is_late
                 && (now.since(check.begun) >= IDLE_INTERVAL
                     || !recipients.iter().any(is_in_touch)));
-        if let Some(check) = &mut self.agreement.check {
+        if let Some(check) = &mut self.check {
             check.majority = verdict;
             check.let_node_resume |= verdict.is_some() && lets_resume;
             check.is_closed =
@@ -407,36 +378,45 @@ impl Replica {
         }
         for node in recipients {
             if node == id {
-                self.on_verdict(now, index, Some(own), verdict);
+                self.on_verdict(core, now, index, Some(own), verdict);
             } else {
-                self.send_state_message(node, StateMessage::Verdict { index, hash: verdict });
+                core.send(node, PeerMessage::State(StateMessage::Verdict { index, hash: verdict }));
             }
         }
     }
 
     /// Handles the verdict: `majority` is the majority's hash at an index, and `own` is this
     /// node's. A node that doesn't know its own hash can't compare.
-    fn on_verdict(&mut self, now: Time, index: Index, own: Option<u64>, majority: Option<u64>) {
-        let can_compare = self.fault.is_none() || self.agreement.doubt.is_some();
+    fn on_verdict(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        index: Index,
+        own: Option<u64>,
+        majority: Option<u64>,
+    ) {
+        let can_compare = core.fault.is_none() || self.doubt.is_some();
         let stopped_earlier =
-            index > self.applied.index && matches!(self.agreement.doubt, Some(Doubt::Undecided));
-        if !can_compare || self.agreement.is_wrong() || (own.is_none() && !stopped_earlier) {
+            index > core.applied.index && matches!(self.doubt, Some(Doubt::Undecided));
+        if !can_compare || self.is_wrong() || (own.is_none() && !stopped_earlier) {
             return;
         }
         match majority {
-            Some(hash) if own == Some(hash) => self.resume_serving(),
+            Some(hash) if own == Some(hash) => self.resume_serving(core),
             // The states differ; or this node stopped before that index, and can't compare.
             Some(_) => {
                 self.distrust_state(
+                    core,
                     Doubt::Wrong(Time::ZERO),
                     format!(
                         "this node's state differs from a majority's at index {index}: a snapshot \
                          will replace it; use another node until then"
                     ),
                 );
-                self.request_snapshot(now);
+                self.request_snapshot(core, now);
             }
-            None if self.agreement.doubt.is_none() => self.distrust_state(
+            None if self.doubt.is_none() => self.distrust_state(
+                core,
                 Doubt::Undecided,
                 format!(
                     "the nodes' states differ at index {index}, and no majority agrees: start the \
@@ -448,43 +428,47 @@ impl Replica {
         }
     }
 
-    fn distrust_state(&mut self, doubt: Doubt, why: String) {
-        self.fail(why);
-        self.agreement.doubt = Some(doubt);
-        self.abandon_own_snapshot();
+    fn distrust_state(&mut self, core: &mut Core, doubt: Doubt, why: String) {
+        core.fail(why);
+        self.doubt = Some(doubt);
         // From now on, this turn applies and serves nothing more.
-        self.raft.suspend();
+        core.raft.suspend();
     }
 
     /// Requests a snapshot from the leader that is no older than this node's state.
-    fn request_snapshot(&mut self, now: Time) {
-        let Some(Doubt::Wrong(asked)) = &mut self.agreement.doubt else { return };
+    pub fn request_snapshot(&mut self, core: &mut Core, now: Time) {
+        let Some(Doubt::Wrong(asked)) = &mut self.doubt else { return };
         if now.since(*asked) < RESEND_INTERVAL {
             return;
         }
         *asked = now;
-        if let Some(leader) = self.raft.leader().filter(|&leader| leader != self.raft.id()) {
-            let request = SnapshotMessage::RequestSnapshot { since: self.applied.index };
-            self.out.messages.push((leader, PeerMessage::Snapshot(request)));
+        if let Some(leader) = core.raft.leader().filter(|&leader| leader != core.raft.id()) {
+            let request = SnapshotMessage::RequestSnapshot { since: core.applied.index };
+            core.send(leader, PeerMessage::Snapshot(request));
         }
     }
 
     /// Serves clients again, because the state agrees with a majority's.
-    fn resume_serving(&mut self) {
-        if self.agreement.doubt.take().is_some() {
-            let name = &self.config.name;
+    fn resume_serving(&mut self, core: &mut Core) {
+        if self.doubt.take().is_some() {
+            let name = &core.config.name;
             log::warn!("{name} serves clients again: its state agrees with a majority's");
-            self.fault = None;
-            self.raft.resume();
+            core.fault = None;
+            core.raft.resume();
         }
     }
 
     /// Starts anew after the state was replaced by a snapshot of the leader.
-    pub(super) fn on_state_replaced(&mut self) {
-        self.agreement.samples.clear();
-        self.agreement.note_membership(self.raft.applied_membership());
-        self.resume_serving();
+    pub fn on_state_replaced(&mut self, core: &mut Core) {
+        self.samples.clear();
+        self.note_membership(core.raft.applied_membership());
+        self.resume_serving(core);
     }
+}
+
+fn other_members(core: &Core) -> Vec<NodeId> {
+    let members = core.raft.membership().iter().map(|(node, _)| node);
+    members.filter(|&node| node != core.raft.id()).collect()
 }
 
 #[cfg(test)]

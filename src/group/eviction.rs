@@ -8,12 +8,6 @@
 //! in a pool and compete again. So a few draws per victim come close to an exact order of all keys.
 //! How recently and how often keys are used is an estimate ([`Usage`]).
 //!
-//! Victims are chosen when a write needs memory, and their memory counts as free at once. The
-//! entries that delete them, up to some hundred keys each, are proposed at the end of the turn at
-//! the latest. If a write needs more victims than it can choose for itself, it is accepted all the
-//! same, and the next turns choose the rest. So the data set can be over its limit for a moment, by
-//! an eighth of the limit and one value.
-//!
 //! Pitfall: each node only sees the reads that it serves. A key that is read only on followers
 //! looks unused to the leader.
 
@@ -23,14 +17,12 @@ use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::clock::Now;
-use super::replica::Replica;
 use super::usage::Usage;
+use crate::fsm::Fsm;
 use crate::fsm::item::Item;
-use crate::fsm::{Action, Fsm, Growth};
-use crate::raft::{EntryId, Role, Time};
+use crate::raft::{EntryId, Time};
 use crate::request::{
-    Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Key, MemoryLimit, Reply, Test,
+    Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Key, Reply, Test,
 };
 
 /// The number of keys that are drawn for each victim. Redis draws five.
@@ -42,19 +34,13 @@ const MAX_ATTEMPTS: usize = 4;
 /// The largest number of candidates in the pool.
 const POOL_SIZE: usize = 16;
 
-/// The largest number of victims that a write can choose for itself.
-const MAX_VICTIMS_PER_WRITE: usize = 32;
-
 /// The largest number of keys that one entry deletes, and of victims that a turn chooses besides
 /// those for writes. Deleting them takes some milliseconds.
-const MAX_VICTIMS_PER_ENTRY: usize = 512;
+pub const MAX_VICTIMS_PER_ENTRY: usize = 512;
 
 /// An entry has no more victims when their names reach this length. An entry contains each name
 /// twice, and has to fit into a frame between nodes.
 const MAX_NAMES_BYTES_PER_ENTRY: usize = 256 << 10;
-
-/// While keys are evicted, the data set can be over its limit by the limit divided by this.
-const SLACK_DIVISOR: u64 = 8;
 
 /// The largest number of entries with victims that are proposed and not applied yet.
 const MAX_ENTRIES_IN_FLIGHT: usize = 64;
@@ -91,14 +77,14 @@ pub struct Evictions {
     names_bytes: usize,
     /// The last applied entry when no victim was found or none could be proposed. Another attempt
     /// makes sense only when more is applied.
-    no_victims_at: Option<EntryId>,
+    pub no_victims_at: Option<EntryId>,
     in_flight: VecDeque<ProposedVictims>,
     /// The hashes of all victims that are not deleted yet.
     victim_hashes: BTreeSet<u64>,
     /// The memory that these victims take.
-    victim_bytes: u64,
+    pub victim_bytes: u64,
     /// Number of keys that were deleted because this node chose them.
-    evicted: u64,
+    pub evicted: u64,
 }
 
 /// The hash of a key. Keys with the same name in two databases are different.
@@ -140,13 +126,13 @@ impl Evictions {
     }
 
     /// Whether the chosen victims fill an entry.
-    fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         self.chosen.len() >= MAX_VICTIMS_PER_ENTRY || self.names_bytes >= MAX_NAMES_BYTES_PER_ENTRY
     }
 
-    /// Number of keys that were deleted because this node chose them.
-    pub fn evicted(&self) -> u64 {
-        self.evicted
+    /// Whether another entry with victims may be proposed.
+    pub fn can_propose(&self) -> bool {
+        self.in_flight.len() < MAX_ENTRIES_IN_FLIGHT
     }
 
     /// Notes that the existing keys of a batch were used.
@@ -172,7 +158,7 @@ impl Evictions {
     }
 
     /// Chooses another victim. Returns false if none was found.
-    fn choose_victim(&mut self, fsm: &Fsm, now: Time) -> bool {
+    pub fn choose_victim(&mut self, fsm: &Fsm, now: Time) -> bool {
         for _ in 0..MAX_ATTEMPTS {
             (0..DRAWS_PER_VICTIM).for_each(|_| self.draw(fsm, now));
             while let Some(candidate) = self.pool.pop() {
@@ -236,7 +222,7 @@ impl Evictions {
     }
 
     /// The batch that deletes the chosen victims, if there are any.
-    fn batch(&self) -> Option<Batch> {
+    pub fn batch(&self) -> Option<Batch> {
         let delete = |victim: &Candidate| {
             let (key, condition) = (victim.key.clone(), Condition::IfVersion(victim.version));
             let then = vec![Command::Delete(key.clone())];
@@ -247,7 +233,7 @@ impl Evictions {
     }
 
     /// Notes that the chosen victims are in this entry, or that it could not be proposed.
-    fn on_proposed(&mut self, entry: Option<EntryId>) {
+    pub fn on_proposed(&mut self, entry: Option<EntryId>) {
         let chosen = std::mem::take(&mut self.chosen);
         self.names_bytes = 0;
         let hashes: Vec<u64> = chosen.iter().map(|victim| victim.hash).collect();
@@ -289,119 +275,10 @@ impl Evictions {
     }
 }
 
-impl Replica {
-    /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
-    pub(super) fn usage_of(&self, now: Now, key: &Key) -> Vec<Answer> {
-        let now_ms = self.log_time_ms(now);
-        if !self.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
-            return vec![Answer::Item(None)];
-        }
-        let usage = self.evictions.usage_of(key, &self.fsm, now.time);
-        usage.map(|number| Answer::Integer(number.into())).into()
-    }
-
-    /// Whether there is memory for a write, if need be by evicting other keys.
-    pub(super) fn reserve_memory(&mut self, now: Now, growth: Growth) -> bool {
-        let MemoryLimit { bytes: limit_bytes, eviction } = self.config.memory;
-        let (max_bytes, in_flight) = (growth.max_bytes, self.queues.writes.growth());
-        if eviction == EvictionPolicy::NoEviction {
-            return self.fsm.fits(max_bytes, in_flight.max_bytes, limit_bytes);
-        }
-        // If the write can't fit even into an empty data set, no key is evicted for it.
-        let least_bytes = self.fsm.sessions_bytes().saturating_add(growth.likely_bytes);
-        if least_bytes > limit_bytes {
-            return false;
-        }
-        let victim_bytes = self.evictions.victim_bytes;
-        if !self.choose_victims(now, growth.likely_bytes, MAX_VICTIMS_PER_WRITE) {
-            return false;
-        }
-        // A write is accepted if its own victims free as much as it takes. It is also accepted as
-        // long as the data set stays within its limit and the slack, and the next turns evict the
-        // rest. No key is evicted for the uncertain part of the estimate.
-        let unsure_bytes = max_bytes.saturating_sub(growth.likely_bytes);
-        let chosen_bytes = self.evictions.victim_bytes.saturating_sub(victim_bytes);
-        let frees_enough = chosen_bytes >= growth.likely_bytes;
-        let slack_bytes = limit_bytes / SLACK_DIVISOR + self.evictions.victim_bytes;
-        let slack_limit_bytes = limit_bytes.saturating_add(slack_bytes);
-        (frees_enough && unsure_bytes == 0)
-            || self.fsm.fits(1 + unsure_bytes, in_flight.max_bytes, slack_limit_bytes)
-    }
-
-    /// Chooses up to `max_victims` keys, until the data set can grow by this many bytes. Returns
-    /// false if no key is left that can be evicted.
-    fn choose_victims(&mut self, now: Now, growth_bytes: u64, max_victims: usize) -> bool {
-        if self.fits(growth_bytes) || !self.may_evict() {
-            return true;
-        }
-        for _ in 0..max_victims {
-            let is_stuck = self.evictions.no_victims_at == Some(self.applied);
-            if is_stuck || !self.evictions.choose_victim(&self.fsm, now.time) {
-                self.evictions.no_victims_at = Some(self.applied);
-                return self.evictions.victim_bytes > 0 || self.is_any_due();
-            }
-            if self.evictions.is_full() {
-                self.propose_victims(now);
-            }
-            if self.fits(growth_bytes) {
-                break;
-            }
-        }
-        true
-    }
-
-    fn is_any_due(&self) -> bool {
-        self.fsm.next_deadline_ms().is_some_and(|due| due <= self.fsm.log_time_ms())
-    }
-
-    /// Whether this node can choose victims. It has to lead, and to have applied the entries of
-    /// earlier leaders, because those may delete the same keys.
-    fn may_evict(&self) -> bool {
-        let Role::Leader(leader) = self.raft.role() else { return false };
-        let is_current = leader.noop() <= self.applied.index;
-        let can_propose = self.evictions.in_flight.len() < MAX_ENTRIES_IN_FLIGHT;
-        is_current && can_propose && self.fault.is_none() && !self.raft.is_transferring()
-    }
-
-    /// Whether the data set can grow by this many bytes within its limit, by the likely estimates.
-    fn fits(&self, growth_bytes: u64) -> bool {
-        let limit_bytes = self.config.memory.bytes.saturating_add(self.evictions.victim_bytes);
-        self.fsm.fits(growth_bytes, self.queues.writes.growth().likely_bytes, limit_bytes)
-    }
-
-    /// Whether the data set is over its limit, and the policy allows eviction.
-    pub(super) fn is_short_of_memory(&self) -> bool {
-        self.config.memory.eviction != EvictionPolicy::NoEviction && !self.fits(1)
-    }
-
-    /// At the end of a turn, chooses victims if the data set is over its limit, and proposes all
-    /// that were chosen. Returns whether the next turn has to continue.
-    pub(super) fn evict(&mut self, now: Now) -> bool {
-        // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
-        let may_fit = self.fsm.sessions_bytes() < self.config.memory.bytes;
-        if may_fit && self.is_short_of_memory() && self.raft.majority_has_room(now.time) {
-            self.choose_victims(now, 1, MAX_VICTIMS_PER_ENTRY);
-        }
-        let is_any_chosen = !self.evictions.chosen.is_empty();
-        self.propose_victims(now) && is_any_chosen && self.is_short_of_memory()
-    }
-
-    /// Proposes an entry that deletes the chosen victims. Returns false if that is not possible.
-    fn propose_victims(&mut self, now: Now) -> bool {
-        let Some(batch) = self.evictions.batch() else { return true };
-        let proposed = self.propose(now, Action::Run { batch, session: None });
-        if proposed.is_err() {
-            self.evictions.no_victims_at = Some(self.applied);
-        }
-        self.evictions.on_proposed(proposed.ok().map(|(entry, _)| entry));
-        proposed.is_ok()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fsm::{Limits, Proposal};
+    use crate::fsm::{Action, Limits, Proposal};
     use crate::request::Expiry;
 
     /// A cache as applications use it: a missing key is computed and stored.
@@ -505,7 +382,7 @@ mod tests {
         assert!(lru + 10 >= exact, "exact order {exact}, lru {lru}");
         assert!(lfu > lru && random + 30 < lru, "lru {lru}, lfu {lfu}, random {random}");
         assert!(caches.iter().all(|cache| cache.fsm.keys() == ROOM as u64));
-        assert!(caches.iter().all(|cache| cache.evictions.evicted() > 10_000));
+        assert!(caches.iter().all(|cache| cache.evictions.evicted > 10_000));
     }
 
     /// An entry with 512 names of 64 KiB, each of them twice, would be larger than a frame between

@@ -8,10 +8,10 @@
 //! A read must be executed as of a time after its arrival. So a [`ReadPermit`] is valid only for
 //! the requests that had arrived when the clock was read for it, and only until the next turn.
 
-use super::Replica;
 use super::clock::Now;
+use super::group::Group;
 use crate::mutants::{self, Mutant};
-use crate::request::{Batch, Reply, Request};
+use crate::request::{Batch, Reply};
 
 /// Whether reads that have arrived can be served without waiting for the next turn. The first of
 /// them checks this, so a turn without reads pays nothing for it.
@@ -36,43 +36,36 @@ pub struct LeaseView {
     is_due: bool,
 }
 
-impl Replica {
+impl Group {
     /// Whether this node can serve the reads that arrived before `now`.
-    pub(super) fn read_permit(&self, now: Now) -> ReadPermit {
-        if self.fault.is_some() || !self.raft.can_serve_reads(now.time) {
+    pub(crate) fn read_permit(&self, now: Now) -> ReadPermit {
+        if self.core.fault.is_some() || !self.core.raft.can_serve_reads(now.time) {
             return ReadPermit::Denied;
         }
-        let at_ms = self.log_time_ms(now);
-        let is_due = self.fsm.next_deadline_ms().is_some_and(|due| due <= at_ms);
+        let at_ms = self.core.log_time_ms(now);
+        let is_due = self.core.fsm.next_deadline_ms().is_some_and(|due| due <= at_ms);
         ReadPermit::Granted(LeaseView { now, at_ms, is_due })
     }
 
     /// Executes a read, unless it has to wait for a turn. No earlier request of its connection may
-    /// be queued for a turn.
-    pub(super) fn try_serve_read(
+    /// be outside of the group.
+    pub(crate) fn try_serve_read(
         &mut self,
         view: LeaseView,
         connection: u64,
         batch: &Batch,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
-        let order = self.connection_orders.get(&connection);
-        let is_next = order.is_none_or(|order| order.is_idle(self.applied));
+        let stream = self.streams.active.get(&connection);
+        let is_next = stream.is_none_or(|stream| stream.is_idle(self.core.applied));
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
-        let waits = !is_next || (is_due && self.fsm.has_deadline_by(batch, at_ms));
-        let is_valid = self.fsm.check(batch).is_ok() && batch.format() <= self.fsm.format();
+        let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
+        let is_valid =
+            self.core.fsm.check(batch).is_ok() && batch.format() <= self.core.fsm.format();
         if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || !is_valid {
             return None;
         }
-        self.evictions.note_use(batch, &self.fsm, now.time);
-        Some(self.fsm.query(batch, at_ms))
-    }
-}
-
-/// The batch of a request that only reads.
-pub(super) fn reads_of(request: &Request) -> Option<&Batch> {
-    match request {
-        Request::Run { batch, .. } if !batch.is_write() => Some(batch),
-        _ => None,
+        self.core.evictions.note_use(batch, &self.core.fsm, now.time);
+        Some(self.core.fsm.query(batch, at_ms))
     }
 }

@@ -6,8 +6,9 @@
 //! synced their logs up to it. Up to that index, the leader's log holds every write that was
 //! acknowledged to the connection before, by this leader or an earlier one.
 
+use super::core::Core;
 use super::pending::PendingRequest;
-use super::replica::Replica;
+use super::turn::Output;
 use crate::raft::{Index, Time};
 use crate::request::{Answer, Reply, Request};
 
@@ -22,7 +23,7 @@ struct Holders {
 
 /// An `AwaitDurable` request that waits on the leader.
 #[derive(Debug, Clone)]
-pub(super) struct Wait {
+struct Wait {
     /// The request, to be sent to the next leader if this one steps down.
     pending: PendingRequest,
     /// The disks that have to hold the log up to `upto`.
@@ -30,12 +31,21 @@ pub(super) struct Wait {
     /// The last index of the log when the request arrived.
     upto: Index,
     /// When the client gets its reply, even if fewer disks hold the log.
-    pub until: Time,
+    until: Time,
 }
 
-impl Replica {
+/// The `AwaitDurable` requests that wait on this leader.
+#[derive(Debug, Default)]
+pub struct Waits(Vec<Wait>);
+
+impl Waits {
+    /// The time at which each request gets its reply at the latest.
+    pub fn deadlines(&self) -> impl ExactSizeIterator<Item = Time> {
+        self.0.iter().map(|wait| wait.until)
+    }
+
     /// Starts to wait, on the leader.
-    pub(super) fn start_wait(&mut self, now: Time, pending: PendingRequest) {
+    pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
         let Request::AwaitDurable { others, own, within } = pending.request else {
             unreachable!("only AwaitDurable requests get here")
         };
@@ -43,44 +53,43 @@ impl Replica {
         // A node that forwarded the request gives up at the deadline. Half of the time is left for
         // the reply to get there.
         let until = now + within.min(pending.deadline.since(now) / 2);
-        let upto = self.raft.last().index;
-        self.queues.waits.push(Wait { pending, need, upto, until });
+        let upto = core.raft.last().index;
+        self.0.push(Wait { pending, need, upto, until });
     }
 
     /// Replies to the requests for which enough disks hold the log, or whose time is over. A node
-    /// that stops without a successor replies to all.
-    pub(super) fn complete_waits(&mut self, now: Time) {
-        if !self.leads || self.queues.waits.is_empty() {
+    /// that `stops` without a successor replies to all.
+    pub fn complete(&mut self, core: &mut Core, now: Time, stops: bool) {
+        if !core.leads || self.0.is_empty() {
             return;
         }
         // How far the log is synced on each member's disk, as the leader knows.
-        let own = self.raft.durable_index();
-        let others = self.raft.membership().iter().filter(|&(node, _)| node != self.raft.id());
+        let own = core.raft.durable_index();
+        let others = core.raft.membership().iter().filter(|&(node, _)| node != core.raft.id());
         let others: Vec<Index> =
-            others.filter_map(|(node, _)| self.raft.durable_at(node)).collect();
+            others.filter_map(|(node, _)| core.raft.durable_at(node)).collect();
         let holders = |upto: Index| Holders {
             others: others.iter().filter(|&&durable| durable >= upto).count(),
             own: own >= upto,
         };
-        let stops = self.refuses_writes();
         let is_finished = |wait: &mut Wait| {
             let holders = holders(wait.upto);
             let is_durable = holders.others >= wait.need.others && (holders.own || !wait.need.own);
             is_durable || wait.until <= now || stops
         };
-        let finished: Vec<Wait> = self.queues.waits.extract_if(.., is_finished).collect();
+        let finished: Vec<Wait> = self.0.extract_if(.., is_finished).collect();
         for wait in finished {
             let Holders { others, own } = holders(wait.upto);
             let others = i64::try_from(others).unwrap_or(i64::MAX);
             let answers = vec![Answer::Integer(others), Answer::Integer(own.into())];
-            self.reply(wait.pending.ticket, Reply::Answers(answers));
+            core.reply(wait.pending.ticket, Reply::Answers(answers));
         }
     }
 
     /// Passes the requests on to the next leader, because this node doesn't lead any more.
-    pub(super) fn release_waits(&mut self) {
-        for wait in std::mem::take(&mut self.queues.waits) {
-            self.pass_on(wait.pending);
+    pub fn release(&mut self, core: &mut Core) {
+        for wait in std::mem::take(&mut self.0) {
+            core.outputs.push_back(Output::Returned(wait.pending));
         }
     }
 }

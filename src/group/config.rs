@@ -1,0 +1,54 @@
+//! The settings of a group and its router.
+
+use std::time::Duration;
+
+use crate::format::Program;
+use crate::raft::ClusterId;
+use crate::request::MemoryLimit;
+
+/// The settings of a replica.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The program that this node runs. Only tests name another than the current one.
+    pub program: Program,
+    /// The name that users gave this node.
+    pub name: String,
+    /// The node's cluster; `None` until it has joined one.
+    pub cluster: Option<ClusterId>,
+    /// How long a request can take before its client gets an error.
+    pub request_timeout: Duration,
+    /// The smallest size of the journal, counted from the last snapshot, at which a new snapshot is
+    /// taken. If the last snapshot was larger, its size counts instead, up to half of what the data
+    /// set can take.
+    pub snapshot_log_bytes: u64,
+    /// About how many keys a piece of a snapshot contains.
+    pub snapshot_piece_keys: usize,
+    /// The largest number of such pieces that wait to be written.
+    pub snapshot_pieces_under_way: usize,
+    /// The largest number of requests without a reply. Further requests are refused.
+    pub max_pending_requests: usize,
+    /// The largest size of writes in the log that are not applied yet, and of the other pending
+    /// requests in memory. Further requests are refused.
+    pub max_pending_bytes: usize,
+    /// The memory limit of the data set, and what happens when it is reached. It applies while this
+    /// node leads.
+    pub memory: MemoryLimit,
+}
+
+impl Config {
+    /// The default settings, with this memory limit.
+    pub fn new(name: impl Into<String>, memory_limit_bytes: u64) -> Self {
+        Self {
+            program: Program::current(),
+            name: name.into(),
+            cluster: None,
+            request_timeout: Duration::from_secs(3),
+            snapshot_log_bytes: 64 << 20,
+            snapshot_piece_keys: 1024,
+            snapshot_pieces_under_way: 8,
+            max_pending_requests: 200_000,
+            max_pending_bytes: 64 << 20,
+            memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
+        }
+    }
+}

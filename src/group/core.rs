@@ -1,0 +1,139 @@
+//! The state that all parts of a group share: consensus, the data set and log time.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::clock::{LogClock, Now};
+use super::config::Config;
+use super::eviction::Evictions;
+use super::messages::{PeerMessage, Probe};
+use super::pending::Ticket;
+use super::turn::{Effects, Outcome, Output};
+use crate::encoding::Arena;
+use crate::format::{Format, Program};
+use crate::fsm::{Action, Fsm, Proposal};
+use crate::raft::{EntryId, NodeId, ProposeError, Raft};
+use crate::request::{ErrorKind, Reply};
+
+/// What this replica has done since its start, for the metrics.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Whether it serves clients. It doesn't if it can't trust its own state.
+    pub serves: bool,
+    /// The cluster format at the last entry that it has applied.
+    pub format: Format,
+    /// Number of expired keys that it has deleted.
+    pub expired: u64,
+    /// Number of keys that were evicted by its choice, to free memory.
+    pub evicted: u64,
+    /// Number of requests that it has forwarded to a leader.
+    pub forwarded: u64,
+    /// Number of elections that it has started.
+    pub elections: u64,
+    /// Number of snapshots that it has taken of its own state.
+    pub snapshots_written: u64,
+    /// Number of snapshots that it has installed from a leader.
+    pub snapshots_installed: u64,
+    /// Size of its newest snapshot file.
+    pub last_snapshot_bytes: u64,
+    /// How long its last own snapshot took.
+    pub last_snapshot_took: Duration,
+}
+
+/// The shared state. Each part of the group keeps its own state besides, and borrows this.
+pub struct Core {
+    pub config: Config,
+    pub raft: Raft,
+    pub fsm: Fsm,
+    /// The last entry that was applied to `fsm`.
+    pub applied: EntryId,
+    pub clock: LogClock,
+    pub evictions: Evictions,
+    /// The programs that nodes have named on their present connections to this one.
+    pub programs: BTreeMap<NodeId, Program>,
+    /// The counters that no other part of the group has.
+    pub counts: Counts,
+    pub leads: bool,
+    /// Why this node doesn't serve clients, if so.
+    pub fault: Option<String>,
+    /// The effects of this turn, as far as they are known, without replies and messages.
+    pub out: Effects,
+    /// The outputs that the router has not taken yet.
+    pub outputs: VecDeque<Output>,
+    /// Memory for the commands that this node proposes.
+    command_arena: Arena,
+    last_probe: u64,
+}
+
+impl Core {
+    pub fn new(config: Config, raft: Raft, fsm: Fsm) -> Self {
+        let applied = raft.applied();
+        assert_eq!(applied.index.0, fsm.applied(), "Raft and the state start from one snapshot");
+        Self {
+            applied,
+            clock: LogClock::default(),
+            evictions: Evictions::new(config.memory.eviction, raft.seed()),
+            programs: BTreeMap::new(),
+            counts: Counts::default(),
+            leads: false,
+            fault: None,
+            out: Effects::default(),
+            outputs: VecDeque::new(),
+            command_arena: Arena::default(),
+            last_probe: 0,
+            config,
+            raft,
+            fsm,
+        }
+    }
+
+    /// The current log time, by this node's estimate. It is never before the last applied stamp.
+    pub fn log_time_ms(&self, now: Now) -> u64 {
+        self.clock.estimate_ms(now).unwrap_or(0).max(self.fsm.log_time_ms())
+    }
+
+    /// The format that the cluster has once this node's whole log is applied.
+    pub fn latest_format(&self) -> Format {
+        self.raft.format().unwrap_or(self.fsm.format())
+    }
+
+    /// Proposes an entry that is stamped with the current log time. Returns its id and the size of
+    /// its command.
+    pub fn propose(&mut self, now: Now, action: Action) -> Result<(EntryId, usize), ProposeError> {
+        let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
+        let command = self.command_arena.write(|buffer| proposal.encode_to(buffer));
+        let entry_bytes = command.len();
+        let entry = self.raft.propose(command)?;
+        self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);
+        Ok((entry, entry_bytes))
+    }
+
+    /// Asks for the identity of the node at an address. Returns the id of the probe.
+    pub fn probe(&mut self, address: String) -> u64 {
+        self.last_probe += 1;
+        self.out.probes.push(Probe { id: self.last_probe, address });
+        self.last_probe
+    }
+
+    /// Stops serving clients.
+    pub fn fail(&mut self, fault: String) {
+        log::error!("{} stops serving clients: {fault}", self.config.name);
+        self.fault = Some(fault);
+    }
+
+    pub fn send(&mut self, to: NodeId, message: PeerMessage) {
+        self.outputs.push_back(Output::Message(to, message));
+    }
+
+    pub fn end_request(&mut self, ticket: Ticket, outcome: Outcome) {
+        self.outputs.push_back(Output::Ended(ticket, outcome, self.applied));
+    }
+
+    pub fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        self.end_request(ticket, Outcome::Reply(reply));
+    }
+
+    pub fn refuse(&mut self, ticket: Ticket, kind: ErrorKind, reason: &str) {
+        self.reply(ticket, Reply::Error(kind, reason.to_owned()));
+    }
+}

@@ -1,0 +1,260 @@
+//! The group itself: it passes each input to the part that handles it, and has the steps of a turn.
+
+use super::admin::Operations;
+use super::agreement::Agreement;
+use super::apply::{self, ProposalTimes};
+use super::await_durable::Waits;
+use super::clock::Now;
+use super::config::Config;
+use super::core::Core;
+use super::messages::PeerMessage;
+use super::snapshot_jobs::SnapshotInfo;
+use super::snapshots::Snapshots;
+use super::stopping::Stopping;
+use super::streams::Streams;
+use super::turn::{Effects, Input, Output};
+use super::{admission, log_time, upgrade};
+use crate::fsm::Fsm;
+use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
+use crate::request::{ErrorKind, Reply};
+
+/// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
+const RECLAIM_KEYS_PER_TURN: usize = 256;
+
+/// This node's member of the Raft group, with the replicated state. See the [module](super).
+pub struct Group {
+    pub(super) core: Core,
+    pub(super) streams: Streams,
+    pub(super) operations: Operations,
+    pub(super) waits: Waits,
+    pub(super) snapshots: Snapshots,
+    agreement: Agreement,
+    proposal_times: ProposalTimes,
+    stopping: Option<Stopping>,
+}
+
+/// What one step of a turn leaves to the next.
+pub struct Turn {
+    ready: Ready,
+    /// Whether the next turn has to follow at once.
+    pub has_more_work: bool,
+}
+
+impl Group {
+    /// Creates the group at the start of a node. `raft` has read the journal, and `fsm` is the
+    /// state of the newest snapshot.
+    pub fn new(config: Config, raft: Raft, fsm: Fsm, newest: Option<SnapshotInfo>) -> Self {
+        let mut snapshots = Snapshots::default();
+        snapshots.own.newest = newest;
+        Self {
+            agreement: Agreement::of(raft.applied_membership()),
+            core: Core::new(config, raft, fsm),
+            streams: Streams::default(),
+            operations: Operations::default(),
+            waits: Waits::default(),
+            snapshots,
+            proposal_times: ProposalTimes::default(),
+            stopping: None,
+        }
+    }
+
+    /// Handles an input other than a request. It arrived before the clocks were read for `now`.
+    pub(crate) fn step(&mut self, now: Now, input: Input) {
+        let core = &mut self.core;
+        match input {
+            Input::Request { .. } => unreachable!("the router submits requests"),
+            Input::ConnectionClosed { connection } => drop(self.streams.active.remove(&connection)),
+            Input::PeerConnected(node, program) => upgrade::note_program(core, node, Some(program)),
+            Input::PeerDisconnected(node) => upgrade::note_program(core, node, None),
+            Input::Peer { from, message } => self.on_peer(now, from, message),
+            Input::LinkLost(node) => core.raft.link_lost(node),
+            Input::Durable { seq, journal_bytes, room_bytes } => {
+                core.raft.durable(seq);
+                self.update_journal(now.time, journal_bytes, room_bytes);
+            }
+            Input::JournalChanged { journal_bytes, room_bytes } => {
+                self.snapshots.own.awaits_compaction = false;
+                self.update_journal(now.time, journal_bytes, room_bytes);
+            }
+            Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
+            Input::Probed { id, found } => self.operations.on_probed(core, id, found),
+            Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
+            Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
+            Input::MemoryLimit(limit) => {
+                core.config.memory = limit;
+                core.evictions.set_policy(limit.eviction);
+            }
+            Input::Stop => self.stopping = Some(Stopping::HandingOver),
+        }
+    }
+
+    fn update_journal(&mut self, now: Time, journal_bytes: u64, room_bytes: u64) {
+        self.snapshots.own.journal_bytes = journal_bytes;
+        let had_room = self.core.raft.has_room();
+        self.core.raft.set_room(now, room_bytes);
+        match (had_room, self.core.raft.has_room()) {
+            (true, false) => log::warn!(
+                "{} has a full disk, so it stores only what it must: free space",
+                self.core.config.name
+            ),
+            (false, true) => log::info!("{} has disk space again", self.core.config.name),
+            _ => {}
+        }
+    }
+
+    fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
+        let core = &mut self.core;
+        match message {
+            PeerMessage::Raft { envelope, .. } if envelope.from != from => {
+                let (sender, claimed) = (core.raft.name_of(from), core.raft.name_of(envelope.from));
+                log::warn!("dropped a message of {sender} that claims to be from {claimed}");
+            }
+            PeerMessage::Raft { envelope, clock } => {
+                let term = envelope.term;
+                let is_vote = matches!(envelope.message, Message::VoteResponse(_));
+                core.raft.receive(now.time, envelope);
+                if let Some(reading) = clock.filter(|_| term == core.raft.term()) {
+                    log_time::on_clock_reading(core, now, from, is_vote, reading);
+                }
+            }
+            PeerMessage::Snapshot(message) => {
+                self.snapshots.on_message(core, now, from, message, self.agreement.is_wrong());
+            }
+            PeerMessage::State(message) => {
+                self.agreement.on_message(core, now, from, message);
+                self.abandon_untrusted_snapshot();
+            }
+            PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
+                unreachable!("the router handles forwarding")
+            }
+        }
+    }
+
+    /// Keeps a state that may be wrong from reaching the disk.
+    fn abandon_untrusted_snapshot(&mut self) {
+        if !self.agreement.is_trusted() {
+            self.snapshots.own.abandon(&mut self.core);
+        }
+    }
+
+    /// Adapts to a change of the role: a new leader continues log time, and a former one returns
+    /// its requests.
+    pub(crate) fn update_role(&mut self, now: Now) {
+        let core = &mut self.core;
+        let leads = matches!(core.raft.role(), Role::Leader(_));
+        if leads && !core.leads {
+            log_time::start_leading(core, now);
+        }
+        if !leads && core.leads {
+            core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
+            core.outputs.push_back(Output::SteppedDown);
+            if self.stopping == Some(Stopping::HandingOver) {
+                self.stopping = Some(Stopping::HandedOver(now.time));
+            }
+        }
+        core.leads = leads;
+        if leads {
+            core.clock.adjust_to_wall_clock(now);
+        } else {
+            self.operations.release(core);
+            self.waits.release(core);
+        }
+    }
+
+    /// The first step after the inputs of a turn: proposes the entries that are due, and lets Raft
+    /// decide. This may change the role.
+    pub(crate) fn decide(&mut self, now: Now) -> Turn {
+        let core = &mut self.core;
+        if let Some(stopping) = &mut self.stopping {
+            stopping.advance(core, now.time);
+        }
+        self.operations.advance(core, now.time);
+        self.waits.complete(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
+        log_time::tick(core, &self.streams, now);
+        let has_more_work = admission::evict(core, &self.streams.writes, now);
+        Turn { ready: core.raft.ready(now.time), has_more_work }
+    }
+
+    /// The second step: applies entries, serves reads, and continues snapshots and state checks.
+    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn) {
+        let Self { core, streams, snapshots, agreement, .. } = self;
+        if let Some(meta) = &turn.ready.restore {
+            snapshots.restore(core, meta.last);
+            streams.on_restored(core);
+            agreement.on_state_replaced(core);
+        }
+        self.proposal_times.record(core, now.time);
+        turn.has_more_work |= apply::apply(core, streams, agreement, now);
+        core.out.slowest_commit = self.proposal_times.take_slowest_commit(core, now.time);
+        if core.fault.is_none() {
+            turn.has_more_work |= streams.serve_ready(core, now);
+            snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
+            turn.has_more_work |= snapshots.advance(core, now);
+        } else {
+            turn.ready.snapshot_to.iter().for_each(|&node| core.raft.snapshot_ended(node));
+        }
+        if agreement.is_wrong() {
+            agreement.request_snapshot(core, now.time);
+            snapshots.advance_receiving(core, now.time);
+        }
+        agreement.advance(core, now.time);
+        self.abandon_untrusted_snapshot();
+    }
+
+    /// The last step: returns the effects, to which the router adds replies and messages.
+    pub(crate) fn end_turn(&mut self, now: Now, Turn { ready, has_more_work }: Turn) -> Effects {
+        let core = &mut self.core;
+        let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
+        if let Some(fault) = core.raft.fault() {
+            core.fault.get_or_insert_with(|| fault.to_string());
+        }
+        // A node that can't trust its state gives up leadership and all requests. It still stores
+        // entries and votes.
+        if let Some(fault) = &core.fault {
+            let error = Reply::Error(ErrorKind::NotServing, fault.clone());
+            core.raft.suspend();
+            self.snapshots.give_up_transfers(core, self.agreement.is_wrong());
+            self.streams.end_all(core, &error);
+            core.outputs.push_back(Output::Unavailable(error));
+        }
+        for envelope in ready.messages {
+            let clock = log_time::clock_reading_for(core, now, &envelope);
+            core.send(envelope.to, PeerMessage::Raft { envelope, clock });
+        }
+        let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
+        Effects {
+            write: ready.write,
+            fetch: ready.fetch,
+            removed: core.raft.is_removed(),
+            fault: core.fault.clone(),
+            pinned: self.snapshots.pinned(),
+            wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
+            drained: has_stopped && self.pending_requests() == 0,
+            ..std::mem::take(&mut self.core.out)
+        }
+    }
+
+    fn wake_at(&self, now: Now) -> Option<Time> {
+        let times = [
+            Some(self.core.raft.wake_at()),
+            log_time::next_tick_at(&self.core, now),
+            self.streams.writes.deadline(),
+            self.streams.reads.deadline(),
+            self.operations.deadlines().chain(self.waits.deadlines()).min(),
+            self.snapshots.wake_at(),
+            self.agreement.wake_at(),
+        ];
+        times.into_iter().flatten().min()
+    }
+
+    /// Number of requests that wait in the group.
+    pub(super) fn pending_requests(&self) -> usize {
+        let on_leader = self.operations.deadlines().len() + self.waits.deadlines().len();
+        self.streams.writes.len() + self.streams.reads.len() + on_leader
+    }
+
+    /// Whether this node refuses writes, because it stops and no other voter can take over.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.stopping == Some(Stopping::NoSuccessor)
+    }
+}

@@ -1,0 +1,113 @@
+//! What nodes tell each other.
+
+use std::time::Duration;
+
+use super::clock::ClockReading;
+use super::snapshot_jobs::SnapshotMessage;
+use crate::format::Program;
+use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
+use crate::request::{Reply, Request};
+
+/// The messages between replicas.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PeerMessage {
+    /// A message of Raft.
+    Raft {
+        /// The message with its sender, receiver and term.
+        envelope: Envelope,
+        /// The sender's clocks, with heartbeats, read indexes and granted votes.
+        clock: Option<ClockReading>,
+    },
+    /// A message about a snapshot. These have a link of their own, because they are large.
+    Snapshot(SnapshotMessage),
+    /// A message of a state check.
+    State(StateMessage),
+    /// A client's request that a follower forwards to the leader. The receiver never forwards it
+    /// again.
+    Forward(Forward),
+    /// The reply to a forwarded request.
+    ForwardReply {
+        /// The id of the forwarded request.
+        id: u64,
+        /// The reply of the other node.
+        answer: LeaderReply,
+    },
+}
+
+/// The reply to a forwarded request, and what the leader had applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaderReply {
+    /// The reply for the client.
+    pub reply: Reply,
+    /// The last entry that the leader had applied when it replied. Later reads of the client on the
+    /// follower wait for this entry, so that they see the client's own writes.
+    pub applied: EntryId,
+}
+
+/// A forwarded request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forward {
+    /// Identifies the request in its reply.
+    pub id: u64,
+    /// The term in which the sender knows the receiver as the leader. If the receiver doesn't lead
+    /// in this term, it refuses the request, which then has no effect.
+    pub term: Term,
+    /// How long the client still waits for the reply.
+    pub timeout: Duration,
+    /// The client's connection to the sender. The requests of one connection are executed in order.
+    pub connection: u64,
+    /// The request itself.
+    pub request: Request,
+}
+
+/// What a node at an address has told about itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// The id of the node.
+    pub node: NodeId,
+    /// The cluster that it belongs to, if any.
+    pub cluster: Option<ClusterId>,
+    /// The name that users gave it.
+    pub name: String,
+    /// The address for clients.
+    pub client_address: String,
+    /// Whether it was started with `--rebuild`, to replace a lost node with the same name.
+    pub rebuild: bool,
+    /// Whether it knows from a committed entry that it was a member.
+    pub member: bool,
+    /// The program that it runs.
+    pub program: Program,
+}
+
+/// A question to the node at an address: which node is it?
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Probe {
+    /// Identifies the probe in its result.
+    pub id: u64,
+    /// The address for peers, as `host:port`.
+    pub address: String,
+}
+
+/// The messages of a state check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StateMessage {
+    /// The leader asks for the hash of the receiver's state.
+    Ask {
+        /// The index of the state.
+        index: Index,
+    },
+    /// A member answers.
+    Answer {
+        /// The index from the question.
+        index: Index,
+        /// The hash; `None` if the member doesn't know it any more, or doesn't trust its state.
+        hash: Option<u64>,
+    },
+    /// The leader tells a member what the majority has.
+    Verdict {
+        /// The index from the question.
+        index: Index,
+        /// The hash of a majority; `None` if no majority agrees.
+        hash: Option<u64>,
+    },
+}

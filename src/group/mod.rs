@@ -1,0 +1,70 @@
+//! The group: what the cluster decides. It has Raft, the state machine, log time, snapshots, state
+//! checks, admission and eviction.
+//!
+//! A [`Group`] uses no sockets, no disks and no clocks, so the server and the simulator run the
+//! same code. The [`router`](crate::router) owns it and runs it in turns. Begin there to follow a
+//! write, a read or a failover through both modules.
+//!
+//! The group knows clients only as *streams*: sequences of requests that take effect in order. It
+//! doesn't know whether a stream comes from a client of this node or of another, and it never calls
+//! the router. Outcomes and messages go into one queue, from which the router takes them.
+//!
+//! # Which file has what
+//!
+//! A file uses only files in its own row and the rows below.
+//!
+//! | file | content |
+//! |---|---|
+//! | `requests`, `lease_reads`, `status` | what the router calls: submitting a request, reads that a leader serves at once, and what operators are told |
+//! | `group` | passes inputs to the parts below; the steps of a turn |
+//! | `apply`, `log_time` | applying entries; ticks, which make keys expire |
+//! | `streams`, `admission` | the order within a stream, and serving reads; whether there is room for a write |
+//! | `snapshots`, `own_snapshots` | sending and receiving snapshots; taking them |
+//! | [`agreement`] | checking that all replicas have the same state |
+//! | `admin`, `upgrade` | join, leave, transfer and upgrade requests; nodes of different versions |
+//! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
+//! | `core` | the state that these parts share |
+//! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
+//! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
+//! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
+//!
+#![doc = include_str!("../docs/design.md")]
+
+mod admin;
+mod admission;
+pub mod agreement;
+mod apply;
+mod await_durable;
+pub mod clock;
+mod config;
+mod core;
+pub mod eviction;
+#[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
+mod group;
+mod lease_reads;
+mod log_time;
+mod messages;
+mod own_snapshots;
+pub(crate) mod pending;
+mod reads;
+mod requests;
+mod snapshot_jobs;
+mod snapshots;
+mod status;
+mod stopping;
+mod streams;
+mod turn;
+mod upgrade;
+pub mod usage;
+mod writes;
+
+pub use self::core::Counts;
+pub use clock::Now;
+pub use config::Config;
+pub use group::Group;
+pub use lease_reads::ReadPermit;
+pub use messages::{Forward, LeaderReply, Peer, PeerMessage, Probe, StateMessage};
+pub use pending::Ticket;
+pub use snapshot_jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+pub use turn::{Effects, Input};
+pub(crate) use turn::{Outcome, Output};

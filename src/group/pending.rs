@@ -1,0 +1,113 @@
+//! Requests without a reply: their tickets, their deadlines, and where they go next.
+
+use crate::raft::{NodeId, Time};
+use crate::request::{Batch, ErrorKind, Reply, Request};
+
+/// The reason for an error after which the client can retry.
+pub const NO_LEADER: &str = "no leader, not applied: retry later";
+
+/// The reason for an error after which a retry may have a second effect.
+pub const OUTCOME_UNKNOWN: &str = "may or may not have been applied";
+
+/// Identifies a request: the connection that sent it, and its number on that connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket {
+    /// The number of the connection on this node. It identifies the stream of the request.
+    pub connection: u64,
+    /// Counts the requests of the connection upwards.
+    pub number: u64,
+}
+
+/// A lower bound for the deadlines of a set of requests.
+///
+/// Removing a request doesn't raise the bound, so a check may find that no deadline has passed.
+/// That is cheaper than keeping the deadlines sorted.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct EarliestDeadline(Option<Time>);
+
+impl EarliestDeadline {
+    /// Includes the deadline of another request.
+    pub fn note(&mut self, deadline: Time) {
+        self.0 = Some(self.0.map_or(deadline, |due| due.min(deadline)));
+    }
+
+    /// Whether a deadline may have passed.
+    pub fn is_reached(&self, now: Time) -> bool {
+        self.0.is_some_and(|due| due <= now)
+    }
+
+    /// The bound; `None` if no request was included.
+    pub fn at(&self) -> Option<Time> {
+        self.0
+    }
+}
+
+impl FromIterator<Time> for EarliestDeadline {
+    fn from_iter<T: IntoIterator<Item = Time>>(deadlines: T) -> Self {
+        Self(deadlines.into_iter().min())
+    }
+}
+
+/// A request that was not executed yet.
+#[derive(Debug, Clone)]
+pub struct PendingRequest {
+    /// The request to reply to.
+    pub ticket: Ticket,
+    /// The request itself.
+    pub request: Request,
+    /// When the client is told that the request had no effect.
+    pub deadline: Time,
+    /// The earliest time to dispatch the request. It is in the future if the leader has just
+    /// refused the request.
+    pub not_before: Time,
+}
+
+impl PendingRequest {
+    /// A request that can be dispatched at once.
+    pub fn new(ticket: Ticket, request: Request, deadline: Time) -> Self {
+        Self { ticket, request, deadline, not_before: Time::ZERO }
+    }
+}
+
+/// Where a request is handled next.
+pub enum Route {
+    /// On this node.
+    Local,
+    /// On the leader, which is another node.
+    Leader(NodeId),
+    /// In the request queue, until it can be routed.
+    Queue,
+    /// Nowhere: it is refused for this reason.
+    Refused(String),
+}
+
+/// The result of trying the next step of a join, leave, transfer or upgrade request.
+pub enum Step {
+    /// The step can't be taken yet.
+    Wait,
+    /// The step is in the log. The next one has to wait until it is committed.
+    Proposed,
+    /// The step can't be taken, for this reason. That may change.
+    Blocked(String),
+    /// The goal is reached, or it can't be reached.
+    Finished(Reply),
+}
+
+/// Finishes a request with an error.
+pub fn refused(reason: impl Into<String>) -> Step {
+    Step::Finished(Reply::Error(ErrorKind::Refused, reason.into()))
+}
+
+/// The batch of a request that only reads.
+pub fn reads_of(request: &Request) -> Option<&Batch> {
+    match request {
+        Request::Run { batch, .. } if !batch.is_write() => Some(batch),
+        _ => None,
+    }
+}
+
+/// Whether a request can be sent twice without harm, because it changes nothing.
+pub fn is_retryable(request: &Request) -> bool {
+    reads_of(request).is_some()
+        || matches!(request, Request::AwaitDurable { .. } | Request::Upgrade { check: true })
+}

@@ -1,0 +1,201 @@
+//! What the router can do with a request: have it checked, ask for its route, and submit it.
+
+use super::admission::{explain, reserve_space};
+use super::clock::Now;
+use super::group::Group;
+use super::messages::PeerMessage;
+use super::pending::{PendingRequest, Route, Ticket, is_retryable};
+use super::reads::Read;
+use super::streams::Streams;
+use super::turn::Output;
+use super::upgrade;
+use super::writes::PendingWrite;
+use crate::fsm::Action;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::request::{Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request};
+
+/// The maximum number of pending join, leave, transfer and upgrade requests.
+const MAX_ADMIN_REQUESTS: usize = 32;
+
+impl Group {
+    /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
+    /// the moment. The number and the bytes of the requests in the router count for the limits.
+    pub(crate) fn admit(
+        &mut self,
+        request: &Request,
+        (count, bytes): (usize, usize),
+    ) -> Result<(), (ErrorKind, String)> {
+        if let Some(fault) = &self.core.fault {
+            return Err((ErrorKind::NotServing, fault.clone()));
+        }
+        if self.refuses_writes() && !is_retryable(request) {
+            let reason = "this node is stopping, not applied: use another node";
+            return Err((ErrorKind::NoLeader, reason.to_owned()));
+        }
+        let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
+            || bytes + self.streams.reads.bytes() >= self.core.config.max_pending_bytes;
+        if is_full || (is_admin(request) && self.operations.deadlines().len() >= MAX_ADMIN_REQUESTS)
+        {
+            let reason = "too many pending requests, not applied: retry later";
+            return Err((ErrorKind::Busy, reason.to_owned()));
+        }
+        match request {
+            Request::Run { batch, .. } => {
+                self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Leave { name } if name.is_empty() => {
+                Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
+            }
+            // Without a leader, a join request may come from a member whose address has changed.
+            // This node then connects to the new address at once, because electing a leader may
+            // take that member's vote.
+            Request::Join { peer_address, .. } if self.core.raft.leader().is_none() => {
+                self.core.probe(peer_address.clone());
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Says where a request can be executed: a read on the node that received it, all others on the
+    /// leader. `is_at_leader` says that an earlier request of its stream is still there.
+    pub(crate) fn route(&self, pending: &PendingRequest, is_at_leader: bool) -> Route {
+        let raft = &self.core.raft;
+        if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
+            return route;
+        }
+        if let Request::Run { batch, consistency, .. } = &pending.request {
+            // A follower with a full disk falls behind the leader.
+            let can_read = self.core.leads || raft.has_room() || *consistency == Consistency::Stale;
+            if can_read && !is_at_leader && !batch.is_write() {
+                return Route::Local;
+            }
+        }
+        match raft.leader() {
+            // During a leadership transfer, requests wait for the next leader.
+            _ if raft.is_transferring() => Route::Queue,
+            Some(leader) if leader == raft.id() => Route::Local,
+            Some(leader) if self.can_take_back_reads(pending.ticket) => Route::Leader(leader),
+            _ => Route::Queue,
+        }
+    }
+
+    /// Whether a stream's pending reads can be forwarded ahead of its next request. They have to be
+    /// the newest reads on this node. No write may be pending, because a former leader can still
+    /// have one here that was sent after the reads.
+    fn can_take_back_reads(&self, ticket: Ticket) -> bool {
+        let Streams { writes, reads, .. } = &self.streams;
+        let count = self.streams.pending_reads(ticket) as usize;
+        count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
+    }
+
+    /// Removes the pending reads before a request whose route is [`Route::Leader`].
+    pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
+        let stream = self.streams.active.get_mut(&ticket.connection);
+        let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
+        let to_request = |Read { ticket, batch, deadline, .. }| {
+            let (consistency, session) = (Consistency::Linearizable, None);
+            PendingRequest::new(ticket, Request::Run { batch, consistency, session }, deadline)
+        };
+        self.streams.reads.take_last(count as usize).into_iter().map(to_request).collect()
+    }
+
+    /// Notes that a request has seen this entry on the leader. Later reads of its stream wait for
+    /// the entry.
+    pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
+        if entry > self.core.applied {
+            let stream = self.streams.open(ticket);
+            stream.last_write = stream.last_write.max(entry);
+        }
+    }
+
+    /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
+    pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest) {
+        let PendingRequest { ticket, deadline, .. } = pending;
+        match pending.request {
+            Request::Run { batch, consistency, .. } if !batch.is_write() => {
+                self.streams.start_read(&mut self.core, ticket, batch, consistency, deadline);
+            }
+            Request::Run { batch, session, .. } => {
+                self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
+            }
+            Request::OpenSession => self.propose_write(now, ticket, Action::OpenSession, deadline),
+            Request::AwaitDurable { .. } => self.waits.start(&self.core, now.time, pending),
+            _ => self.operations.start(pending),
+        }
+    }
+
+    /// Appends a write to the log. The client gets its reply when the entry is applied.
+    fn propose_write(&mut self, now: Now, ticket: Ticket, action: Action, deadline: Time) {
+        let Self { core, streams, .. } = self;
+        // Writes in the log may still enlarge the values that this one copies.
+        let writes = &streams.writes;
+        let unapplied_bytes = writes.growth().max_bytes.max(writes.entry_bytes() as u64);
+        let growth = core.fsm.growth(&action, unapplied_bytes);
+        let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
+        let reserved = reserve_space(core, writes, now, growth);
+        let proposed = reserved.and_then(|()| core.propose(now, action).map_err(explain));
+        let (entry, entry_bytes) = match proposed {
+            Ok(proposed) => proposed,
+            Err((kind, reason)) => return core.refuse(ticket, kind, reason),
+        };
+        streams.open(ticket).last_write = entry;
+        if replies_early {
+            let answer = Answer::Stored { version: entry.index.0 };
+            return core.reply(ticket, Reply::Answers(vec![answer]));
+        }
+        streams.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.streams.expire(&mut self.core, now);
+        self.operations.expire(&mut self.core, now);
+    }
+
+    /// Removes the oldest output.
+    pub(crate) fn next_output(&mut self) -> Option<Output> {
+        self.core.outputs.pop_front()
+    }
+
+    /// Whether this node executes the requests that were forwarded to the leader of this term. A
+    /// node that refuses writes also refuses reads, because they may follow such a write.
+    pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
+        let is_right_term =
+            self.core.raft.term() == term || mutants::on(Mutant::ForwardTermIgnored);
+        let leads = self.core.leads && is_right_term && !self.refuses_writes();
+        (leads || mutants::on(Mutant::ForwardedOn)) && self.core.fault.is_none()
+    }
+
+    /// Whether the messages of a node are ignored, because its program is too old.
+    pub(crate) fn ignores(&self, node: NodeId) -> bool {
+        upgrade::cannot_read(&self.core, node, self.core.fsm.format())
+    }
+
+    /// Whether a message may be sent, given the program of its receiver.
+    pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
+        upgrade::may_send(&self.core, to, message)
+    }
+}
+
+/// Whether a request changes the cluster's members, its leader or its format.
+fn is_admin(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Join { .. }
+            | Request::Leave { .. }
+            | Request::Transfer { .. }
+            | Request::Upgrade { .. }
+    )
+}
+
+/// Whether the reply to a write is known before it is applied.
+fn is_unconditional_set(action: &Action) -> bool {
+    let Action::Run { batch: Batch { guards, commands }, session: None } = action else {
+        return false;
+    };
+    let is_unconditional =
+        |command: &Command| matches!(command, Command::Set { condition: Condition::Always, .. });
+    guards.is_empty() && commands.len() == 1 && commands.iter().all(is_unconditional)
+}

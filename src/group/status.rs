@@ -1,0 +1,138 @@
+//! What a group tells about itself: status, members, warnings and counters.
+
+use super::clock::Now;
+use super::config::Config;
+use super::core::Counts;
+use super::group::Group;
+use super::upgrade::explain_too_old;
+use crate::fsm::Fsm;
+use crate::raft::{EntryId, Raft, Role};
+use crate::request::{Answer, Key, MemberInfo, RoleName, Status, Version};
+
+/// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
+const OFFSET_WARNING_MS: u64 = 1000;
+
+impl Group {
+    pub(crate) fn config(&self) -> &Config {
+        &self.core.config
+    }
+
+    /// The last entry that was applied to the state machine.
+    pub(crate) fn applied(&self) -> EntryId {
+        self.core.applied
+    }
+
+    /// The consensus module, read-only.
+    pub fn raft(&self) -> &Raft {
+        &self.core.raft
+    }
+
+    /// The state machine, read-only.
+    pub fn fsm(&self) -> &Fsm {
+        &self.core.fsm
+    }
+
+    /// The counters since the start, with the router's.
+    pub(crate) fn counts(&self, forwarded: u64) -> Counts {
+        Counts {
+            serves: self.core.fault.is_none(),
+            format: self.core.fsm.format(),
+            forwarded,
+            evicted: self.core.evictions.evicted,
+            elections: self.core.raft.elections(),
+            last_snapshot_bytes: self.snapshots.own.newest.map_or(0, |newest| newest.size_bytes),
+            ..self.core.counts
+        }
+    }
+
+    /// The members, ordered by name.
+    pub(crate) fn members(&self) -> Vec<MemberInfo> {
+        let leader = self.core.raft.leader();
+        let members = self.core.raft.membership().iter().map(|(node, member)| MemberInfo {
+            name: member.name.clone(),
+            node: node.0,
+            peer_address: member.peer_address.clone(),
+            client_address: member.client_address.clone(),
+            voter: member.voter,
+            leader: leader == Some(node),
+            durable: self.core.raft.durable_at(node).map(|index| index.0),
+        });
+        let mut members: Vec<MemberInfo> = members.collect();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members
+    }
+
+    fn role_name(&self) -> RoleName {
+        let membership = self.core.raft.membership();
+        match self.core.raft.role() {
+            Role::Leader(_) => RoleName::Leader,
+            _ if membership.is_empty() => RoleName::Joining,
+            _ if !membership.is_voter(self.core.raft.id()) => RoleName::Learner,
+            Role::PreCandidate(_) | Role::Candidate(_) => RoleName::Candidate,
+            Role::Follower(_) => RoleName::Follower,
+        }
+    }
+
+    pub(crate) fn status(&self, now: Now) -> Status {
+        let members = self.members();
+        let leader = members.iter().find(|member| member.leader);
+        Status {
+            name: self.core.config.name.clone(),
+            node: self.core.raft.id().0,
+            cluster: self.core.config.cluster.map_or(0, |cluster| cluster.0),
+            role: self.role_name(),
+            leader: leader.map(|member| member.name.clone()),
+            term: self.core.raft.term().0,
+            last: self.core.raft.last().index.0,
+            durable: self.core.raft.durable_index().0,
+            commit: self.core.raft.commit().0,
+            applied: self.core.fsm.applied(),
+            log_bytes: self.snapshots.own.journal_bytes,
+            keys: self.core.fsm.keys(),
+            memory_bytes: self.core.fsm.memory_bytes(),
+            memory_limit_bytes: self.core.config.memory.bytes,
+            state_hash: self.core.fsm.contents_hash(),
+            log_time_ms: self.core.log_time_ms(now),
+            clock_offset_ms: self.core.clock.offset_ms(now),
+            warnings: self.warnings(now),
+            members,
+        }
+    }
+
+    fn warnings(&self, now: Now) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let mut warn = |warning: &str| warnings.push(warning.to_owned());
+        if let Some(fault) = &self.core.fault {
+            warn(&format!("not serving: {fault}"));
+        }
+        if !self.core.raft.has_room() {
+            warn("the disk is full, so this node stores only what it must: free space");
+        } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
+            warn("too many members have a full disk: writes are refused until space is freed");
+        }
+        let offset_ms = self.core.clock.offset_ms(now);
+        if offset_ms.unsigned_abs() > OFFSET_WARNING_MS {
+            warn(&format!(
+                "this node's wall clock and the log time, by which keys expire, differ by \
+                 {offset_ms} ms: check the clocks of all nodes"
+            ));
+        }
+        let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
+        warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
+        warnings
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        Version { program: self.core.config.program.clone(), format: self.core.fsm.format() }
+    }
+
+    /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
+    pub(crate) fn usage_of(&self, now: Now, key: &Key) -> Vec<Answer> {
+        let now_ms = self.core.log_time_ms(now);
+        if !self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
+            return vec![Answer::Item(None)];
+        }
+        let usage = self.core.evictions.usage_of(key, &self.core.fsm, now.time);
+        usage.map(|number| Answer::Integer(number.into())).into()
+    }
+}

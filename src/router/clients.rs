@@ -1,0 +1,82 @@
+//! What clients hear. The client of a request is a connection of this node, or another node that
+//! has forwarded it.
+
+use super::forward_ids::{ReceivedForwards, is_from_peer};
+use super::peers::Peers;
+use super::queue::RequestQueue;
+use crate::group::pending::{NO_LEADER, OUTCOME_UNKNOWN};
+use crate::group::{Group, LeaderReply, Outcome, Output, PeerMessage, Ticket};
+use crate::raft::{EntryId, NodeId};
+use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
+
+/// The largest reply to a forwarded request. Replies to clients have the same limit.
+const MAX_FORWARDED_REPLY_BYTES: usize = 64 << 20;
+
+/// The requests that wait in the router, and the replies and messages of this turn.
+#[derive(Debug, Default)]
+pub struct Clients {
+    pub queue: RequestQueue,
+    pub received: ReceivedForwards,
+    pub peers: Peers,
+    pub replies: Vec<(Ticket, Reply)>,
+    pub messages: Vec<(NodeId, PeerMessage)>,
+}
+
+impl Clients {
+    /// Handles all outputs of the group.
+    pub fn take_outputs(&mut self, group: &mut Group) {
+        while let Some(output) = group.next_output() {
+            match output {
+                Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
+                Output::Message(to, message) => self.messages.push((to, message)),
+                // A node that has forwarded a request sends it to the next leader itself.
+                Output::Returned(pending) if is_from_peer(pending.ticket) => {
+                    self.reply(group, pending.ticket, no_leader());
+                }
+                Output::Returned(pending) => self.queue.requeue(pending),
+                Output::SteppedDown => self.refuse_queued(group, is_from_peer, &no_leader()),
+                Output::Unavailable(error) => self.refuse_queued(group, |_| true, &error),
+            }
+        }
+    }
+
+    fn refuse_queued(&mut self, group: &Group, is_refused: fn(Ticket) -> bool, error: &Reply) {
+        for pending in self.queue.take(|pending| is_refused(pending.ticket)) {
+            self.reply(group, pending.ticket, error.clone());
+        }
+    }
+
+    pub fn reply(&mut self, group: &Group, ticket: Ticket, reply: Reply) {
+        self.tell(ticket, Outcome::Reply(reply), group.applied());
+    }
+
+    /// Tells a client the outcome of its request, which ended when this entry was `applied`.
+    pub fn tell(&mut self, ticket: Ticket, outcome: Outcome, applied: EntryId) {
+        let error = |kind, reason| Reply::Error(kind, self.peers.with_cause(reason));
+        let mut reply = match outcome {
+            Outcome::Reply(reply) => reply,
+            Outcome::Unknown => error(ErrorKind::Unknown, OUTCOME_UNKNOWN),
+            // A node that has forwarded the request would retry it out of order.
+            Outcome::Overtaken if is_from_peer(ticket) => {
+                Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned())
+            }
+            Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
+        };
+        if !is_from_peer(ticket) {
+            self.replies.push((ticket, reply));
+            return;
+        }
+        let Some((node, id)) = self.received.remove(ticket) else { return };
+        if reply.size_bytes() > MAX_FORWARDED_REPLY_BYTES {
+            // `Unknown`, because the request may have changed data.
+            reply = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
+        }
+        let answer = LeaderReply { reply, applied };
+        self.messages.push((node, PeerMessage::ForwardReply { id, answer }));
+    }
+}
+
+/// The error for a request that had no effect, and that another leader can execute.
+pub fn no_leader() -> Reply {
+    Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned())
+}

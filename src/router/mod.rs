@@ -1,0 +1,84 @@
+//! The router: what a client hears, and when. It has the queued and the forwarded requests.
+//!
+//! A [`Router`] owns a [`Group`](crate::group::Group), and together they are a *replica*: a node
+//! without its sockets, disks and clocks. The server and the simulator run the same code, in turns.
+//! A turn takes all inputs that have arrived, reads the clocks once, and returns the effects.
+//!
+//! ```text
+//!  clients --Request--> +--------+ --submit to a stream---> +-------+ --DiskWrite--> disk
+//!          <--Reply---- | Router | <--outcomes, messages--- | Group | <--Durable----
+//!  peers <-PeerMessage->+--------+                          +-------+
+//! ```
+//!
+//! The router can also take back a stream's waiting reads, and say that a stream has seen an entry
+//! on the leader. It sets each request's deadline, which travels with the request, so that no
+//! second list of all requests is needed.
+//!
+//! # A write
+//!
+//! A client sends `SET k v` to the leader. It arrives with a [`Ticket`](crate::group::Ticket),
+//! which its reply will carry.
+//!
+//! 1. `router` has the request checked, and submits it to the group. `group/requests` makes sure
+//!    that there is memory for it, if need be by eviction, and proposes it to Raft as an entry of
+//!    the log. `group/writes` keeps the ticket until the entry is applied.
+//! 2. The effects of the turn have the new entry, for the followers and for this node's disk.
+//! 3. In a later turn, the leader learns that a majority has the entry on disk, and commits it.
+//!    `group/apply` applies it to the state machine, and `clients` passes the outcome on.
+//!
+//! If the client is connected to a follower, `forward` sends the request to the leader, and passes
+//! the reply on to the client.
+//!
+//! # A read on a follower
+//!
+//! Followers serve reads from their own state. A `GET k` waits in `group/reads` for its read index:
+//! the leader tells which entries were committed when the read arrived, and this node has to apply
+//! them. So the read sees every write that was acknowledged before. Then `group/streams` executes
+//! it. If the key's TTL has just ended, the read may also have to wait for
+//! [log time](crate::group::clock).
+//!
+//! A leader with a valid lease needs none of this: `group/lease_reads` replies as soon as the
+//! request arrives.
+//!
+//! # A failover
+//!
+//! The leader fails. Until the followers have elected a new one, their clients' writes wait in
+//! `queue`, and linearizable reads in the group. Then:
+//!
+//! - The new leader continues log time where the last one left it.
+//! - The followers dispatch their queued requests. They forward reads again that the old leader had
+//!   not replied to. A write without a reply may have had an effect, so it is not sent again: its
+//!   client is told that the outcome is unknown.
+//! - If the old leader was only cut off, the writes of its own clients are still in its log. When
+//!   it is back, they are applied if the new leader has them as well. Otherwise other entries
+//!   replace them. Either way, clients that still wait are told the outcome.
+//!
+//! # What a client can rely on
+//!
+//! - *Order.* The requests of one connection take effect in the order in which they were sent. A
+//!   read waits for the write before it. A write doesn't wait for the reads before it: they are
+//!   served just before it is applied, at the latest.
+//! - *Outcome.* An error says whether the request had no effect, or may have had one. The replica
+//!   never repeats a request that may have had an effect. It may repeat one that had none, such as
+//!   a write that a node refused because it doesn't lead.
+//! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.
+//!
+//! # Which file has what
+//!
+//! | file | content |
+//! |---|---|
+//! | `router` | turns; what happens to a request: executed here, forwarded, or queued |
+//! | `forward`, `forward_ids` | requests that a follower forwards to the leader |
+//! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
+//! | `queue` | requests that wait for a leader |
+//! | `peers` | the addresses of other nodes, and which of them can't be reached |
+
+mod clients;
+mod forward;
+mod forward_ids;
+mod peers;
+mod queue;
+#[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
+mod router;
+
+pub use router::Router;

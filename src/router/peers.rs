@@ -1,0 +1,76 @@
+//! What the router knows about other nodes: their addresses, and which of them can't be reached.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::raft::{Membership, NodeId, Raft};
+
+/// If more peer addresses than this are known, those of former members are forgotten.
+const MAX_PEER_ADDRESSES: usize = 2 * Membership::LIMIT;
+
+/// An error names at most this many members that can't be reached.
+const MAX_NAMES_IN_ERROR: usize = 4;
+
+/// The other nodes.
+#[derive(Debug, Default)]
+pub struct Peers {
+    /// The nodes that messages were lost to, and that have sent nothing since.
+    unreachable: BTreeSet<NodeId>,
+    /// What errors say about these nodes; empty if a majority can be reached.
+    no_majority: String,
+    addresses: BTreeMap<NodeId, String>,
+    /// The members when `addresses` was last updated.
+    addresses_of: Option<Membership>,
+}
+
+impl Peers {
+    /// Notes that a message from a node has arrived, or that one to it was lost.
+    pub fn set_reachable(&mut self, raft: &Raft, node: NodeId, is_reachable: bool) {
+        let nodes = &mut self.unreachable;
+        let has_changed = if is_reachable { nodes.remove(&node) } else { nodes.insert(node) };
+        if has_changed {
+            self.explain_unreachable(raft);
+        }
+    }
+
+    /// The reason for an error. If too few voters can be reached for a majority, it names the
+    /// others.
+    pub fn with_cause(&self, reason: &str) -> String {
+        [reason, &self.no_majority].concat()
+    }
+
+    /// Updates the text that [`Self::with_cause`] adds, after `unreachable` has changed. It is not
+    /// made for each error, because thousands of requests can reach their deadline in one turn.
+    fn explain_unreachable(&mut self, raft: &Raft) {
+        let voters = raft.membership().voters();
+        let missing: Vec<NodeId> = voters.filter(|node| self.unreachable.contains(node)).collect();
+        self.no_majority.clear();
+        if !missing.is_empty() && 2 * missing.len() >= raft.membership().voters().count() {
+            let named = missing.iter().take(MAX_NAMES_IN_ERROR);
+            let mut names: Vec<String> = named.map(|&node| raft.name_of(node)).collect();
+            if missing.len() > names.len() {
+                names.push(format!("{} more", missing.len() - names.len()));
+            }
+            let names = names.join(" and ");
+            self.no_majority = format!(" (there is no majority, because {names} can't be reached)");
+        }
+    }
+
+    /// The addresses of the peers, if the members have changed since the last call. Former members
+    /// stay in the list for a while, so that they still learn of their removal.
+    pub fn changed_addresses(&mut self, raft: &Raft) -> Option<Vec<(NodeId, String)>> {
+        if self.addresses_of.as_ref() == Some(raft.membership()) {
+            return None;
+        }
+        let membership = raft.membership().clone();
+        if self.addresses.len() > MAX_PEER_ADDRESSES {
+            self.addresses.retain(|node, _| membership.contains(*node));
+        }
+        for (node, member) in membership.iter().filter(|&(node, _)| node != raft.id()) {
+            self.addresses.insert(node, member.peer_address.clone());
+        }
+        self.unreachable.retain(|&node| membership.contains(node));
+        self.explain_unreachable(raft);
+        self.addresses_of = Some(membership);
+        Some(self.addresses.iter().map(|(&node, address)| (node, address.clone())).collect())
+    }
+}

@@ -1,0 +1,268 @@
+//! Runs the turns, and dispatches each request: to the group, to the leader, or into the queue.
+//!
+//! A turn has three steps: it takes all inputs that have arrived, then reads the clock once, then
+//! handles the inputs as of that time. This order matters. If the clock were read first and the
+//! process were then paused, the turn could serve a read as of a time before it arrived, under a
+//! lease that has expired since.
+
+use std::time::Duration;
+
+use super::clients::{Clients, no_leader};
+use super::forward::Forwarding;
+use super::forward_ids::SentForwards;
+use crate::group::pending::{PendingRequest, Route, reads_of};
+use crate::group::{
+    Counts, Effects, Forward, Group, Input, Now, Outcome, PeerMessage, ReadPermit, Ticket,
+};
+use crate::mutants::{self, Mutant};
+use crate::raft::{NodeId, Time};
+use crate::request::{ErrorKind, Reply, Request};
+
+/// A node without its disk, its sockets and its clocks. See the [module](super).
+pub struct Router {
+    group: Group,
+    clients: Clients,
+    forwarding: Forwarding,
+    inbox: Vec<Input>,
+}
+
+impl Router {
+    /// Creates the router for a group.
+    pub fn new(group: Group) -> Self {
+        // The seed is different for each process, and so are the ids of its forwarded requests.
+        let sent = SentForwards::starting_at(group.raft().seed());
+        let forwarding = Forwarding { sent, ..Forwarding::default() };
+        Self { group, clients: Clients::default(), forwarding, inbox: Vec::new() }
+    }
+
+    /// The group, read-only.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// The counters since the start.
+    pub fn counts(&self) -> Counts {
+        self.group.counts(self.forwarding.total)
+    }
+
+    /// Takes a turn: takes the inputs, reads the clock, and handles the inputs as of that time.
+    pub fn turn(
+        &mut self,
+        arrived: impl Iterator<Item = Input>,
+        read_clock: impl FnOnce() -> Now,
+    ) -> Effects {
+        let mut inbox = std::mem::take(&mut self.inbox);
+        inbox.extend(arrived);
+        let now = read_clock();
+        inbox.drain(..).for_each(|input| self.step(now, input));
+        self.inbox = inbox;
+
+        self.follow_leader(now);
+        let mut turn = self.group.decide(now);
+        turn.has_more_work |= self.follow_leader(now);
+        self.group.serve(now, &mut turn);
+        self.expire(now.time);
+        turn.has_more_work |= self.dispatch_queued(now);
+        let mut effects = self.group.end_turn(now, turn);
+
+        let Self { group, clients, forwarding, .. } = self;
+        clients.take_outputs(group);
+        // The next turn will probably have about as many replies.
+        let next = Vec::with_capacity(clients.replies.len());
+        effects.replies = std::mem::replace(&mut clients.replies, next);
+        effects.messages = std::mem::take(&mut clients.messages);
+        effects.messages.retain(|(to, message)| group.may_send(*to, message));
+        effects.peer_addresses = clients.peers.changed_addresses(group.raft());
+        effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
+        let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
+        effects.wake_at = times.into_iter().flatten().min();
+        effects
+    }
+
+    /// Replies to a read that has arrived, if it need not wait for a turn. No earlier request of
+    /// its connection may be queued for a turn. A `permit` is valid for the requests that had
+    /// arrived when the clock was read for it, and only until the next turn.
+    pub fn try_serve_read(
+        &mut self,
+        permit: &mut ReadPermit,
+        connection: u64,
+        request: &Request,
+        read_clock: impl FnOnce() -> Now,
+    ) -> Option<Reply> {
+        let batch = reads_of(request)?;
+        if matches!(permit, ReadPermit::NotChecked) {
+            *permit = self.group.read_permit(read_clock());
+        }
+        let ReadPermit::Granted(view) = *permit else { return None };
+        if self.clients.queue.has(connection) || self.forwarding.has(connection) {
+            return None;
+        }
+        self.group.try_serve_read(view, connection, batch)
+    }
+
+    fn step(&mut self, now: Now, input: Input) {
+        match input {
+            Input::Request { ticket, request } => self.on_request(now, ticket, request),
+            Input::Peer { from, .. } if self.group.ignores(from) => {}
+            Input::Peer { from, message } => self.on_peer(now, from, message),
+            Input::ConnectionClosed { connection } => {
+                self.clients.queue.take(|pending| pending.ticket.connection == connection);
+                self.forwarding.connections.remove(&connection);
+                self.group.step(now, input);
+            }
+            Input::LinkLost(node) => {
+                self.clients.peers.set_reachable(self.group.raft(), node, false);
+                self.group.step(now, input);
+            }
+            _ => self.group.step(now, input),
+        }
+        self.clients.take_outputs(&mut self.group);
+    }
+
+    fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
+        let Self { group, clients, forwarding, .. } = self;
+        clients.peers.set_reachable(group.raft(), from, true);
+        match message {
+            PeerMessage::Forward(forward) => self.on_forward(now, from, forward),
+            PeerMessage::ForwardReply { id, answer } => {
+                if let Some(sent) = forwarding.sent.take_answered(from, id) {
+                    forwarding.on_reply(group, clients, now.time, sent.pending, answer);
+                }
+            }
+            _ => {
+                let old_leader = (group.raft().term(), group.raft().leader());
+                group.step(now, Input::Peer { from, message });
+                // The other inputs of this turn depend on the role: a new leader must set its log
+                // time before it proposes, and requests that the last leader left unanswered have
+                // to be queued before new ones.
+                if (group.raft().term(), group.raft().leader()) != old_leader {
+                    self.follow_leader(now);
+                }
+            }
+        }
+    }
+
+    /// Handles a request from a client of this node.
+    fn on_request(&mut self, now: Now, ticket: Ticket, request: Request) {
+        // Every node answers these itself, even without a leader.
+        let reply = match request {
+            Request::Ping => Reply::Pong,
+            Request::Status => Reply::Status(Box::new(self.group.status(now))),
+            Request::Members => Reply::Members(self.group.members()),
+            Request::Version => Reply::Version(Box::new(self.group.version())),
+            Request::Usage(key) => Reply::Answers(self.group.usage_of(now, &key)),
+            _ => return self.accept(now, ticket, request, Duration::MAX),
+        };
+        self.clients.reply(&self.group, ticket, reply);
+    }
+
+    /// Handles a request that another node has forwarded: executes it or refuses it.
+    fn on_forward(&mut self, now: Now, from: NodeId, forward: Forward) {
+        use Request::{Members, Ping, Status, Usage, Version};
+        let Forward { id, term, timeout, connection, request } = forward;
+        if !self.clients.received.note_if_new(from, id) {
+            return;
+        }
+        let ticket = self.clients.received.insert(from, connection, id);
+        let error = match request {
+            _ if !self.group.serves_as_leader(term) => no_leader(),
+            Ping | Status | Members | Version | Usage(_) => {
+                let reason = "this request can't be forwarded: every node answers it itself";
+                Reply::Error(ErrorKind::Invalid, reason.to_owned())
+            }
+            _ => return self.accept(now, ticket, request, timeout),
+        };
+        self.clients.reply(&self.group, ticket, error);
+    }
+
+    /// Checks a request and sets its deadline, by the client's `timeout` or by this node's. Then
+    /// dispatches it, or queues it if earlier requests of its connection are queued.
+    fn accept(&mut self, now: Now, ticket: Ticket, request: Request, timeout: Duration) {
+        let (queue, sent) = (&mut self.clients.queue, &self.forwarding.sent);
+        let waiting = (queue.len() + sent.len(), queue.bytes() + sent.bytes());
+        if let Err((kind, reason)) = self.group.admit(&request, waiting) {
+            return self.clients.reply(&self.group, ticket, Reply::Error(kind, reason));
+        }
+        let deadline = now.time + timeout.min(self.group.config().request_timeout);
+        let pending = PendingRequest::new(ticket, request, deadline);
+        if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
+    }
+
+    fn dispatch(&mut self, now: Now, pending: PendingRequest) {
+        let Self { group, clients, forwarding, .. } = self;
+        let ticket = pending.ticket;
+        match group.route(&pending, forwarding.has(ticket.connection)) {
+            Route::Local => group.submit(now, pending),
+            // The connection's pending reads are forwarded ahead of the request, to keep the order.
+            // Otherwise each write would have to wait until the reads before it are served here,
+            // and a pipeline of alternating reads and writes would take a round trip per request.
+            Route::Leader(leader) => {
+                for pending in group.take_back_reads(ticket).into_iter().chain([pending]) {
+                    let forward = forwarding.start(now.time, leader, group.raft().term(), pending);
+                    if mutants::on(Mutant::ForwardedTwice) {
+                        clients.messages.push((leader, PeerMessage::Forward(forward.clone())));
+                    }
+                    clients.messages.push((leader, PeerMessage::Forward(forward)));
+                }
+            }
+            Route::Queue => clients.queue.push(pending),
+            Route::Refused(why) => {
+                clients.reply(group, ticket, Reply::Error(ErrorKind::Refused, why))
+            }
+        }
+    }
+
+    /// Dispatches the queued requests in order, once a leader is known. Returns whether the
+    /// queue became shorter.
+    fn dispatch_queued(&mut self, now: Now) -> bool {
+        let (raft, count_before) = (self.group.raft(), self.clients.queue.len());
+        if count_before == 0 || raft.leader().is_none() || raft.is_transferring() {
+            return false;
+        }
+        let queued = self.clients.queue.take(|_| true);
+        // The leader may refuse a forwarded request, which is then queued again. Until it has
+        // answered, later requests of that connection wait. Requests that this loop forwards
+        // don't count, because they reach the leader in order.
+        let must_wait = |pending: &PendingRequest| {
+            self.forwarding.has(pending.ticket.connection) || pending.not_before > now.time
+        };
+        let must_wait: Vec<bool> = queued.iter().map(must_wait).collect();
+        for (pending, must_wait) in queued.into_iter().zip(must_wait) {
+            if must_wait || self.clients.queue.has(pending.ticket.connection) {
+                self.clients.queue.push(pending);
+            } else {
+                self.dispatch(now, pending);
+                self.clients.take_outputs(&mut self.group);
+            }
+        }
+        self.clients.queue.len() < count_before
+    }
+
+    /// Adapts to a change of the role or the leader, and dispatches the queued requests. Returns
+    /// whether the queue became shorter.
+    fn follow_leader(&mut self, now: Now) -> bool {
+        let Self { group, clients, forwarding, .. } = self;
+        group.update_role(now);
+        clients.take_outputs(group);
+        if group.raft().leader().is_some() {
+            let outdated = forwarding.sent.take_outdated(group.raft().term());
+            for pending in forwarding.give_up(group, clients, outdated) {
+                clients.queue.requeue(pending);
+            }
+        }
+        self.dispatch_queued(now)
+    }
+
+    /// Ends the requests whose deadline has passed, wherever they wait.
+    fn expire(&mut self, now: Time) {
+        let Self { group, clients, forwarding, .. } = self;
+        let now = if mutants::on(Mutant::LateNeverAnswered) { Time::ZERO } else { now };
+        group.expire(now);
+        clients.take_outputs(group);
+        let expired = forwarding.sent.take_expired(now);
+        let reads = forwarding.give_up(group, clients, expired);
+        for pending in reads.into_iter().chain(clients.queue.take_expired(now)) {
+            clients.tell(pending.ticket, Outcome::Overtaken, group.applied());
+        }
+    }
+}
