@@ -3,10 +3,14 @@
 //! The log time is passed in. If a key's deadline is not after it, the key is absent for every
 //! command, whether it has been removed already or not. So `Set` treats it as a new key, and
 //! neither `Expire` nor `Increment` can bring it back.
+//!
+//! The execution of a batch can pause between two commands, also within `When` and `Chain`, and
+//! between two keys of a `Clear`. It continues from its [`Progress`]. The result never depends on
+//! the pauses, so each node may pause at other places.
 
 use super::command::MAX_TIME_MS;
 use super::item::{Item, NEVER, NewItem};
-use super::limits::{ENTRY_ANSWER_BYTES, SCANNED_KEYS};
+use super::limits::{ENTRY_ANSWER_BYTES, ENTRY_WORK_BYTES, SCANNED_KEYS};
 use super::store::Store;
 use crate::encoding::{digest, parse_i64};
 use crate::mutants::{self, Mutant};
@@ -14,6 +18,9 @@ use crate::request::{
     Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Guard,
     Item as ItemAnswer, Key, Only, Reply, TOO_LARGE_TO_SEND, Test, Ttl, glob::Pattern,
 };
+
+/// Executing a command takes about as long as copying this many bytes.
+pub const COMMAND_COST_BYTES: usize = 256;
 
 /// The store at one log time, as reads see it.
 pub struct View<'a> {
@@ -149,6 +156,18 @@ fn count(keys: u64) -> Answer {
     Answer::Integer(i64::try_from(keys).unwrap_or(i64::MAX))
 }
 
+/// What an execution keeps while it pauses.
+#[derive(Debug, Default)]
+pub struct Progress {
+    /// The bytes of values that the entry has copied or changed.
+    pub spent_bytes: usize,
+    /// The size of all answers to reads.
+    pub answered_bytes: usize,
+    /// For each unfinished list of commands, the number of its finished commands and their answers.
+    /// The batch itself is the last.
+    pub lists: Vec<(usize, Vec<Answer>)>,
+}
+
 /// The store during one log entry, as writes see it.
 pub struct Execution<'a> {
     /// All databases.
@@ -157,16 +176,28 @@ pub struct Execution<'a> {
     pub now_ms: u64,
     /// The index of the entry. It becomes the version of the keys that are written.
     pub index: u64,
-    /// How many bytes of values the entry may still copy or change.
-    pub budget_bytes: usize,
-    /// The size of all answers to reads so far.
-    pub answered_bytes: usize,
+    /// The progress of the entry.
+    pub progress: Progress,
+    /// The work since the start or the last pause, as the bytes that could be copied in that time.
+    pub work_bytes: usize,
+    /// The execution pauses when its work has reached this.
+    pub max_work_bytes: usize,
 }
 
-impl Execution<'_> {
-    /// Deducts bytes from the budget, or fails if it is used up.
+impl<'a> Execution<'a> {
+    /// Creates an execution that never pauses.
+    pub fn new(store: &'a mut Store, now_ms: u64, index: u64) -> Self {
+        let progress = Progress::default();
+        Self { store, now_ms, index, progress, work_bytes: 0, max_work_bytes: usize::MAX }
+    }
+
+    /// Counts bytes of values that are copied or changed, or fails if the entry has too many.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Failure> {
-        self.budget_bytes = self.budget_bytes.checked_sub(bytes).ok_or(Failure::TooMuch)?;
+        if bytes > ENTRY_WORK_BYTES - self.progress.spent_bytes {
+            return Err(Failure::TooMuch);
+        }
+        self.progress.spent_bytes += bytes;
+        self.work_bytes += bytes;
         Ok(())
     }
 
@@ -174,34 +205,49 @@ impl Execution<'_> {
         View { store: self.store, now_ms: self.now_ms }
     }
 
-    /// Runs all commands of a batch, or none if a guard fails.
-    pub fn run(&mut self, batch: &Batch) -> Reply {
-        if !self.view().guards_hold(&batch.guards) {
-            return Reply::GuardFailed;
+    /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
+    /// the functions that it calls.
+    pub fn run(&mut self, batch: &Batch) -> Option<Reply> {
+        if !self.resumes() {
+            self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
+            if !self.view().guards_hold(&batch.guards) {
+                return Some(Reply::GuardFailed);
+            }
         }
-        let answers = self.execute_all(&batch.commands, false);
-        if self.has_room_for_answers() {
-            Reply::Answers(answers)
-        } else {
-            Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned())
-        }
+        let answers = self.execute_all(&batch.commands, false)?;
+        Some(match self.has_room_for_answers() {
+            true => Reply::Answers(answers),
+            false => Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()),
+        })
+    }
+
+    /// Whether the next list of commands was begun before a pause. Its conditions were met then,
+    /// and its own writes may have changed that since.
+    fn resumes(&self) -> bool {
+        !self.progress.lists.is_empty()
     }
 
     fn has_room_for_answers(&self) -> bool {
-        self.answered_bytes <= ENTRY_ANSWER_BYTES
+        self.progress.answered_bytes <= ENTRY_ANSWER_BYTES
     }
 
     /// Executes commands, with `until_failure` only up to the first that fails. If the answers
     /// become too large, they are dropped, and further reads are skipped. Without this limit, a
     /// batch could read a large value and change it, thousands of times: each answer would keep
     /// another copy of the value in memory.
-    fn execute_all(&mut self, commands: &[Command], until_failure: bool) -> Vec<Answer> {
-        let mut answers = Vec::with_capacity(commands.len());
-        for command in commands {
+    fn execute_all(&mut self, commands: &[Command], until_failure: bool) -> Option<Vec<Answer>> {
+        let (first, mut answers) =
+            self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
+        for (place, command) in (first..).zip(&commands[first..]) {
             if !self.has_room_for_answers() && !command.is_write() {
                 continue;
             }
-            let answer = self.execute(command);
+            // The first command always runs, so that each call makes progress.
+            let goes_on = place == first || self.work_bytes < self.max_work_bytes;
+            let Some(answer) = goes_on.then(|| self.execute(command)).flatten() else {
+                self.progress.lists.push((place, answers));
+                return None;
+            };
             let has_failed = matches!(answer, Answer::Failed(_));
             if self.has_room_for_answers() {
                 answers.push(answer);
@@ -212,14 +258,18 @@ impl Execution<'_> {
                 break;
             }
         }
-        answers
+        Some(answers)
     }
 
-    fn execute(&mut self, command: &Command) -> Answer {
+    fn execute(&mut self, command: &Command) -> Option<Answer> {
         if let Some(answer) = self.view().read(command) {
-            self.answered_bytes = self.answered_bytes.saturating_add(answer.size_bytes());
-            return answer;
+            // Reading a value into an answer may copy it.
+            let bytes = answer.size_bytes();
+            self.progress.answered_bytes = self.progress.answered_bytes.saturating_add(bytes);
+            self.work_bytes += bytes + command.work() * COMMAND_COST_BYTES;
+            return Some(answer);
         }
+        self.work_bytes += COMMAND_COST_BYTES;
         let result = match command {
             Command::Set { key, value, expiry, condition } => {
                 self.set(key, value, *expiry, condition)
@@ -227,15 +277,15 @@ impl Execution<'_> {
             Command::Delete(key) => Ok(Answer::Integer(i64::from(self.delete(key)))),
             Command::Expire { key, expiry } => self.expire(key, *expiry),
             Command::Increment { key, by } => self.increment(key, *by),
-            Command::Clear { db } => Ok(self.clear(*db)),
+            Command::Clear { db } => Ok(self.clear(*db)?),
             Command::Append { key, value } => self.append(key, value),
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
             Command::ExpireOnly { key, expiry, only } => self.expire_only(key, *expiry, *only),
             Command::Rename { from, to, replace } => self.rename(from, to, *replace),
             Command::Copy { from, to, replace } => self.copy(from, to, *replace),
-            Command::When { tests, then } => self.execute_if(tests, then, false),
-            Command::Chain { tests, then } => self.execute_if(tests, then, true),
+            Command::When { tests, then } => self.execute_if(tests, then, false).transpose()?,
+            Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
             Command::Get(_)
             | Command::Exists(_)
             | Command::Ttl(_)
@@ -244,7 +294,7 @@ impl Execution<'_> {
             | Command::CountExpiring { .. }
             | Command::Scan { .. } => unreachable!("reads are answered above"),
         };
-        result.unwrap_or_else(Answer::Failed)
+        Some(result.unwrap_or_else(Answer::Failed))
     }
 
     /// Stores a value. If the deadline is not in the future, the key is deleted instead, because it
@@ -279,6 +329,7 @@ impl Execution<'_> {
     pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64) {
         let new_item = NewItem { name: &key.name, value, deadline_ms, version: self.index };
         self.store.put(key.db, &new_item);
+        self.work_bytes += key.name.len() + value.len();
     }
 
     /// Deletes a key. A key that has expired counts as absent, and is removed later with the other
@@ -321,13 +372,14 @@ impl Execution<'_> {
         tests: &[Test],
         then: &[Command],
         until_failure: bool,
-    ) -> Result<Answer, Failure> {
-        for test in tests {
+    ) -> Result<Option<Answer>, Failure> {
+        for test in if self.resumes() { &[] } else { tests } {
+            self.work_bytes += COMMAND_COST_BYTES;
             if !self.check_condition(&test.key, &test.condition)? {
-                return Ok(Answer::Nested(None));
+                return Ok(Some(Answer::Nested(None)));
             }
         }
-        Ok(Answer::Nested(Some(self.execute_all(then, until_failure))))
+        Ok(self.execute_all(then, until_failure).map(|answers| Answer::Nested(Some(answers))))
     }
 
     fn increment(&mut self, key: &Key, by: i64) -> Result<Answer, Failure> {
@@ -343,11 +395,16 @@ impl Execution<'_> {
         Ok(Answer::Integer(new))
     }
 
-    fn clear(&mut self, db: Option<u8>) -> Answer {
-        match db {
-            Some(db) => self.store.clear(db),
-            None => (0..DATABASES).for_each(|db| self.store.clear(db)),
+    /// Clears one database or all. After a pause, it continues with the keys that are left.
+    fn clear(&mut self, db: Option<u8>) -> Option<Answer> {
+        for db in (0..DATABASES).filter(|&other| db.is_none_or(|db| db == other)) {
+            while let Some(freed_bytes) = self.store.clear_some(db) {
+                self.work_bytes += COMMAND_COST_BYTES + freed_bytes;
+                if self.work_bytes >= self.max_work_bytes {
+                    return None;
+                }
+            }
         }
-        Answer::Done
+        Some(Answer::Done)
     }
 }

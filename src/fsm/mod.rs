@@ -15,6 +15,8 @@
 //!    [`sessions`].
 //! 3. It checks the guards of the batch, executes the commands and returns their answers.
 //!
+//! A long entry can be applied in several parts; see [`apply`].
+//!
 //! Batches that only read don't go through the log. [`Fsm::query`] answers them from the current
 //! state.
 //!
@@ -47,6 +49,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`command`] | the content of a log entry, and its encoding |
+//! | [`apply`] | applying an entry, at once or in parts |
 //! | [`execute`], [`edit`] | the effect of each command; `edit` has those that change a value in place |
 //! | [`decimal`] | exact arithmetic for INCRBYFLOAT |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
@@ -58,6 +61,7 @@
 //! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
 
+pub mod apply;
 pub mod command;
 mod crc16;
 pub mod decimal;
@@ -84,18 +88,14 @@ pub use limits::{Limits, SessionLimits};
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
 
+use apply::Unfinished;
 use estimate::WorkEstimate;
-use execute::{Execution, View};
-use hasher::Hasher;
-use sessions::{SessionDecision, Sessions};
+use execute::View;
+use sessions::Sessions;
 use store::Store;
 
-use crate::format::{Format, Secret};
-use crate::mutants::{self, Mutant};
-use crate::request::{Batch, Command, ErrorKind, Expected, Key, Reply, SessionStamp};
-
-/// Executing a command takes about as long as copying this many bytes.
-const COMMAND_COST_BYTES: usize = 256;
+use crate::format::Format;
+use crate::request::{Batch, Command, Expected, Key, Reply};
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -119,6 +119,7 @@ pub struct Fsm {
     log_time_ms: u64,
     store: Store,
     sessions: Sessions,
+    unfinished: Option<Unfinished>,
     last_work_bytes: usize,
     last_expired_count: usize,
 }
@@ -133,45 +134,9 @@ impl Fsm {
             log_time_ms: 0,
             store: Store::default(),
             sessions: Sessions::default(),
+            unfinished: None,
             last_work_bytes: 0,
             last_expired_count: 0,
-        }
-    }
-
-    /// Applies an entry with a command. Panics if `index` isn't the next one.
-    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Reply {
-        self.apply_non_command(index);
-        self.log_time_ms = self.log_time_ms.max(proposal.stamp_ms);
-        self.last_expired_count = self.store.remove_due(self.log_time_ms, MAX_EXPIRED_PER_ENTRY);
-        self.last_work_bytes = self.last_expired_count * COMMAND_COST_BYTES;
-        self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
-        match &proposal.action {
-            Action::Tick => Reply::Done,
-            Action::Run { batch, session: None } => self.run(batch),
-            Action::Run { batch, session: Some(stamp) } => self.run_once(batch, *stamp),
-            Action::OpenSession => {
-                self.sessions.open(index, self.log_time_ms, &self.limits.sessions);
-                Reply::SessionOpened { session: index }
-            }
-        }
-    }
-
-    /// Applies an entry without a command, such as a change of the members. It only advances the
-    /// index. Panics if `index` isn't the next one.
-    pub fn apply_non_command(&mut self, index: u64) {
-        assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
-        self.applied = index;
-        self.last_work_bytes = 0;
-        self.last_expired_count = 0;
-    }
-
-    /// Applies the entry that sets the cluster format and, in a new cluster, its secret. Panics if
-    /// `index` isn't the next one.
-    pub fn apply_format(&mut self, index: u64, format: Format, secret: Option<Secret>) {
-        self.apply_non_command(index);
-        self.format = format;
-        if secret.is_some() {
-            self.store.set_hasher(Hasher::new(secret));
         }
     }
 
@@ -180,45 +145,11 @@ impl Fsm {
         self.format
     }
 
-    fn run(&mut self, batch: &Batch) -> Reply {
-        let (now_ms, index) = (self.log_time_ms, self.applied);
-        let budget_bytes = limits::ENTRY_WORK_BYTES;
-        let store = &mut self.store;
-        let mut execution = Execution { store, now_ms, index, budget_bytes, answered_bytes: 0 };
-        let reply = execution.run(batch);
-        // Reading a value into an answer may copy it.
-        let copied_bytes = budget_bytes - execution.budget_bytes + execution.answered_bytes;
-        self.last_work_bytes += copied_bytes + batch.work() * COMMAND_COST_BYTES;
-        reply
-    }
-
-    /// How long the last entry took to apply, given as the number of bytes that could be copied in
-    /// the same time. It includes the values that were copied or changed, and a fixed amount for
-    /// each command and each expired key.
+    /// How long the last entry, or its last part, took to apply, given as the number of bytes that
+    /// could be copied in the same time. It includes the values that were read or written, and a
+    /// fixed amount for each command and each expired key.
     pub fn last_work_bytes(&self) -> usize {
         self.last_work_bytes
-    }
-
-    fn run_once(&mut self, batch: &Batch, stamp: SessionStamp) -> Reply {
-        match self.sessions.decide(stamp, self.applied, self.log_time_ms, &self.limits.sessions) {
-            SessionDecision::Execute => {
-                let reply = self.run(batch);
-                self.sessions.record(stamp, &reply, &self.limits.sessions, self.format);
-                reply
-            }
-            SessionDecision::Repeat(_) if mutants::on(Mutant::RetryAppliedTwice) => self.run(batch),
-            SessionDecision::Repeat(reply) => reply,
-            SessionDecision::Expired if mutants::on(Mutant::ExpiredSessionExecuted) => {
-                self.run(batch)
-            }
-            SessionDecision::Expired => {
-                let reason = "the session is unknown or has expired".to_owned();
-                Reply::Error(ErrorKind::SessionExpired, reason)
-            }
-            SessionDecision::OutcomeUnknown(reason) => {
-                Reply::Error(ErrorKind::Unknown, reason.to_owned())
-            }
-        }
     }
 
     /// The number of expired keys that the last entry removed.
@@ -234,6 +165,7 @@ impl Fsm {
     /// Answers a batch that only reads, as of log time `at_ms` or the current log time, whichever
     /// is later. A batch with a write gets an error.
     pub fn query(&self, batch: &Batch, at_ms: u64) -> Reply {
+        debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
         View { store: &self.store, now_ms: self.log_time_ms.max(at_ms) }.query(batch)
     }
 
@@ -289,7 +221,7 @@ impl Fsm {
 
     /// The number of keys, including expired keys that are not removed yet.
     pub fn keys(&self) -> u64 {
-        self.store.totals().keys
+        self.unfinished.as_ref().map_or_else(|| self.store.totals().keys, |entry| entry.keys_before)
     }
 
     /// The number of sessions, including expired ones that are not removed yet.
@@ -305,7 +237,10 @@ impl Fsm {
     /// The memory that keys and sessions take. It is computed from the state by a formula, so it is
     /// the same on all nodes. The result is close to what the allocator really uses, and not lower.
     pub fn memory_bytes(&self) -> u64 {
-        self.store.totals().memory_bytes + self.sessions.memory_bytes()
+        match &self.unfinished {
+            Some(entry) => entry.memory_bytes_before,
+            None => self.store.totals().memory_bytes + self.sessions.memory_bytes(),
+        }
     }
 
     /// Whether a write that may add `growth_bytes` stays within the memory limit, if writes that
@@ -338,7 +273,7 @@ impl Fsm {
     }
 
     /// Checks whether a batch may be proposed or run as a query. If not, returns the message for
-    /// the client, whose request fails with [`ErrorKind::Invalid`]. Entries of the log are not
+    /// the client, whose request fails with `ErrorKind::Invalid`. Entries of the log are not
     /// checked again.
     pub fn check(&self, batch: &Batch) -> Result<(), String> {
         self.limits.check(batch)?;
@@ -353,6 +288,9 @@ impl Fsm {
 
     /// The hash of all keys, sessions, log time, the cluster format and the secret.
     pub fn contents_hash(&self) -> u64 {
+        if let Some(entry) = &self.unfinished {
+            return entry.hash_before;
+        }
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
         hash::words([keys, self.sessions.state_hash(), self.log_time_ms, self.format.0.into()])
     }

@@ -115,6 +115,7 @@ impl Fsm {
     /// Begins a snapshot of the current state, and cancels an earlier one. This takes time in
     /// proportion to the number of sessions, but not of keys.
     pub fn begin_snapshot(&mut self) -> SnapshotHead {
+        assert!(!self.is_applying(), "a snapshot begins between two entries");
         self.store.begin_walk(self.applied, self.limits.snapshot_retained_bytes);
         let mut totals = [Totals::default(); DATABASES as usize];
         for (totals, db) in totals.iter_mut().zip(0..) {

@@ -194,15 +194,19 @@ impl Store {
         database.register(key.db, key_hash, found);
     }
 
-    /// Deletes all keys of a database. A small database keeps its hash table, which takes 768 KiB
-    /// even when it is empty. Otherwise a client that sets a key and clears the database, again and
-    /// again, would allocate a new table each time.
-    pub fn clear(&mut self, db: u8) {
+    /// Takes a step towards an empty database. Returns the memory that this has freed, or `None`
+    /// if no more steps are needed.
+    ///
+    /// A large database is replaced in one step. A small one loses one key per step and keeps its
+    /// hash table, which takes 768 KiB even when it is empty. Otherwise a client that sets a key
+    /// and clears the database, again and again, would allocate a new table each time.
+    pub fn clear_some(&mut self, db: u8) -> Option<usize> {
         let totals = self.totals_of(db);
         if totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES {
-            while let Some(item) = self.database(db).and_then(|found| found.slots.choose(0, 0)) {
-                let name = item.name().to_vec();
+            if let Some(item) = self.database(db)?.slots.choose(0, 0) {
+                let (name, bytes) = (item.name().to_vec(), item.memory_bytes());
                 self.remove(db, &name);
+                return Some(bytes as usize);
             }
         } else if let Some(database) = self.databases[usize::from(db)].take() {
             match &mut self.walk {
@@ -211,6 +215,7 @@ impl Store {
             }
         }
         self.end_oversized_walk();
+        None
     }
 
     /// Frees memory of cleared databases and cancelled snapshots, about as much as `budget_keys`
@@ -400,7 +405,7 @@ mod tests {
             store.put(0, &item(&format!("{i}"), i + 1));
         }
         store.put(1, &item("stays", NEVER));
-        store.clear(0);
+        assert_eq!(store.clear_some(0), None);
         assert_eq!(store.totals().keys, 1);
         assert_eq!((store.count_live(0, 0), store.next_deadline_ms()), (0, None));
         store.put(0, &item("new", NEVER));

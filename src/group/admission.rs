@@ -93,7 +93,8 @@ fn choose_victims(
         let is_stuck = core.evictions.no_victims_at == Some(core.applied);
         if is_stuck || !core.evictions.choose_victim(&core.fsm, now.time) {
             core.evictions.no_victims_at = Some(core.applied);
-            return core.evictions.victim_bytes > 0 || is_any_due(core);
+            // The keys of an entry that is applied in part can be evicted once it is finished.
+            return core.evictions.victim_bytes > 0 || is_any_due(core) || core.fsm.is_applying();
         }
         if core.evictions.is_full() {
             propose_victims(core, now);

@@ -25,6 +25,10 @@ pub struct Config {
     pub snapshot_piece_keys: usize,
     /// The largest number of such pieces that wait to be written.
     pub snapshot_pieces_under_way: usize,
+    /// A turn applies entries until their work reaches this limit, given as the bytes that could be
+    /// copied in the same time. The default is about half a millisecond. Without it, a thousand
+    /// appends to a value of 16 MiB would keep the node from answering heartbeats for seconds.
+    pub applied_bytes_per_turn: usize,
     /// The largest number of requests without a reply. Further requests are refused.
     pub max_pending_requests: usize,
     /// The largest size of writes in the log that are not applied yet, and of the other pending
@@ -46,6 +50,7 @@ impl Config {
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,
             snapshot_pieces_under_way: 8,
+            applied_bytes_per_turn: 512 << 10,
             max_pending_requests: 200_000,
             max_pending_bytes: 64 << 20,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },

@@ -135,13 +135,13 @@ impl Evictions {
         self.in_flight.len() < MAX_ENTRIES_IN_FLIGHT
     }
 
-    /// Notes that the existing keys of a batch were used.
-    pub fn note_use(&mut self, batch: &Batch, fsm: &Fsm, now: Time) {
+    /// Notes that the existing keys of these commands were used.
+    pub fn note_use(&mut self, commands: &[Command], fsm: &Fsm, now: Time) {
         if !self.is_by_usage() {
             return;
         }
         let Self { usage, rng, .. } = self;
-        for command in &batch.commands {
+        for command in commands {
             command.each_key(&mut |key| {
                 if fsm.find(key).is_some() {
                     usage.note(hash_of(fsm, key.db, &key.name), now, rng.random(), fsm.keys());
@@ -182,7 +182,10 @@ impl Evictions {
         let is_known = self.pool.iter().any(|other| other.hash == hash);
         // Expired keys are deleted anyway.
         let is_due = !item.is_live(fsm.log_time_ms());
-        if is_known || is_due || self.victim_hashes.contains(&hash) {
+        // An entry that is applied in part may write its keys again, with the same version. The
+        // eviction wouldn't notice that, and could delete a key that has lost its deadline.
+        let may_change = item.version() > fsm.applied();
+        if is_known || is_due || may_change || self.victim_hashes.contains(&hash) {
             return;
         }
         let score = self.score(hash, item, now);
@@ -300,7 +303,7 @@ mod tests {
         fn look_up(&mut self, name: &Bytes, now: Time) -> bool {
             let key = Key::new(name.clone());
             let get = Batch::of(Command::Get(key.clone()));
-            self.evictions.note_use(&get, &self.fsm, now);
+            self.evictions.note_use(&get.commands, &self.fsm, now);
             if self.fsm.find(&key).is_some() {
                 return true;
             }
@@ -308,7 +311,7 @@ mod tests {
             let set = Command::Set { key, value, expiry: Expiry::Never, condition };
             let set = Batch::of(set);
             self.apply(set.clone());
-            self.evictions.note_use(&set, &self.fsm, now);
+            self.evictions.note_use(&set.commands, &self.fsm, now);
             while self.fsm.memory_bytes() - self.evictions.victim_bytes > self.limit_bytes {
                 assert!(self.evictions.choose_victim(&self.fsm, now));
             }

@@ -2,7 +2,7 @@
 
 use super::admin::Operations;
 use super::agreement::Agreement;
-use super::apply::{self, ProposalTimes};
+use super::apply::Applier;
 use super::await_durable::Waits;
 use super::clock::Now;
 use super::config::Config;
@@ -29,7 +29,7 @@ pub struct Group {
     pub(super) waits: Waits,
     pub(super) snapshots: Snapshots,
     agreement: Agreement,
-    proposal_times: ProposalTimes,
+    applier: Applier,
     stopping: Option<Stopping>,
 }
 
@@ -53,7 +53,7 @@ impl Group {
             operations: Operations::default(),
             waits: Waits::default(),
             snapshots,
-            proposal_times: ProposalTimes::default(),
+            applier: Applier::default(),
             stopping: None,
         }
     }
@@ -183,9 +183,7 @@ impl Group {
             streams.on_restored(core);
             agreement.on_state_replaced(core);
         }
-        self.proposal_times.record(core, now.time);
-        turn.has_more_work |= apply::apply(core, streams, agreement, now);
-        core.out.slowest_commit = self.proposal_times.take_slowest_commit(core, now.time);
+        turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
         if core.fault.is_none() {
             turn.has_more_work |= streams.serve_ready(core, now);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);

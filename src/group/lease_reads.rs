@@ -65,7 +65,7 @@ impl Group {
         if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || !is_valid {
             return None;
         }
-        self.core.evictions.note_use(batch, &self.core.fsm, now.time);
+        self.core.evictions.note_use(&batch.commands, &self.core.fsm, now.time);
         Some(self.core.fsm.query(batch, at_ms))
     }
 }

@@ -60,7 +60,7 @@ impl OwnSnapshots {
         let is_needed = newest < self.needed_since && self.needed_since <= core.applied.index;
         let is_due =
             is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
-        let is_busy = self.current.is_some() || self.awaits_compaction;
+        let is_busy = self.current.is_some() || self.awaits_compaction || core.fsm.is_applying();
         let last = core.raft.applied();
         let is_news = last == core.applied && newest < last.index;
         if !is_due || is_busy || !is_news || now < self.rest_until {

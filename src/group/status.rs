@@ -22,6 +22,11 @@ impl Group {
         self.core.applied
     }
 
+    /// Whether an entry is applied in part, and the next turns will finish it.
+    pub(crate) fn is_within_entry(&self) -> bool {
+        self.core.fsm.is_applying() && self.core.raft.has_committed()
+    }
+
     /// The consensus module, read-only.
     pub fn raft(&self) -> &Raft {
         &self.core.raft

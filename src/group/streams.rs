@@ -110,8 +110,11 @@ impl Streams {
     }
 
     /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there
-    /// are more.
+    /// are more. While an entry is applied in part, all reads wait.
     pub fn serve_ready(&mut self, core: &mut Core, now: Now) -> bool {
+        if core.fsm.is_applying() {
+            return false;
+        }
         if let Some(upto) = core.raft.released_reads() {
             self.reads.confirm(upto);
         }
@@ -159,7 +162,7 @@ impl Streams {
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
-        core.evictions.note_use(&read.batch, &core.fsm, now.time);
+        core.evictions.note_use(&read.batch.commands, &core.fsm, now.time);
         let reply = core.fsm.query(&read.batch, at_ms);
         let reply_bytes = reply.size_bytes();
         self.end_read(core, read.ticket, Outcome::Reply(reply));

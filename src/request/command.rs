@@ -406,6 +406,15 @@ impl Command {
         }
     }
 
+    /// Roughly how many keys the command looks up.
+    pub fn work(&self) -> usize {
+        match self {
+            // Scanning eight keys takes about as long as looking up one.
+            Self::Scan { count, .. } => *count as usize / 8,
+            _ => self.parts(),
+        }
+    }
+
     /// Roughly how many bytes the command needs in memory.
     pub fn size_bytes(&self) -> usize {
         let mut bytes = FIXED_BYTES * self.parts();

@@ -86,12 +86,7 @@ impl Batch {
 
     /// Roughly how many keys the batch looks up.
     pub fn work(&self) -> usize {
-        // Scanning eight keys takes about as long as looking up one.
-        let scanned = |command: &Command| match command {
-            Command::Scan { count, .. } => *count as usize / 8,
-            command => command.parts(),
-        };
-        self.guards.len() + self.commands.iter().map(scanned).sum::<usize>()
+        self.guards.len() + self.commands.iter().map(Command::work).sum::<usize>()
     }
 
     /// The lowest cluster format in which the batch may be executed.

@@ -380,7 +380,7 @@ impl Chaos {
             waited <= TIMEOUT_MS,
             "{:?} got no reply: {:?}",
             asked.name,
-            self.cluster.nodes[&node].router
+            self.cluster.nodes[&node].router.group().raft()
         );
         None
     }

@@ -49,6 +49,7 @@ pub struct Cluster {
     /// no applied entries in memory.
     pub snapshot_log_bytes: u64,
     pub limits: Limits,
+    pub applied_bytes_per_turn: usize,
     /// Why nodes don't serve clients.
     pub faults: BTreeMap<NodeId, String>,
     /// Whether the test expects such faults. Otherwise the first one fails it.
@@ -118,6 +119,7 @@ impl Cluster {
             memory: MemoryLimit { bytes: 1 << 30, ..MemoryLimit::default() },
             snapshot_log_bytes: u64::MAX,
             limits: Limits::default(),
+            applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
             faults: BTreeMap::new(),
             expects_faults: false,
             stuck_disks: BTreeSet::new(),
@@ -156,6 +158,7 @@ impl Cluster {
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             memory: self.memory,
+            applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
             ..Config::new(format!("node{number}"), 0)
         };

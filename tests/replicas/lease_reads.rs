@@ -9,7 +9,7 @@ use crate::{get, is_stored, set, set_for, value};
 
 /// What a node replies to a GET without waiting for a turn: `None` if the read has to wait, and an
 /// empty text if the key doesn't exist.
-fn read_without_turn(
+pub fn read_without_turn(
     cluster: &mut Cluster,
     node: NodeId,
     connection: u64,

@@ -12,6 +12,7 @@ mod failures;
 mod files;
 mod full_disk;
 mod lease_reads;
+mod long_entries;
 mod members;
 #[path = "../sim/old_program.rs"]
 mod old_program;

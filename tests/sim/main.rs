@@ -52,7 +52,7 @@ use std::time::Instant;
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{FAULTS_US, SECOND};
+use plan::{FAULTS_US, SECOND, SLOW_APPLY_SEEDS};
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -354,10 +354,13 @@ fn every_check_passes_for_all_seeds() {
     }
     let count = setting("SEEDS").unwrap_or(100);
     let first = setting("FIRST").unwrap_or(1);
-    let (failed, counts) = run_all(first, count);
+    let (mut failed, counts) = run_all(first, count);
+    let (slow_failed, slow_counts) = run_all(SLOW_APPLY_SEEDS + first, count.div_ceil(10));
+    failed.extend(slow_failed);
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
     }
+    assert!(slow_counts.contains_key("pauses within entries"), "no entry took several turns");
     let never = |kind: &&&str| count >= MANY_SEEDS && !counts.contains_key(**kind);
     let missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
     assert!(missing.is_empty(), "never happened: {missing:?}");

@@ -228,6 +228,7 @@ pub fn boot(
         cluster: identity.cluster,
         program: machine.program.clone(),
         snapshot_log_bytes: plan.snapshot_log_bytes,
+        applied_bytes_per_turn: plan.applied_bytes_per_turn,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
         ..group::Config::new(machine.name.clone(), 1 << 30)

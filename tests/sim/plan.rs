@@ -133,6 +133,10 @@ const FAULTS: [Fault; 30] = [
     Fault::EmptyDisk,
 ];
 
+/// From this seed on, nodes apply entries slowly: a command per turn, with time in between. So
+/// requests, messages and faults arrive in the middle of entries.
+pub const SLOW_APPLY_SEEDS: u64 = 1_000_000_000_000_000;
+
 /// The plan of one seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -145,6 +149,7 @@ pub struct Plan {
     pub wall_off_ms: i64,
     pub heartbeat_ms: u64,
     pub snapshot_log_bytes: u64,
+    pub applied_bytes_per_turn: usize,
     pub snapshot_piece_keys: usize,
     pub snapshot_pieces_under_way: usize,
     /// The number of spaces that are appended to each value.
@@ -211,7 +216,7 @@ impl Plan {
     }
 
     /// Draws a plan.
-    pub fn draw(rng: &mut Xoshiro256PlusPlus) -> Self {
+    pub fn draw(rng: &mut Xoshiro256PlusPlus, seed: u64) -> Self {
         let read_mode = if rng.random_bool(0.35) { ReadMode::ReadIndex } else { ReadMode::Lease };
         let drift_ppm = match read_mode {
             // The lease allows for a difference of ten percent between two clocks.
@@ -243,6 +248,7 @@ impl Plan {
             wall_off_ms: if has_no_restarts || rng.random_bool(0.5) { 20_000 } else { 50 },
             heartbeat_ms: rng.random_range(50..=120),
             snapshot_log_bytes: if small { rng.random_range(2_000..20_000) } else { 200_000 },
+            applied_bytes_per_turn: if seed < SLOW_APPLY_SEEDS { 512 << 10 } else { 32 },
             snapshot_piece_keys: rng.random_range(1..4),
             snapshot_pieces_under_way: rng.random_range(1..4),
             padding_bytes: if rng.random_bool(0.4) { rng.random_range(0..900) } else { 0 },

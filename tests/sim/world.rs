@@ -225,7 +225,7 @@ fn crash_points_in(effects: &Effects, before: (bool, Index), process: &Process) 
 impl World {
     pub fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let plan = Plan::draw(&mut rng);
+        let plan = Plan::draw(&mut rng, seed);
         let trace = Trace { verbose, ..Trace::default() };
         trace.log(0, || format!("{plan:?}"));
         let mut world = Self {
@@ -540,7 +540,12 @@ impl World {
         if crash_point == Some(CrashPoint::Elected) {
             effects.messages.clear();
         }
-        let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + 1));
+        let mut took_us = 1;
+        if process.router.group().fsm().is_applying() {
+            self.trace.count("pauses within entries");
+            took_us = self.rng.random_range(1..5 * MS);
+        }
+        let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
         self.dispatch(number, epoch, effects);
         if let Some(at) = wake_at {
             self.wake(number, at);

@@ -265,14 +265,8 @@ fn an_absent_key_can_not_be_renamed_or_copied() {
 /// would.
 fn run_directly_without_effect(node: &mut Node, command: Command) -> Answer {
     let (before, now_ms, index) = (node.fsm.store.totals(), node.fsm.log_time_ms, node.fsm.applied);
-    let answer = one(Execution {
-        store: &mut node.fsm.store,
-        now_ms,
-        index,
-        budget_bytes: 1 << 20,
-        answered_bytes: 0,
-    }
-    .run(&Batch::of(command)));
+    let answer =
+        one(Execution::new(&mut node.fsm.store, now_ms, index).run(&Batch::of(command)).unwrap());
     assert_eq!(node.fsm.store.totals(), before);
     answer
 }

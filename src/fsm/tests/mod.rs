@@ -7,6 +7,7 @@ mod edit;
 mod formats;
 mod memory;
 mod oracle;
+mod parts;
 mod random;
 mod retries;
 mod scan;
@@ -15,8 +16,10 @@ mod time;
 
 use bytes::Bytes;
 
+use super::execute::Execution;
 use super::*;
-use crate::request::{Answer, Command, Condition, Expiry, Failure, Item};
+use crate::format::Secret;
+use crate::request::{Answer, Command, Condition, ErrorKind, Expiry, Failure, Item, SessionStamp};
 
 /// A state machine and its log.
 struct Node {

@@ -89,14 +89,8 @@ fn no_command_brings_an_expired_key_back() {
         let (name, mut node) = with_an_expired_key();
         // Run the command without removing expired keys first, as an entry would.
         let (command, expected) = writes(&name).into_iter().nth(i).unwrap();
-        let mut execution = Execution {
-            store: &mut node.fsm.store,
-            now_ms: 50,
-            index: node.fsm.applied,
-            budget_bytes: 1 << 20,
-            answered_bytes: 0,
-        };
-        assert_eq!(one(execution.run(&Batch::of(command))), expected);
+        let mut execution = Execution::new(&mut node.fsm.store, 50, node.fsm.applied);
+        assert_eq!(one(execution.run(&Batch::of(command)).unwrap()), expected);
         assert_eq!(node.value(&name), None);
     }
 }
@@ -114,13 +108,7 @@ fn a_write_to_an_expired_key_makes_a_new_key() {
     for i in 0..writes("").len() {
         let (name, mut node) = with_an_expired_key();
         let (command, expected) = writes(&name).into_iter().nth(i).unwrap();
-        let mut execution = Execution {
-            store: &mut node.fsm.store,
-            now_ms: 50,
-            index: node.fsm.applied,
-            budget_bytes: 1 << 20,
-            answered_bytes: 0,
-        };
+        let mut execution = Execution::new(&mut node.fsm.store, 50, node.fsm.applied);
         execution.run(&Batch::of(command));
         assert_eq!(node.value(&name), Some(expected.to_owned().into()));
         assert_eq!(ttl(&node, &name, 0), Ttl::Never, "the old deadline is gone too");

@@ -1,0 +1,169 @@
+//! Applies an entry, at once or in parts.
+//!
+//! An entry with thousands of commands would keep a node from answering heartbeats. So the caller
+//! limits the work of one call, and calls again until the entry is finished. Meanwhile the store
+//! has a part of the entry's writes, which nothing may see:
+//!
+//! - The caller applies no other entry, answers no query and begins no snapshot. A snapshot that
+//!   was begun earlier goes on.
+//! - The applied index, the state hash, the number of keys and the memory stay as they were before
+//!   the entry, so they are still the same on all nodes.
+
+use super::command::{Action, Proposal};
+use super::execute::{COMMAND_COST_BYTES, Execution, Progress};
+use super::hasher::Hasher;
+use super::sessions::SessionDecision;
+use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
+use crate::format::{Format, Secret};
+use crate::mutants::{self, Mutant};
+use crate::request::{Batch, Command, ErrorKind, Reply, SessionStamp};
+
+/// An entry that is applied in part.
+#[derive(Debug)]
+pub(super) struct Unfinished {
+    pub hash_before: u64,
+    pub keys_before: u64,
+    pub memory_bytes_before: u64,
+    progress: Progress,
+    /// The write of a session whose reply has to be kept for retries.
+    record_as: Option<SessionStamp>,
+}
+
+impl Fsm {
+    /// Applies a whole entry with a command. Panics if `index` isn't the next one.
+    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Reply {
+        self.apply_part(index, proposal, usize::MAX).expect("without a limit, there is no pause")
+    }
+
+    /// Begins or continues an entry with a command, until the work reaches `max_bytes`; see
+    /// [`Fsm::last_work_bytes`]. If there is no reply yet, call this again with the same entry.
+    pub fn apply_part(
+        &mut self,
+        index: u64,
+        proposal: &Proposal,
+        max_bytes: usize,
+    ) -> Option<Reply> {
+        assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
+        let reply = match &proposal.action {
+            Action::Run { batch, .. } if self.is_applying() => {
+                self.last_work_bytes = 0;
+                self.run(index, batch, None, max_bytes)?
+            }
+            Action::Run { batch, session } => {
+                self.unfinished = may_pause(batch).then(|| Unfinished {
+                    hash_before: self.contents_hash(),
+                    keys_before: self.keys(),
+                    memory_bytes_before: self.memory_bytes(),
+                    progress: Progress::default(),
+                    record_as: None,
+                });
+                self.advance_log_time(proposal.stamp_ms);
+                match session {
+                    None => self.run(index, batch, None, max_bytes)?,
+                    Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
+                }
+            }
+            Action::Tick => {
+                self.advance_log_time(proposal.stamp_ms);
+                Reply::Done
+            }
+            Action::OpenSession => {
+                self.advance_log_time(proposal.stamp_ms);
+                self.sessions.open(index, self.log_time_ms, &self.limits.sessions);
+                Reply::SessionOpened { session: index }
+            }
+        };
+        (self.applied, self.unfinished) = (index, None);
+        Some(reply)
+    }
+
+    /// Whether an entry is applied in part.
+    pub fn is_applying(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// The number of finished commands of the entry that is applied in part, if there is one.
+    pub fn finished_commands(&self) -> Option<usize> {
+        self.unfinished.as_ref()?.progress.lists.last().map(|&(count, _)| count)
+    }
+
+    /// Applies an entry without a command, such as a change of the members. It only advances the
+    /// index. Panics if `index` isn't the next one.
+    pub fn apply_non_command(&mut self, index: u64) {
+        assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
+        (self.applied, self.last_work_bytes, self.last_expired_count) = (index, 0, 0);
+    }
+
+    /// Applies the entry that sets the cluster format and, in a new cluster, its secret. Panics if
+    /// `index` isn't the next one.
+    pub fn apply_format(&mut self, index: u64, format: Format, secret: Option<Secret>) {
+        self.apply_non_command(index);
+        self.format = format;
+        if secret.is_some() {
+            self.store.set_hasher(Hasher::new(secret));
+        }
+    }
+
+    /// Advances log time, and removes some of the keys and sessions that have expired.
+    fn advance_log_time(&mut self, stamp_ms: u64) {
+        self.log_time_ms = self.log_time_ms.max(stamp_ms);
+        self.last_expired_count = self.store.remove_due(self.log_time_ms, MAX_EXPIRED_PER_ENTRY);
+        self.last_work_bytes = self.last_expired_count * COMMAND_COST_BYTES;
+        self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
+    }
+
+    /// Begins a write of a session, unless it is a retry.
+    fn run_once(
+        &mut self,
+        index: u64,
+        batch: &Batch,
+        stamp: SessionStamp,
+        max_bytes: usize,
+    ) -> Option<Reply> {
+        let error = |kind, reason: &str| Some(Reply::Error(kind, reason.to_owned()));
+        let decision = self.sessions.decide(stamp, index, self.log_time_ms, &self.limits.sessions);
+        let record_as = match decision {
+            SessionDecision::Execute => Some(stamp),
+            SessionDecision::Repeat(_) if mutants::on(Mutant::RetryAppliedTwice) => None,
+            SessionDecision::Repeat(reply) => return Some(reply),
+            SessionDecision::Expired if mutants::on(Mutant::ExpiredSessionExecuted) => None,
+            SessionDecision::Expired => {
+                return error(ErrorKind::SessionExpired, "the session is unknown or has expired");
+            }
+            SessionDecision::OutcomeUnknown(reason) => return error(ErrorKind::Unknown, reason),
+        };
+        self.run(index, batch, record_as, max_bytes)
+    }
+
+    /// Begins or continues a batch. The first call says for which write the reply is recorded.
+    fn run(
+        &mut self,
+        index: u64,
+        batch: &Batch,
+        mut record_as: Option<SessionStamp>,
+        max_bytes: usize,
+    ) -> Option<Reply> {
+        let mut execution = Execution::new(&mut self.store, self.log_time_ms, index);
+        if let Some(entry) = &mut self.unfinished {
+            execution.progress = std::mem::take(&mut entry.progress);
+            execution.max_work_bytes = max_bytes;
+            record_as = record_as.or(entry.record_as);
+        }
+        let reply = execution.run(batch);
+        self.last_work_bytes += execution.work_bytes;
+        if let Some(entry) = &mut self.unfinished {
+            (entry.progress, entry.record_as) = (execution.progress, record_as);
+        }
+        if let (Some(reply), Some(stamp)) = (&reply, record_as) {
+            self.sessions.record(stamp, reply, &self.limits.sessions, self.format);
+        }
+        reply
+    }
+}
+
+/// Whether a batch has a place to pause at. Most have one simple command, and need no preparation.
+fn may_pause(batch: &Batch) -> bool {
+    let is_long =
+        |command: &Command| command.parts() > 1 || matches!(command, Command::Clear { .. });
+    batch.commands.len() > 1 || batch.commands.iter().any(is_long)
+}

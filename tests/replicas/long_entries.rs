@@ -1,0 +1,127 @@
+//! Entries that take several turns. Here a turn takes a millisecond and executes one command.
+
+use raftcache::fsm::Fsm;
+use raftcache::group::{Input, PeerMessage, StateMessage};
+use raftcache::raft::{Index, NodeId, Raft};
+use raftcache::request::{
+    Answer, Command, Condition, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
+};
+
+use crate::cluster::{Cluster, id};
+use crate::lease_reads::read_without_turn;
+use crate::{get, increment, set, stale, together, value};
+
+fn slow_cluster(snapshot_log_bytes: u64) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::with(3, |cluster| {
+        (cluster.applied_bytes_per_turn, cluster.snapshot_log_bytes) = (1, snapshot_log_bytes);
+    });
+    cluster.run_ms(100);
+    let leader = cluster.leader().unwrap();
+    (cluster, leader)
+}
+
+/// Commands that add this number to the key `n`, one by one.
+fn count_up(count: usize) -> Vec<Command> {
+    vec![Command::Increment { key: Key::new("n"), by: 1 }; count]
+}
+
+fn fsm(cluster: &Cluster, node: NodeId) -> &Fsm {
+    cluster.nodes[&node].router.group().fsm()
+}
+
+fn raft(cluster: &Cluster, node: NodeId) -> &Raft {
+    cluster.nodes[&node].router.group().raft()
+}
+
+/// Sends commands to the leader, and waits until all nodes have begun to apply them.
+fn begin(cluster: &mut Cluster, commands: Vec<Command>) {
+    cluster.send(cluster.leader().unwrap(), 1, together(commands));
+    cluster.run_until("the entry to begin", |it| (1..=3).all(|n| fsm(it, id(n)).is_applying()));
+}
+
+#[test]
+fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
+    let (mut cluster, leader) = slow_cluster(u64::MAX);
+    begin(&mut cluster, count_up(2000));
+    let (term, commit) = (raft(&cluster, leader).term(), raft(&cluster, leader).commit());
+    let later = cluster.send(cluster.follower(), 2, increment("n"));
+    cluster.run_ms(1500);
+    for raft in (1..=3).map(|n| raft(&cluster, id(n))) {
+        assert_eq!((raft.term(), raft.commit()), (term, commit.next()));
+        assert_eq!(raft.applied().index, commit.prev());
+    }
+    assert_eq!(cluster.wait_for(later), Reply::Answers(vec![Answer::Integer(2001)]));
+}
+
+#[test]
+fn no_read_sees_a_part_of_an_entry() {
+    let (mut cluster, leader) = slow_cluster(u64::MAX);
+    begin(&mut cluster, [count_up(500), vec![Command::Delete(Key::new("n"))]].concat());
+    assert_eq!(read_without_turn(&mut cluster, leader, 2, "n"), None);
+    let mut asked = Vec::new();
+    for (connection, read) in (2..).zip([get("n"), stale("n"), Request::Usage(Key::new("n"))]) {
+        asked.extend((1..=3).map(|n| cluster.send(id(n), connection, read.clone())));
+    }
+    asked.into_iter().for_each(|asked| assert_eq!(value(&cluster.wait_for(asked)), None));
+}
+
+#[test]
+fn a_leader_is_elected_meanwhile_and_a_restarted_node_replays_in_parts() {
+    let (mut cluster, old) = slow_cluster(u64::MAX);
+    begin(&mut cluster, count_up(2500));
+    let journal = cluster.kill(old);
+    cluster.run_until("a new leader", |cluster| cluster.leader().is_some());
+    assert!(fsm(&cluster, cluster.leader().unwrap()).is_applying());
+    cluster.start(old.0, journal);
+    cluster.run_until("the replay", |cluster| fsm(cluster, old).is_applying());
+    // The new leader's state check falls into the entry. A false alarm would fail the test.
+    for node in (1..=3).map(id) {
+        assert_eq!(value(&cluster.call(node, 2, get("n"))).as_deref(), Some("2500"));
+    }
+}
+
+#[test]
+fn reads_and_snapshots_get_their_turn_between_long_entries() {
+    let (mut cluster, leader) = slow_cluster(100);
+    // The last part of each entry leaves work for the turn, with which the next one could begin.
+    cluster.applied_bytes_per_turn = 64 << 10;
+    let node = cluster.follower();
+    cluster.restart(node);
+    (0..20).for_each(|_| _ = cluster.send(leader, 1, together(count_up(300))));
+    cluster.run_until("an entry to begin", |cluster| fsm(cluster, node).is_applying());
+    let seen: usize = value(&cluster.call(node, 2, stale("n"))).unwrap().parse().unwrap();
+    assert_eq!(seen, 300);
+    cluster.run_until("a snapshot", |cluster| cluster.nodes[&leader].files.count() > 0);
+    assert!(raft(&cluster, leader).has_committed(), "the snapshot waited for all entries");
+}
+
+#[test]
+fn a_snapshot_replaces_a_state_in_the_middle_of_an_entry() {
+    let (mut cluster, leader) = slow_cluster(1 << 20);
+    let node = cluster.follower();
+    cluster.expects_faults = true;
+    begin(&mut cluster, count_up(500));
+    let verdict =
+        StateMessage::Verdict { index: Index(fsm(&cluster, node).applied()), hash: Some(0) };
+    cluster.input(node, Input::Peer { from: leader, message: PeerMessage::State(verdict) });
+    cluster.run_until("the node to stop", |cluster| !cluster.faults.is_empty());
+    cluster.run_until("the repair", |cluster| cluster.faults.is_empty());
+    cluster.call(leader, 2, set("later", "v"));
+    assert_eq!(value(&cluster.call(node, 2, get("n"))).as_deref(), Some("500"));
+    assert_eq!(fsm(&cluster, node).contents_hash(), fsm(&cluster, leader).contents_hash());
+}
+
+#[test]
+fn a_key_is_not_evicted_for_a_deadline_that_it_has_only_within_an_entry() {
+    let (mut cluster, leader) = slow_cluster(u64::MAX);
+    cluster.call(leader, 1, set("filler", &"x".repeat(2000)));
+    let set = |expiry| {
+        let (key, value) = (Key::new("k"), "kept".into());
+        vec![Command::Set { key, value, expiry, condition: Condition::Always }]
+    };
+    begin(&mut cluster, [set(Expiry::AfterMs(9000)), count_up(500), set(Expiry::Never)].concat());
+    let limit = MemoryLimit { bytes: 1000, eviction: EvictionPolicy::VolatileRandom };
+    cluster.input(leader, Input::MemoryLimit(limit));
+    cluster.run_ms(1000);
+    assert_eq!(value(&cluster.call(leader, 2, get("k"))).as_deref(), Some("kept"));
+}
