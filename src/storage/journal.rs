@@ -164,7 +164,8 @@ impl<D: Disk> JournalWorker<D> {
 
     fn write_queued(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {
         while !self.writes.is_empty() {
-            match self.mark_identity().and_then(|()| self.wal.write_and_sync(&self.writes)) {
+            let ready = self.mark_identity();
+            match ready.and_then(|count| self.wal.write_and_sync(&self.writes[..count])) {
                 Ok(seq) => {
                     self.writes.retain(|write| write.seq > seq);
                     let (journal_bytes, room_bytes) = self.next_report();
@@ -183,15 +184,21 @@ impl<D: Disk> JournalWorker<D> {
     }
 
     /// Marks the identity if a queued entry raises the cluster format. Without this, an older
-    /// program would take the entry for damage.
-    fn mark_identity(&mut self) -> Result<()> {
-        let entries = self.writes.iter().flat_map(|write| &write.entries);
-        match entries.filter_map(|entry| entry.payload.format()).max() {
-            Some(format) if !mutants::on(Mutant::EntryBeforeFormatMark) => {
-                self.wal.mark_identity(format)
+    /// program would take the entry for damage. Returns the number of writes that may be stored:
+    /// all of them or, if the mark doesn't fit on the disk, those before that entry.
+    fn mark_identity(&mut self) -> Result<usize> {
+        for (earlier, write) in self.writes.iter().enumerate() {
+            let format = write.entries.iter().filter_map(|entry| entry.payload.format()).max();
+            if let Some(format) = format
+                && !mutants::on(Mutant::EntryBeforeFormatMark)
+            {
+                match self.wal.mark_identity(format) {
+                    Err(WalError::Full { .. }) if earlier > 0 => return Ok(earlier),
+                    other => other?,
+                }
             }
-            _ => Ok(()),
         }
+        Ok(self.writes.len())
     }
 
     /// Lists a new snapshot in the journal, which lets old segments be deleted. On a full disk,
@@ -368,23 +375,78 @@ mod tests {
         assert_eq!(after_a_power_cut(&disk).entries.len() as u64, last + 1);
     }
 
+    /// A worker on a directory whose identity has format 1.
+    fn unmarked_worker(disk: &FaultyDisk) -> JournalWorker<FaultyDisk> {
+        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "a".to_owned());
+        let identity =
+            Identity { node, cluster, founder: false, has_journal: true, name, format: Format::V1 };
+        identity.save(disk).unwrap();
+        worker(disk)
+    }
+
+    /// Like [`write`], with the entry that raises the format.
+    fn format_write(number: u64) -> JournalJob {
+        let JournalJob::Write(mut write) = write(number) else { unreachable!() };
+        write.entries[0].payload = Payload::Format { format: Format::V2, secret: None };
+        JournalJob::Write(write)
+    }
+
+    /// An earlier write may be a vote, or install a snapshot that frees the space for the mark.
+    #[test]
+    fn writes_before_the_format_entry_do_not_wait_for_space_to_mark_the_identity() {
+        let disk = FaultyDisk::default();
+        let mut worker = unmarked_worker(&disk);
+        disk.set_capacity(Some(disk.used_bytes()));
+        for job in [write(1), format_write(2), write(3)] {
+            worker.accept_job(job, &mut |_| ()).unwrap();
+        }
+        worker.flush(&mut |_| ()).unwrap();
+        assert_eq!(after_a_power_cut(&disk).entries.len(), 1);
+        assert!(worker.is_full());
+        disk.set_capacity(None);
+        worker.flush(&mut |_| ()).unwrap();
+        assert_eq!(after_a_power_cut(&disk).entries.len(), 3);
+        assert_eq!(Identity::load(&disk).unwrap().unwrap().format, Format::V2);
+    }
+
+    #[test]
+    fn marking_the_identity_on_a_full_disk_leaves_room_for_votes_wherever_the_log_ends() {
+        for entries in 0..25 {
+            let disk = FaultyDisk::default();
+            let mut worker = unmarked_worker(&disk);
+            for number in 1..=entries {
+                worker.accept_job(write(number), &mut |_| ()).unwrap();
+                worker.flush(&mut |_| ()).unwrap();
+            }
+            while worker.idle_timeout().is_some() {
+                worker.do_idle_work().unwrap();
+            }
+            disk.set_capacity(Some(disk.used_bytes()));
+            let vote = |term| {
+                let hard_state =
+                    HardState { term: Term(term), vote: Some(NodeId(2)), commit: Index(0) };
+                let seq = WriteSeq(entries + term);
+                JournalJob::Write(DiskWrite { seq, hard_state, base: None, entries: Vec::new() })
+            };
+            for job in [format_write(entries + 1), vote(2), vote(3), vote(4)] {
+                worker.accept_job(job, &mut |_| ()).unwrap();
+                worker.flush(&mut |_| ()).unwrap();
+            }
+            assert_eq!(after_a_power_cut(&disk).hard_state.term, Term(4), "{entries} entries");
+        }
+    }
+
     /// Otherwise an upgrade would block the journal of a disk that has filled up unnoticed.
     #[test]
     fn the_identity_is_marked_before_the_format_entry_is_stored_even_on_a_full_disk() {
         let disk = FaultyDisk::default();
-        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "a".to_owned());
-        let identity =
-            Identity { node, cluster, founder: false, has_journal: true, name, format: Format::V1 };
-        identity.save(&disk).unwrap();
-        let mut worker = worker(&disk);
+        let mut worker = unmarked_worker(&disk);
         while worker.idle_timeout().is_some() {
             worker.do_idle_work().unwrap();
         }
         disk.set_capacity(Some(disk.used_bytes()));
-        let JournalJob::Write(mut write) = write(1) else { unreachable!() };
-        write.entries[0].payload = Payload::Format { format: Format::V2, secret: None };
         let first = disk.operations();
-        worker.accept_job(JournalJob::Write(write), &mut |_| ()).unwrap();
+        worker.accept_job(format_write(1), &mut |_| ()).unwrap();
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert!(matches!(settled[..], [(1, room)] if room < u64::MAX), "{settled:?}");
         for at in first..=disk.operations() {

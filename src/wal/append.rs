@@ -278,9 +278,23 @@ impl<D: Disk> Wal<D> {
         match Identity::mark(&self.disk, format) {
             Err(WalError::Full { .. }) => {
                 self.give_up_spare();
-                Identity::mark(&self.disk, format)
+                Identity::mark(&self.disk, format)?;
+                self.restore_reserve()
             }
             other => other,
+        }
+    }
+
+    /// Starts a segment of half the size if the current one has less than its reserve. Batches use
+    /// up the reserve while the next segment is ready. Once that is given up, the node could
+    /// otherwise neither vote nor list the snapshot that frees space.
+    fn restore_reserve(&mut self) -> Result<()> {
+        if self.current().header.size - self.end >= self.config.reserve_bytes {
+            return Ok(());
+        }
+        match self.start_segment(self.config.segment_bytes / 2) {
+            Err(WalError::Full { .. }) => Ok(()),
+            other => self.stop_on_error(other),
         }
     }
 
@@ -310,7 +324,11 @@ impl<D: Disk> Wal<D> {
     /// Starts the next segment, with room for a batch of `bytes`, in the steps that [`segment`]
     /// lists. On a full disk, this fails before it changes anything in the journal.
     pub(super) fn rotate(&mut self, bytes: u64) -> Result<()> {
-        self.prepare(self.config.segment_bytes.max(DATA_START + bytes))?;
+        self.start_segment(self.config.segment_bytes.max(DATA_START + bytes))
+    }
+
+    fn start_segment(&mut self, size: u64) -> Result<()> {
+        self.prepare(size)?;
         if self.mark_unsynced {
             self.sync_current()?;
         }
