@@ -18,6 +18,7 @@ mod members;
 mod old_program;
 mod order;
 mod pipelines;
+mod released;
 mod slow_links;
 mod turns;
 mod upgrade;
