@@ -6,6 +6,7 @@
 #[expect(dead_code, reason = "other tests use the rest")]
 mod cluster;
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -21,9 +22,15 @@ use serde_json::Value;
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 
-/// By this much, two rolling restarts of one version can differ: a node tries to connect to one
-/// that was away once a second, and an election can fall into that time.
-const RESTART_SPREAD: Duration = Duration::from_secs(2);
+/// The default of `--request-timeout-ms`. A write that has timed out has waited at least this long.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How often a rollout is tried. A stall of the machine can cause an election in any step, but a
+/// flaw in a change of version causes it in the same step each time.
+const ATTEMPTS: usize = 5;
+
+/// The words that a leader logs when it steps down, in the first release and in this version.
+const STEPPED_DOWN: [&str; 2] = ["leader -> follower", "no longer leads"];
 
 fn released(program: &str) -> PathBuf {
     Path::new(&std::env::var_os("RELEASED").expect("`make upgrades` sets RELEASED")).join(program)
@@ -49,6 +56,21 @@ fn http_get(node: &Node, path: &str) -> String {
     response
 }
 
+/// What a step of a rollout has cost the clients.
+#[derive(Debug, Default)]
+struct Cost {
+    /// Number of new terms, besides the one that a leader needs to hand over when it is stopped.
+    extra_terms: u64,
+    longest_wait: Duration,
+}
+
+impl Cost {
+    /// Whether the step has cost no more than a restart: no other election, and no timeout.
+    fn is_minimal(&self) -> bool {
+        self.extra_terms == 0 && self.longest_wait < REQUEST_TIMEOUT
+    }
+}
+
 /// A cluster, and everything that was written to it.
 struct Rollout {
     cluster: Cluster,
@@ -68,31 +90,43 @@ impl Rollout {
         Self { cluster, written: Vec::new() }
     }
 
-    /// Takes a step while two clients of each node write. Returns the longest wait of a write.
-    fn under_load(&mut self, step: impl FnOnce(&mut Cluster, &Load)) -> Duration {
+    fn term(&self) -> u64 {
+        self.cluster.statuses().iter().map(|(_, status)| status.term).max().unwrap()
+    }
+
+    /// Takes a step while two clients of each node write. Every new term counts as an extra one.
+    fn under_load(&mut self, step: impl FnOnce(&mut Cluster, &Load)) -> Cost {
+        let term = self.term();
         let load = Load::start(&self.cluster, &self.written.len().to_string(), 6);
         // Nodes compare their state hashes every 1,024 entries.
         load.wait_for(1100);
         step(&mut self.cluster, &load);
         load.wait_for(1100);
         self.written.push(load.stop());
-        self.written.last().unwrap().longest_wait
+        let longest_wait = self.written.last().unwrap().longest_wait;
+        Cost { extra_terms: self.term() - term, longest_wait }
     }
 
     /// Restarts each node in turn with this program, as the manual says.
-    fn roll(&mut self, program: &Path) -> Duration {
-        let replace = |node: usize| {
-            self.under_load(|cluster, load| {
+    fn roll(&mut self, program: &Path) -> Cost {
+        let mut total = Cost::default();
+        for node in 0..3 {
+            let mut has_handed_over = false;
+            let cost = self.under_load(|cluster, load| {
+                let logged = cluster.nodes[node].log().len();
                 assert!(cluster.nodes[node].sigterm().success());
+                let said = cluster.nodes[node].log().split_off(logged);
+                has_handed_over = STEPPED_DOWN.iter().any(|words| said.contains(words));
                 load.wait_for(200);
                 cluster.nodes[node].program = program.to_owned();
                 cluster.nodes[node].start();
                 cluster.wait_serving(node);
-            })
-        };
-        let longest = (0..3).map(replace).max().unwrap();
+            });
+            total.extra_terms += cost.extra_terms.saturating_sub(has_handed_over.into());
+            total.longest_wait = total.longest_wait.max(cost.longest_wait);
+        }
         self.verify();
-        longest
+        total
     }
 
     /// Checks that every node has every acknowledged write, and that no state hash ever differed.
@@ -141,6 +175,24 @@ fn assert_refuses_old_program(node: &mut Node) {
 #[test]
 #[ignore = "needs the first release: run `make upgrades`"]
 fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
+    let mut smooth = BTreeSet::new();
+    for _ in 0..ATTEMPTS {
+        let steps = go_forward_and_back_and_upgrade();
+        for (step, cost) in &steps {
+            println!("{step}: {cost:.0?}");
+            if cost.is_minimal() {
+                smooth.insert(*step);
+            }
+        }
+        if smooth.len() == steps.len() {
+            return;
+        }
+    }
+    panic!("all steps but {smooth:?} have cost an election or a timeout in every attempt");
+}
+
+/// Runs a whole rollout, checks that it loses nothing, and returns the cost of each step.
+fn go_forward_and_back_and_upgrade() -> [(&'static str, Cost); 5] {
     let (mut rollout, old, new) = (Rollout::start(), released("cached"), Path::new(CACHED));
     let restart = rollout.roll(&old);
     let forward = rollout.roll(new);
@@ -169,13 +221,13 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
     for args in ["status", "members", "set a 1", "get a"] {
         cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
     }
-    println!("longest wait of a write in a rolling restart: {restart:.0?}");
-    for (step, wait) in
-        [("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)]
-    {
-        println!("{step}: {wait:.0?}");
-        assert!(wait <= restart + RESTART_SPREAD, "{step} has held up a write");
-    }
+    [
+        ("restart", restart),
+        ("forward", forward),
+        ("back", back),
+        ("forward again", again),
+        ("upgrade", upgrade),
+    ]
 }
 
 #[test]
