@@ -6,7 +6,6 @@
 #[expect(dead_code, reason = "other tests use the rest")]
 mod cluster;
 
-use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -24,10 +23,6 @@ const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 
 /// The default of `--request-timeout-ms`. A write that has timed out has waited at least this long.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How often a rollout is tried. A stall of the machine can cause an election in any step, but a
-/// flaw in a change of version causes it in the same step each time.
-const ATTEMPTS: usize = 5;
 
 /// The words that a leader logs when it steps down, in the first release and in this version.
 const STEPPED_DOWN: [&str; 2] = ["leader -> follower", "no longer leads"];
@@ -62,13 +57,6 @@ struct Cost {
     /// Number of new terms, besides the one that a leader needs to hand over when it is stopped.
     extra_terms: u64,
     longest_wait: Duration,
-}
-
-impl Cost {
-    /// Whether the step has cost no more than a restart: no other election, and no timeout.
-    fn is_minimal(&self) -> bool {
-        self.extra_terms == 0 && self.longest_wait < REQUEST_TIMEOUT
-    }
 }
 
 /// A cluster, and everything that was written to it.
@@ -175,24 +163,6 @@ fn assert_refuses_old_program(node: &mut Node) {
 #[test]
 #[ignore = "needs the first release: run `make upgrades`"]
 fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
-    let mut smooth = BTreeSet::new();
-    for _ in 0..ATTEMPTS {
-        let steps = go_forward_and_back_and_upgrade();
-        for (step, cost) in &steps {
-            println!("{step}: {cost:.0?}");
-            if cost.is_minimal() {
-                smooth.insert(*step);
-            }
-        }
-        if smooth.len() == steps.len() {
-            return;
-        }
-    }
-    panic!("all steps but {smooth:?} have cost an election or a timeout in every attempt");
-}
-
-/// Runs a whole rollout, checks that it loses nothing, and returns the cost of each step.
-fn go_forward_and_back_and_upgrade() -> [(&'static str, Cost); 5] {
     let (mut rollout, old, new) = (Rollout::start(), released("cached"), Path::new(CACHED));
     let restart = rollout.roll(&old);
     let forward = rollout.roll(new);
@@ -221,13 +191,16 @@ fn go_forward_and_back_and_upgrade() -> [(&'static str, Cost); 5] {
     for args in ["status", "members", "set a 1", "get a"] {
         cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
     }
-    [
-        ("restart", restart),
-        ("forward", forward),
-        ("back", back),
-        ("forward again", again),
-        ("upgrade", upgrade),
-    ]
+    println!("restart: {restart:.0?}");
+    let steps =
+        [("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)];
+    for (step, cost) in &steps {
+        println!("{step}: {cost:.0?}");
+        assert!(cost.longest_wait < REQUEST_TIMEOUT, "a write has timed out in the step {step:?}");
+    }
+    // A stalled disk can cause an election at any time, but a flaw causes one in each rollout.
+    let extra_terms: u64 = steps.iter().map(|(_, cost)| cost.extra_terms).sum();
+    assert!(extra_terms <= restart.extra_terms + 1, "a change of version costs elections");
 }
 
 #[test]
