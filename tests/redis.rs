@@ -25,7 +25,6 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::BytesMut;
 use cluster::{Cluster, eventually};
-use raftcache::protocol::node_context::NoNode;
 use raftcache::protocol::resp::RespCodec;
 use raftcache::protocol::{Codec, Decoded, Limits};
 use stream::Stream;
@@ -252,7 +251,7 @@ fn every_command_for_a_missing_type_gets_a_hint() {
         let [Reply::Bulk(_, name), Reply::Many(_, fields)] = pair else { panic!("{pair:?}") };
         let group = fields.chunks(2).find(|field| field[0].text() == "$group").unwrap()[1].text();
         let is_missing = MISSING_GROUPS.contains(&&group[1..]) || name.starts_with(b"sort");
-        let mut codec = RespCodec::new(Limits::default(), 1, 1, Box::new(NoNode));
+        let mut codec = RespCodec::new(Limits::default(), 1, 1);
         let decoded = codec.decode(&mut BytesMut::from(&command(&[name.clone(), b"k".into()])[..]));
         let has_hint = match decoded.unwrap() {
             Some(Decoded::EncodedReply(reply)) => {

@@ -24,6 +24,7 @@ use bytes::{Buf, Bytes, BytesMut};
 pub use encode::{encode_classic, encode_request};
 pub use reply::{Awaited, Form, decode_reply};
 
+use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::encoding::Malformed;
 use crate::request::{Command, Condition, Expected, Expiry, Key, Reply, Request};
@@ -129,7 +130,11 @@ impl BinaryCodec {
 }
 
 impl Codec for BinaryCodec {
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {
+    fn decode_with(
+        &mut self,
+        input: &mut BytesMut,
+        _: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError> {
         let Some(&opcode) = input.first() else { return Ok(None) };
         let request = match opcode {
             op::CLASSIC_SET => classic_set(input, &self.limits)?,
@@ -148,7 +153,12 @@ impl Codec for BinaryCodec {
         Expected::new(decode::keys_of_gets(input))
     }
 
-    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
+    fn encode_with(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        _: &mut dyn NodeContext,
+    ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
         format.write(reply, &self.limits, output);

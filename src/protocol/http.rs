@@ -97,7 +97,6 @@ struct PartialRequest {
 /// The node's side of an HTTP connection.
 pub struct HttpCodec {
     limits: Limits,
-    node_context: Box<dyn NodeContext>,
     /// How to write the responses that are still missing, the oldest first.
     reply_formats: VecDeque<(ReplyFormat, ResponseOptions)>,
     /// Number of input bytes that are known not to contain the end of the head.
@@ -109,9 +108,9 @@ pub struct HttpCodec {
 
 impl HttpCodec {
     /// Creates a codec with these limits.
-    pub fn new(limits: Limits, node_context: Box<dyn NodeContext>) -> Self {
+    pub fn new(limits: Limits) -> Self {
         let (reply_formats, scanned_bytes, partial, is_closing) = Default::default();
-        Self { limits, node_context, reply_formats, scanned_bytes, partial, is_closing }
+        Self { limits, reply_formats, scanned_bytes, partial, is_closing }
     }
 
     /// Decodes the head at the front of `input`. Returns `None` while it is incomplete.
@@ -140,7 +139,11 @@ impl HttpCodec {
 }
 
 impl Codec for HttpCodec {
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {
+    fn decode_with(
+        &mut self,
+        input: &mut BytesMut,
+        _: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError> {
         let mut partial = match self.partial.take() {
             Some(partial) => partial,
             None => match self.decode_head(input) {
@@ -166,10 +169,15 @@ impl Codec for HttpCodec {
         }
     }
 
-    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
+    fn encode_with(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Option<Request> {
         let (format, options) =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
-        format.response(reply, &self.limits, &*self.node_context).encode(options, output);
+        format.response(reply, &self.limits, node).encode(options, output);
         None
     }
 

@@ -39,6 +39,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::encoding::Malformed;
 use crate::request::{Expected, Reply, Request};
+use node_context::{NoNode, NodeContext};
 
 /// The largest sizes of requests and replies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,10 +112,10 @@ pub enum ProtocolError {
 /// What a codec has decoded: a request to execute, or one that it has answered itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decoded {
-    /// Must be executed. Its reply is passed to [`Codec::encode`].
+    /// Must be executed. Its reply is passed to [`Codec::encode_with`].
     Request(Request),
     /// Is answered with this reply, because the request was invalid. The reply is passed to
-    /// [`Codec::encode`] in its turn.
+    /// [`Codec::encode_with`] in its turn.
     Reply(Reply),
     /// Is answered with these bytes, which are sent in the order of the replies.
     EncodedReply(Bytes),
@@ -132,7 +133,11 @@ pub trait Codec {
     ///
     /// After an error, the connection still answers the earlier requests. Then it sends what
     /// [`Codec::farewell`] writes, and closes.
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError>;
+    fn decode_with(
+        &mut self,
+        input: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError>;
 
     /// The keys that the next GETs in `input` will read, as far as they can be found cheaply. The
     /// state machine looks up several keys at a time faster than one after the other.
@@ -143,7 +148,22 @@ pub trait Codec {
     /// Appends the reply to the oldest request without one. A codec whose
     /// [`awaits_reply`](Codec::awaits_reply) is true may instead return another request, and append
     /// nothing: the next call then brings the reply to that request.
-    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request>;
+    fn encode_with(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Option<Request>;
+
+    /// Like [`Codec::decode_with`], for a codec that no node serves.
+    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {
+        self.decode_with(input, &mut NoNode::default())
+    }
+
+    /// Like [`Codec::encode_with`], for a codec that no node serves.
+    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
+        self.encode_with(reply, output, &mut NoNode::default())
+    }
 
     /// Whether the reply to the last request has to be encoded before the next one is decoded.
     fn awaits_reply(&self) -> bool {

@@ -1,11 +1,9 @@
 //! What codecs can ask of the node that serves them, and tell it.
 //!
 //! Some requests aren't about the data but about the node and its clients: INFO, CONFIG, CLIENT
-//! LIST, `/metrics`. Codecs get the answers as values from a [`NodeContext`], so they stay pure. Only
-//! the slow log is shared with them.
+//! LIST, `/metrics`. A codec borrows a [`NodeContext`] for each call and gets the answers from it,
+//! so it stays pure and shares no state with the node.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
 use super::slow_log::SlowLog;
@@ -93,7 +91,7 @@ pub struct ClientDescription {
     pub queued: Option<usize>,
 }
 
-/// The node that serves a connection, as its codec sees it. A method does nothing by default.
+/// The node that serves a connection, as its codec sees it. Most methods do nothing by default.
 pub trait NodeContext {
     /// State, counters and settings of the node.
     fn node_info(&self) -> NodeInfo {
@@ -101,20 +99,21 @@ pub trait NodeContext {
     }
 
     /// All clients of the node, ordered by connection number.
-    fn clients(&self) -> Vec<ClientInfo> {
+    fn clients(&mut self) -> Vec<ClientInfo> {
         Vec::new()
     }
 
     /// Closes the connection of a client.
-    fn kill(&self, _client: u64) {}
+    fn kill(&mut self, _client: u64) {}
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
-    fn pause(&self, _pause: Option<Pause>) {}
+    fn pause(&mut self, _pause: Option<Pause>) {}
 
     /// The slow requests and other long delays of the node.
-    fn slow_log(&self) -> Rc<RefCell<SlowLog>> {
-        Rc::default()
-    }
+    fn slow_log(&self) -> &SlowLog;
+
+    /// The slow log, to clear it or to change its settings.
+    fn slow_log_mut(&mut self) -> &mut SlowLog;
 
     /// The client of this connection. `None` if no node serves it.
     fn own_client(&self) -> Option<ClientInfo> {
@@ -122,10 +121,10 @@ pub trait NodeContext {
     }
 
     /// Updates what CLIENT LIST shows about the client of this connection.
-    fn set_description(&self, _description: ClientDescription) {}
+    fn set_description(&mut self, _description: ClientDescription) {}
 
     /// Updates the last command of this client, as CLIENT LIST shows it.
-    fn note_command(&self, _name: &'static str) {}
+    fn note_command(&mut self, _name: &'static str) {}
 
     /// The value of a Redis setting that has no effect here, if a client has set it.
     fn ignored_setting(&self, _name: &str) -> Option<String> {
@@ -133,10 +132,10 @@ pub trait NodeContext {
     }
 
     /// Stores a setting that has no effect, so that CONFIG GET returns what was set.
-    fn set_ignored_setting(&self, _name: &'static str, _value: String) {}
+    fn set_ignored_setting(&mut self, _name: &'static str, _value: String) {}
 
     /// Changes the memory limit and the eviction policy of the node.
-    fn set_memory_limit(&self, _limit: MemoryLimit) {}
+    fn set_memory_limit(&mut self, _limit: MemoryLimit) {}
 
     /// The metrics of the node in the format of Prometheus.
     fn metrics(&self, _status: &Status) -> String {
@@ -144,11 +143,19 @@ pub trait NodeContext {
     }
 
     /// Resets the counters of INFO.
-    fn reset_counts(&self) {}
+    fn reset_counts(&mut self) {}
 }
 
 /// The context of a codec that no node serves, as in tests.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct NoNode;
+#[derive(Debug, Default)]
+pub struct NoNode(SlowLog);
 
-impl NodeContext for NoNode {}
+impl NodeContext for NoNode {
+    fn slow_log(&self) -> &SlowLog {
+        &self.0
+    }
+
+    fn slow_log_mut(&mut self) -> &mut SlowLog {
+        &mut self.0
+    }
+}

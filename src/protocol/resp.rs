@@ -99,13 +99,11 @@ pub struct RespCodec {
 impl RespCodec {
     /// Returns a codec for the connection with the number `id`. `seed` determines its random
     /// choices.
-    pub fn new(limits: Limits, id: u64, seed: u64, node_context: Box<dyn NodeContext>) -> Self {
-        let session = Session::new(id, seed, node_context);
-        session.publish_description();
+    pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
         Self {
             limits,
             parser: Parser::default(),
-            session,
+            session: Session::new(id, seed),
             pending: VecDeque::new(),
             pending_commands: PendingCommands::default(),
             awaits_reply: false,
@@ -114,12 +112,12 @@ impl RespCodec {
     }
 
     /// Executes a command that needs no request, or returns its request.
-    fn handle(&mut self, words: &Words) -> Decoded {
+    fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Decoded {
         let spec = table::look_up(words, self.last_spec);
         let planned = match spec.and_then(|spec| self.check_word_count(words).map(|()| spec)) {
-            Ok(spec) => self.plan(spec, words),
+            Ok(spec) => self.plan(spec, words, node),
             Err(error) => {
-                self.session.node_context.note_command("");
+                node.note_command("");
                 Err(self.reject_in_transaction(words, error))
             }
         };
@@ -159,9 +157,14 @@ impl RespCodec {
         Err(format!("ERR {count} words exceed the limit of {most}").into())
     }
 
-    fn plan(&mut self, spec: &'static Spec, words: &Words) -> PlanResult {
+    fn plan(
+        &mut self,
+        spec: &'static Spec,
+        words: &Words,
+        node: &mut dyn NodeContext,
+    ) -> PlanResult {
         self.last_spec = Some(spec);
-        self.session.node_context.note_command(spec.name);
+        node.note_command(spec.name);
         let is_queued = self.session.is_in_transaction() && !spec.runs_immediately();
         if is_queued && !spec.can_be_queued() {
             self.fail_transaction();
@@ -170,16 +173,16 @@ impl RespCodec {
         if is_queued && spec.runs_at_exec() {
             return self.queue_for_exec(spec, words);
         }
-        let planned = self.run(spec, words);
+        let planned = self.run(spec, words, node);
         if is_queued { self.queue(spec, planned) } else { planned }
     }
 
     /// Calls the function that plans a command.
-    fn run(&mut self, spec: &Spec, words: &Words) -> PlanResult {
+    fn run(&mut self, spec: &Spec, words: &Words, node: &mut dyn NodeContext) -> PlanResult {
         let (session, limits) = (&mut self.session, &self.limits);
-        let planned = (spec.run)(&mut Call { words, session, limits, name: spec.name });
+        let planned = (spec.run)(&mut Call { words, session, node, limits, name: spec.name });
         if spec.may_change_description() {
-            self.session.publish_description();
+            self.session.publish_description(node);
         }
         planned
     }
@@ -192,6 +195,7 @@ impl RespCodec {
         continuation: Continuation,
         answers: &[Answer],
         out: &mut Writer<'_>,
+        node: &mut dyn NodeContext,
     ) -> Option<(Request, Continuation)> {
         match (continuation, answers) {
             (Continuation::Write(format), _) => format.write(name, &mut answers.iter(), out),
@@ -235,7 +239,7 @@ impl RespCodec {
                 [Answer::Integer(idle_s), Answer::Integer(uses)],
             ) => {
                 // The node doesn't know when the key was used before it started.
-                let uptime_s = self.session.node_context.node_info().uptime_s.cast_signed();
+                let uptime_s = node.node_info().uptime_s.cast_signed();
                 out.integer(if frequency { *uses } else { (*idle_s).min(uptime_s) });
             }
             (Continuation::Watch(keys), _) => {
@@ -252,7 +256,7 @@ impl RespCodec {
                 exec.answers = answers.to_vec();
                 return Some((Request::Status, Continuation::Exec(exec)));
             }
-            (Continuation::Exec(exec), _) => self.write_exec(exec, answers, None, out),
+            (Continuation::Exec(exec), _) => self.write_exec(exec, answers, None, out, node),
             _ => out.error(format::NO_VALID_REPLY),
         }
         None
@@ -265,19 +269,20 @@ impl RespCodec {
         continuation: Continuation,
         reply: &Reply,
         out: &mut Writer<'_>,
+        node: &mut dyn NodeContext,
     ) -> Option<(Request, Continuation)> {
         // The reply to WATCH doesn't contain the values, so their size doesn't matter.
         let is_watch = matches!(continuation, Continuation::Watch(_));
         if !is_watch && reply.size_bytes() > self.limits.reply_bytes {
             if let Continuation::Exec(exec) = continuation {
-                self.apply_settings(exec.settings);
+                self.apply_settings(exec.settings, node);
             }
             out.error(REPLY_TOO_LARGE);
             return None;
         }
         match (continuation, reply) {
             (continuation, Reply::Answers(answers)) => {
-                return self.write_answers(name, continuation, answers, out);
+                return self.write_answers(name, continuation, answers, out, node);
             }
             (Continuation::Watch(keys), Reply::Error(..)) => {
                 // A client may pipeline WATCH and EXEC without looking at this error. With a
@@ -298,7 +303,7 @@ impl RespCodec {
             (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
             (Continuation::Exec(mut exec), Reply::Status(status)) => {
                 let answers = std::mem::take(&mut exec.answers);
-                self.write_exec(exec, &answers, Some(status), out);
+                self.write_exec(exec, &answers, Some(status), out, node);
             }
             _ => format::write_error(reply, out),
         }
@@ -307,12 +312,16 @@ impl RespCodec {
 }
 
 impl Codec for RespCodec {
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {
+    fn decode_with(
+        &mut self,
+        input: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError> {
         Ok(match self.parser.next(input, &self.limits)? {
             None => None,
             Some(words) if words.count() == 0 => Some(Decoded::NoReply),
             Some(words) => {
-                let decoded = self.handle(&words);
+                let decoded = self.handle(&words, node);
                 self.parser.reuse(words);
                 Some(decoded)
             }
@@ -323,12 +332,18 @@ impl Codec for RespCodec {
         Expected::new(keys_of_gets(input).map(|name| (self.session.settings.db, name)))
     }
 
-    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
+    fn encode_with(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Option<Request> {
         let pending = self.pending.pop_front().expect("each reply has a pending request");
         let PendingReply { name, continuation, resp3, wants_reply, shown_length } = pending;
         let start = output.len();
         let mut out = Writer { bytes: output, resp3 };
-        if let Some((request, continuation)) = self.write(name, continuation, reply, &mut out) {
+        if let Some((request, continuation)) = self.write(name, continuation, reply, &mut out, node)
+        {
             self.pending.push_front(PendingReply { continuation, ..pending });
             return Some(request);
         }

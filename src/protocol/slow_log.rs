@@ -2,8 +2,8 @@
 //!
 //! The node records them while it runs. The codec for RESP shows and clears them.
 
+use core::net::SocketAddr;
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 use std::time::Duration;
 
 use super::Protocol;
@@ -55,8 +55,8 @@ pub struct SlowRequest {
     /// The request as [`Codec::oldest_request`](super::Codec::oldest_request) encodes it. It is
     /// decoded only when the log is read, because under a heavy load every request can be slow.
     pub asked: Box<[u8]>,
-    /// The address of the client, shared with its connection.
-    pub address: Rc<str>,
+    /// The address of the client.
+    pub address: SocketAddr,
     /// The name of the client, empty if it has none.
     pub name: String,
 }
@@ -122,7 +122,7 @@ mod tests {
             took: ms * MS,
             protocol: Protocol::Text,
             asked: Box::default(),
-            address: "".into(),
+            address: ([127, 0, 0, 1], 1).into(),
             name: String::new(),
         });
     }

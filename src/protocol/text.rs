@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError, is_cross_protocol};
 use crate::encoding::Malformed;
 use crate::request::{Answer, Command, ErrorKind, Expiry, Key, Reply, Request, Ttl};
@@ -89,7 +90,11 @@ impl TextCodec {
 }
 
 impl Codec for TextCodec {
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {
+    fn decode_with(
+        &mut self,
+        input: &mut BytesMut,
+        _: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError> {
         let Some(line) = self.take_line(input)? else { return Ok(None) };
         if is_cross_protocol(&line) {
             return Err(Malformed("a browser sent this line").into());
@@ -106,7 +111,12 @@ impl Codec for TextCodec {
         }))
     }
 
-    fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
+    fn encode_with(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        _: &mut dyn NodeContext,
+    ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
         format.write(reply, output);

@@ -1,7 +1,7 @@
 //! The connected clients, and counts of what they request. INFO, CLIENT LIST and `/metrics` show
 //! them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -47,7 +47,7 @@ pub struct ClientRegistry {
 /// A connected client.
 pub struct ClientEntry {
     id: u64,
-    address: Rc<str>,
+    address: SocketAddr,
     local_address: SocketAddr,
     connected_at: Instant,
     /// When the client last sent something.
@@ -116,7 +116,7 @@ impl ClientRegistry {
         let now = Instant::now();
         let client_entry = Rc::new(ClientEntry {
             id,
-            address: address.to_string().into(),
+            address,
             local_address,
             connected_at: now,
             last_active_at: Cell::new(now),
@@ -177,7 +177,7 @@ impl ClientRegistry {
                 took,
                 protocol,
                 asked,
-                address: Rc::clone(&client_entry.address),
+                address: client_entry.address,
                 name: client_entry.description.borrow().name.clone(),
             });
         }
@@ -211,14 +211,22 @@ fn now_s() -> u64 {
 }
 
 /// What the codec of one client can learn from the node, and change there.
-pub struct ClientContext {
+pub struct ClientContext<'a> {
     /// The registry of the node.
-    pub registry: Rc<ClientRegistry>,
+    registry: &'a ClientRegistry,
     /// The client's own entry there.
-    pub client_entry: Rc<ClientEntry>,
+    client_entry: &'a ClientEntry,
+    slow_log: RefMut<'a, SlowLog>,
 }
 
-impl NodeContext for ClientContext {
+impl<'a> ClientContext<'a> {
+    /// Borrows the registry for one call of a codec.
+    pub fn new(registry: &'a ClientRegistry, client_entry: &'a ClientEntry) -> Self {
+        Self { registry, client_entry, slow_log: registry.slow_log.borrow_mut() }
+    }
+}
+
+impl NodeContext for ClientContext<'_> {
     fn node_info(&self) -> NodeInfo {
         let registry = &self.registry;
         let (counts, counts_at_reset) = (registry.counts.get(), registry.counts_at_reset.get());
@@ -234,35 +242,39 @@ impl NodeContext for ClientContext {
         }
     }
 
-    fn clients(&self) -> Vec<ClientInfo> {
+    fn clients(&mut self) -> Vec<ClientInfo> {
         let clients = self.registry.clients.borrow();
         self.registry.clients_listed.update(|listed| listed + clients.len());
         clients.values().map(|client| client.info()).collect()
     }
 
-    fn kill(&self, client: u64) {
+    fn kill(&mut self, client: u64) {
         // It isn't listed any more, although its connection is closed only in the next turn.
         self.registry.remove_client(client);
         self.registry.killed.borrow_mut().push(client);
     }
 
-    fn pause(&self, pause: Option<Pause>) {
+    fn pause(&mut self, pause: Option<Pause>) {
         self.registry.pause.set(pause);
     }
 
-    fn slow_log(&self) -> Rc<RefCell<SlowLog>> {
-        Rc::clone(&self.registry.slow_log)
+    fn slow_log(&self) -> &SlowLog {
+        &self.slow_log
+    }
+
+    fn slow_log_mut(&mut self) -> &mut SlowLog {
+        &mut self.slow_log
     }
 
     fn own_client(&self) -> Option<ClientInfo> {
         Some(self.client_entry.info())
     }
 
-    fn set_description(&self, description: ClientDescription) {
+    fn set_description(&mut self, description: ClientDescription) {
         self.client_entry.description.replace(description);
     }
 
-    fn note_command(&self, name: &'static str) {
+    fn note_command(&mut self, name: &'static str) {
         self.client_entry.command.set(name);
     }
 
@@ -270,11 +282,11 @@ impl NodeContext for ClientContext {
         self.registry.ignored_settings.borrow().get(name).cloned()
     }
 
-    fn set_ignored_setting(&self, name: &'static str, value: String) {
+    fn set_ignored_setting(&mut self, name: &'static str, value: String) {
         self.registry.ignored_settings.borrow_mut().insert(name, value);
     }
 
-    fn set_memory_limit(&self, limit: MemoryLimit) {
+    fn set_memory_limit(&mut self, limit: MemoryLimit) {
         self.registry.node_info.borrow_mut().memory = limit;
         self.registry.new_memory_limit.set(Some(limit));
     }
@@ -283,7 +295,7 @@ impl NodeContext for ClientContext {
         self.registry.metrics.text(status, &self.node_info(), &self.registry.counts.get())
     }
 
-    fn reset_counts(&self) {
+    fn reset_counts(&mut self) {
         let registry = &self.registry;
         registry.counts_at_reset.set(registry.counts.get());
         let node_info = &mut *registry.node_info.borrow_mut();

@@ -39,7 +39,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::address;
-use super::client_registry::ClientEntry;
+use super::client_registry::{ClientContext, ClientEntry};
 use super::cost::{count_commands, expected_reply};
 use super::hub::Hub;
 use crate::group::{Input, ReadPermit, Ticket};
@@ -296,7 +296,9 @@ impl Connection {
     ) -> Result<bool, ProtocolError> {
         let Some(codec) = &mut state.codec else { return Ok(false) };
         let before = state.input.len();
-        let Some(decoded) = codec.decode(&mut state.input)? else { return Ok(false) };
+        let Some(decoded) = codec.decode_with(&mut state.input, &mut self.context())? else {
+            return Ok(false);
+        };
         state.closing |= codec.ends_connection();
         self.hub.spend(1, before - state.input.len());
         self.hub.registry.count_request(&self.client_entry, &decoded);
@@ -391,6 +393,10 @@ impl Connection {
         let taken = self.receive();
         self.state.borrow_mut().broken |= taken.is_err();
         self.wake.notify_one();
+    }
+
+    fn context(&self) -> ClientContext<'_> {
+        ClientContext::new(&self.hub.registry, &self.client_entry)
     }
 
     fn defer(&self) {

@@ -11,7 +11,6 @@ use proptest::sample::{Index, select};
 use raftcache::fsm::{self, Action, Fsm, Proposal};
 use raftcache::protocol::binary::BinaryCodec;
 use raftcache::protocol::http::HttpCodec;
-use raftcache::protocol::node_context::NoNode;
 use raftcache::protocol::resp::RespCodec;
 use raftcache::protocol::text::TextCodec;
 use raftcache::protocol::{Codec, Decoded, Limits, Protocol, Recognition, recognise};
@@ -171,8 +170,8 @@ fn without_version(mut answer: Answer) -> Answer {
 fn codec_of(protocol: Protocol, limits: Limits) -> Box<dyn Codec> {
     match protocol {
         Protocol::Binary => Box::new(BinaryCodec::new(limits)),
-        Protocol::Resp => Box::new(RespCodec::new(limits, 1, 1, Box::new(NoNode))),
-        Protocol::Http => Box::new(HttpCodec::new(limits, Box::new(NoNode))),
+        Protocol::Resp => Box::new(RespCodec::new(limits, 1, 1)),
+        Protocol::Http => Box::new(HttpCodec::new(limits)),
         Protocol::Text => Box::new(TextCodec::new(limits)),
     }
 }

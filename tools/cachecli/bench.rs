@@ -159,7 +159,6 @@ fn report_json(plan: &Bench, tally: &Tally, seconds: f64) -> Value {
 mod tests {
     use bytes::{Bytes, BytesMut};
     use raftcache::protocol::binary::BinaryCodec;
-    use raftcache::protocol::node_context::NoNode;
     use raftcache::protocol::resp::RespCodec;
     use raftcache::protocol::{Codec, Decoded, Limits};
     use raftcache::request::{Answer, Command, ErrorKind, Item, Reply as Said, Request};
@@ -209,7 +208,7 @@ mod tests {
     #[test]
     fn nodes_understand_the_generator() {
         is_understood(&Binary::default(), &mut BinaryCodec::default());
-        let mut codec = RespCodec::new(Limits::default(), 1, 1, Box::new(NoNode));
+        let mut codec = RespCodec::new(Limits::default(), 1, 1);
         is_understood(&Resp::default(), &mut codec);
     }
 

@@ -6,7 +6,6 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::protocol::node_context::NoNode;
 use crate::protocol::pieces;
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Failure, Guard, Item, Key,
@@ -281,7 +280,7 @@ fn exchanges() -> Vec<Exchange> {
 }
 
 fn codec_with(limits: Limits) -> HttpCodec {
-    HttpCodec::new(limits, Box::new(NoNode))
+    HttpCodec::new(limits)
 }
 
 fn new_codec() -> HttpCodec {

@@ -14,6 +14,7 @@ use super::transaction::Exec;
 use super::write::{Writer, encode_reply};
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
+use crate::protocol::node_context::NodeContext;
 use crate::request::{Command, DATABASES, Key, Request, Status};
 
 /// Why a command isn't executed: the text of its error reply, which begins with a code word.
@@ -107,6 +108,8 @@ pub(super) type PlanResult = Result<Plan, CommandError>;
 pub(super) struct Call<'a> {
     pub(super) words: &'a Words,
     pub(super) session: &'a mut Session,
+    /// The node that serves the connection.
+    pub(super) node: &'a mut dyn NodeContext,
     pub(super) limits: &'a Limits,
     /// The command's name in the table.
     pub(super) name: &'static str,

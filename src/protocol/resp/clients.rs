@@ -8,7 +8,7 @@ use crate::encoding::parse_i64;
 use crate::protocol::node_context::{ClientInfo, Pause};
 
 pub(super) fn client_list(call: &mut Call<'_>) -> PlanResult {
-    let mut clients = call.session.node_context.clients();
+    let mut clients = call.node.clients();
     if call.count() == 4 && call.is(2, "TYPE") {
         let is_normal_type = is_normal_type(call, 3)?;
         clients.retain(|_| is_normal_type);
@@ -24,8 +24,7 @@ pub(super) fn client_list(call: &mut Call<'_>) -> PlanResult {
 }
 
 pub(super) fn client_info(call: &mut Call<'_>) -> PlanResult {
-    let own =
-        call.session.node_context.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
+    let own = call.node.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
     Ok(call.reply(|out| out.verbatim(&own)))
 }
 
@@ -58,7 +57,7 @@ fn is_normal_type(call: &Call<'_>, i: usize) -> Result<bool, CommandError> {
 /// CLIENT KILL disconnects the clients that match all of its options.
 pub(super) fn client_kill(call: &mut Call<'_>) -> PlanResult {
     call.check_word_limit()?;
-    let mut clients = call.session.node_context.clients();
+    let mut clients = call.node.clients();
     if call.count() == 3 {
         clients.retain(|client| client.address.as_bytes() == call.get(2));
         if clients.is_empty() {
@@ -103,7 +102,7 @@ fn disconnect(call: &mut Call<'_>, clients: &[ClientInfo]) {
         if client.id == call.session.id {
             call.session.is_closing = true;
         } else {
-            call.session.node_context.kill(client.id);
+            call.node.kill(client.id);
         }
     }
 }
@@ -116,7 +115,7 @@ pub(super) fn client_pause(call: &mut Call<'_>) -> PlanResult {
         _ => return Err(call.invalid_subcommand()),
     };
     let length = parse_timeout(call, 2)?;
-    call.session.node_context.pause(Some(Pause { length, writes_only }));
+    call.node.pause(Some(Pause { length, writes_only }));
     call.ok()
 }
 
@@ -128,6 +127,6 @@ pub(super) fn parse_timeout(call: &Call<'_>, i: usize) -> Result<Duration, Comma
 }
 
 pub(super) fn client_unpause(call: &mut Call<'_>) -> PlanResult {
-    call.session.node_context.pause(None);
+    call.node.pause(None);
     call.ok()
 }

@@ -29,9 +29,8 @@ const IGNORED_SETTINGS: [(&str, &str); 9] = [
 
 /// Returns all settings and their values.
 fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
-    let node_context = &call.session.node_context;
-    let node_info = node_context.node_info();
-    let latency = node_context.slow_log().borrow().settings;
+    let node_info = call.node.node_info();
+    let latency = call.node.slow_log().settings;
     let slowlog_threshold_us = latency
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
@@ -54,7 +53,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("timeout", "0".to_owned()),
     ];
     let ignored = IGNORED_SETTINGS.map(|(name, default)| {
-        (name, node_context.ignored_setting(name).unwrap_or_else(|| default.to_owned()))
+        (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned()))
     });
     effective.into_iter().chain(ignored).collect()
 }
@@ -95,9 +94,8 @@ pub(super) fn config_set(call: &mut Call<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
-    let node_context = &call.session.node_context;
-    let (old_memory, slow_log) = (node_context.node_info().memory, node_context.slow_log());
-    let (mut memory, mut latency) = (old_memory, slow_log.borrow().settings);
+    let old_memory = call.node.node_info().memory;
+    let (mut memory, mut latency) = (old_memory, call.node.slow_log().settings);
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let value = call.text(i + 1);
@@ -115,12 +113,12 @@ pub(super) fn config_set(call: &mut Call<'_>) -> PlanResult {
         }
     }
     for (name, value) in ignored {
-        node_context.set_ignored_setting(name, value);
+        call.node.set_ignored_setting(name, value);
     }
     if memory != old_memory {
-        node_context.set_memory_limit(memory);
+        call.node.set_memory_limit(memory);
     }
-    slow_log.borrow_mut().set_settings(latency);
+    call.node.slow_log_mut().set_settings(latency);
     call.ok()
 }
 
@@ -202,7 +200,7 @@ fn set_failed(name: &str, why: &str) -> CommandError {
 }
 
 pub(super) fn config_resetstat(call: &mut Call<'_>) -> PlanResult {
-    call.session.node_context.reset_counts();
+    call.node.reset_counts();
     call.ok()
 }
 

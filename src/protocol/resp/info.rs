@@ -43,7 +43,7 @@ pub(super) fn info(call: &mut Call<'_>) -> PlanResult {
     if sections.iter().any(|name| matches!(&name[..], "all" | "everything" | "default")) {
         sections.clear();
     }
-    let node_info = call.session.node_context.node_info();
+    let node_info = call.node.node_info();
     let info = Info { sections, node_info, status: None };
     Ok(Plan::Request(Request::Status, Continuation::Info(info)))
 }

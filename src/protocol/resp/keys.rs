@@ -204,7 +204,7 @@ pub(super) fn random_step(db: u8, cursor: u64, consistency: Consistency) -> Requ
 
 /// OBJECT FREQ is an error unless this node has an LFU policy, as in Redis.
 pub(super) fn object_freq(call: &mut Call<'_>) -> PlanResult {
-    if call.session.node_context.node_info().memory.eviction.order() != Some(EvictionOrder::Lfu) {
+    if call.node.node_info().memory.eviction.order() != Some(EvictionOrder::Lfu) {
         return Err("ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
                     Please note that when switching between policies at runtime LRU and LFU data \
                     will take some time to adjust."
@@ -215,7 +215,7 @@ pub(super) fn object_freq(call: &mut Call<'_>) -> PlanResult {
 
 /// OBJECT IDLETIME is an error unless this node has an LRU policy.
 pub(super) fn object_idletime(call: &mut Call<'_>) -> PlanResult {
-    match call.session.node_context.node_info().memory.eviction.order() {
+    match call.node.node_info().memory.eviction.order() {
         Some(EvictionOrder::Lru) => usage(call, false),
         Some(EvictionOrder::Lfu) => {
             Err("ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \

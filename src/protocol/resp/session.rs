@@ -58,8 +58,6 @@ pub(super) struct ConnectionSettings {
 pub(super) struct Session {
     /// The number of the connection.
     pub(super) id: u64,
-    /// The node that serves the connection.
-    pub(super) node_context: Box<dyn NodeContext>,
     /// Whether the client has chosen RESP3 with HELLO.
     pub(super) resp3: bool,
     pub(super) settings: ConnectionSettings,
@@ -77,10 +75,9 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(id: u64, seed: u64, node_context: Box<dyn NodeContext>) -> Self {
+    pub(super) fn new(id: u64, seed: u64) -> Self {
         Self {
             id,
-            node_context,
             resp3: false,
             settings: ConnectionSettings::default(),
             reply_mode: ReplyMode::On,
@@ -114,9 +111,9 @@ impl Session {
     }
 
     /// Tells the node what CLIENT LIST shows of this connection.
-    pub(super) fn publish_description(&self) {
+    pub(super) fn publish_description(&self, node: &mut dyn NodeContext) {
         let [library, library_version] = self.library.clone();
-        self.node_context.set_description(ClientDescription {
+        node.set_description(ClientDescription {
             name: String::from_utf8_lossy(&self.settings.name).into_owned(),
             library,
             library_version,

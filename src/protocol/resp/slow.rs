@@ -25,8 +25,8 @@ pub(super) fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
         },
         _ => return Err(call.invalid_subcommand()),
     };
-    let slow_log = call.session.node_context.slow_log();
-    let requests = &slow_log.borrow().requests;
+    let slow_log = call.node.slow_log();
+    let requests = &slow_log.requests;
     Ok(call.reply(|out| {
         out.array(requests.len().min(shown));
         for SlowRequest { id, at_s, took, protocol, asked, address, name } in
@@ -42,25 +42,25 @@ pub(super) fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
             out.integer(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
             out.array(words.len());
             words.iter().for_each(|word| out.bulk(word));
-            out.bulk(address.as_bytes());
+            out.bulk(address.to_string().as_bytes());
             out.bulk(name.as_bytes());
         }
     }))
 }
 
 pub(super) fn slowlog_len(call: &mut Call<'_>) -> PlanResult {
-    let count = call.session.node_context.slow_log().borrow().requests.len();
+    let count = call.node.slow_log().requests.len();
     Ok(call.reply(|out| out.integer(count as i64)))
 }
 
 pub(super) fn slowlog_reset(call: &mut Call<'_>) -> PlanResult {
-    call.session.node_context.slow_log().borrow_mut().requests.clear();
+    call.node.slow_log_mut().requests.clear();
     call.ok()
 }
 
 pub(super) fn latency_latest(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.session.node_context.slow_log();
-    let events = &slow_log.borrow().events;
+    let slow_log = call.node.slow_log();
+    let events = &slow_log.events;
     Ok(call.reply(|out| {
         out.array(events.len());
         for (event, LatencyEvent { samples, longest_ms }) in events {
@@ -75,8 +75,8 @@ pub(super) fn latency_latest(call: &mut Call<'_>) -> PlanResult {
 }
 
 pub(super) fn latency_history(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.session.node_context.slow_log();
-    let events = &slow_log.borrow().events;
+    let slow_log = call.node.slow_log();
+    let events = &slow_log.events;
     let of_event = events.iter().filter(|(event, _)| call.is(2, event));
     let samples: Vec<_> = of_event.flat_map(|(_, event)| &event.samples).collect();
     Ok(call.reply(|out| {
@@ -90,18 +90,17 @@ pub(super) fn latency_history(call: &mut Call<'_>) -> PlanResult {
 }
 
 pub(super) fn latency_reset(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.session.node_context.slow_log();
-    let events = &mut slow_log.borrow_mut().events;
+    let mut events = std::mem::take(&mut call.node.slow_log_mut().events);
     let is_named = |event| call.count() == 2 || (2..call.count()).any(|i| call.is(i, event));
     let before = events.len();
     events.retain(|event, _| !is_named(event));
     let forgotten = before - events.len();
+    call.node.slow_log_mut().events = events;
     Ok(call.reply(|out| out.integer(forgotten as i64)))
 }
 
 pub(super) fn latency_doctor(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.session.node_context.slow_log();
-    let slow_log = slow_log.borrow();
+    let slow_log = call.node.slow_log();
     let threshold = slow_log.settings.latency_threshold;
     let mut text = match (threshold.is_zero(), slow_log.events.is_empty()) {
         (true, _) => "Latency monitoring is off. CONFIG SET latency-monitor-threshold \

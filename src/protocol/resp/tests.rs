@@ -6,13 +6,12 @@ mod other_codec;
 use bytes::BytesMut;
 
 use super::*;
-use crate::protocol::node_context::NoNode;
 use crate::request::{
     Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Test, Ttl,
 };
 
 fn codec() -> RespCodec {
-    RespCodec::new(Limits::default(), 7, 1, Box::new(NoNode))
+    RespCodec::new(Limits::default(), 7, 1)
 }
 
 fn command_bytes(words: &[&str]) -> Vec<u8> {
@@ -513,7 +512,7 @@ fn errors_say_whether_the_request_was_applied() {
 #[test]
 fn a_reply_that_is_too_large_becomes_an_error() {
     let limits = Limits { reply_bytes: 100, ..Limits::default() };
-    let mut codec = RespCodec::new(limits, 1, 1, Box::new(NoNode));
+    let mut codec = RespCodec::new(limits, 1, 1);
     request_of(&mut codec, &["MGET", "a", "b"]);
     let long = item(&"x".repeat(60), 1);
     let reply = encode(&mut codec, &answers(vec![long.clone(), long]));
@@ -525,7 +524,7 @@ fn a_reply_that_is_too_large_becomes_an_error() {
 #[test]
 fn large_values_can_be_watched() {
     let limits = Limits { reply_bytes: 100, ..Limits::default() };
-    let mut codec = RespCodec::new(limits, 1, 1, Box::new(NoNode));
+    let mut codec = RespCodec::new(limits, 1, 1);
     let long = || answers(vec![item(&"x".repeat(200), 7)]);
     request_of(&mut codec, &["WATCH", "a"]);
     assert_eq!(encode(&mut codec, &long()), "+OK\r\n");
@@ -557,7 +556,7 @@ fn commands_with_much_work_per_word_accept_few_words() {
 #[test]
 fn the_size_of_a_transaction_is_limited() {
     let limits = Limits { request_bytes: 10_000, ..Limits::default() };
-    let mut codec = RespCodec::new(limits, 1, 1, Box::new(NoNode));
+    let mut codec = RespCodec::new(limits, 1, 1);
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     let value = "x".repeat(1000);
     let refused = (0..20).find(|_| reply_of(&mut codec, &["SET", "k", &value]) != "+QUEUED\r\n");

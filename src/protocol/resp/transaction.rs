@@ -10,6 +10,7 @@ use super::table::Spec;
 use super::write::Writer;
 use super::{RespCodec, info};
 use crate::protocol::Limits;
+use crate::protocol::node_context::NodeContext;
 use crate::request::{Answer, Batch, Command, Request, Status};
 
 /// The maximum number of commands in a transaction that take long while the reply to EXEC is
@@ -136,6 +137,7 @@ impl RespCodec {
         answers: &[Answer],
         status: Option<&Status>,
         out: &mut Writer<'_>,
+        node: &mut dyn NodeContext,
     ) {
         let mut answers = answers.iter();
         let start = out.bytes.len();
@@ -148,19 +150,23 @@ impl RespCodec {
             match (format, status) {
                 (Format::RunAtExec { spec, words, answers: count }, Some(status)) => {
                     let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
-                    self.run_at_exec(spec, words, status, &counts, out);
+                    self.run_at_exec(spec, words, status, &counts, out, node);
                 }
                 _ => format.write(name, &mut answers, out),
             }
         }
-        self.apply_settings(exec.settings);
+        self.apply_settings(exec.settings, node);
     }
 
     /// Applies the settings of a transaction that has succeeded.
-    pub(super) fn apply_settings(&mut self, settings: Option<ConnectionSettings>) {
+    pub(super) fn apply_settings(
+        &mut self,
+        settings: Option<ConnectionSettings>,
+        node: &mut dyn NodeContext,
+    ) {
         if let Some(settings) = settings {
             self.session.settings = settings;
-            self.session.publish_description();
+            self.session.publish_description(node);
         }
     }
 
@@ -171,8 +177,9 @@ impl RespCodec {
         status: &Status,
         counts: &[Answer],
         out: &mut Writer<'_>,
+        node: &mut dyn NodeContext,
     ) {
-        match self.run(spec, words).unwrap_or_else(CommandError::reply) {
+        match self.run(spec, words, node).unwrap_or_else(CommandError::reply) {
             Plan::Reply(bytes) => out.bytes.extend_from_slice(&bytes),
             Plan::Request(_, Continuation::Info(info)) => {
                 info.with_status(status).write(counts, out)

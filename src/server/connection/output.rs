@@ -87,9 +87,15 @@ impl Connection {
     pub(super) fn encode(&self, state: &mut State) {
         let (before, now) = (state.output.len(), Instant::now());
         let is_slow = |took| self.hub.registry.slow_log.borrow().is_slow(took);
-        state.encode_answered(&self.hub.limits, now, is_slow, |took, request| {
-            self.hub.registry.note_reply(&self.client_entry, took, request);
-        });
+        state.encode_answered(
+            &self.hub.limits,
+            now,
+            || self.context(),
+            is_slow,
+            |took, request| {
+                self.hub.registry.note_reply(&self.client_entry, took, request);
+            },
+        );
         // The time counts as work as well, a microsecond as much as a command. A HEAD request
         // encodes a whole document only to learn its length, and a thousand of them would keep the
         // event loop busy for seconds.

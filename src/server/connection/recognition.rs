@@ -1,15 +1,13 @@
 //! Recognises the protocol of a client by the first bytes that it sends.
 
-use std::rc::Rc;
-
 use super::Connection;
 use super::state::State;
 use crate::protocol::binary::BinaryCodec;
 use crate::protocol::http::HttpCodec;
+use crate::protocol::node_context::{ClientDescription, NodeContext};
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Protocol, Recognition, recognise};
-use crate::server::client_registry::ClientContext;
 use crate::server::os::random_u128;
 
 impl Connection {
@@ -33,18 +31,14 @@ impl Connection {
     }
 
     fn codec(&self, protocol: Protocol) -> Box<dyn Codec> {
-        let context = || {
-            let (registry, client_entry) =
-                (Rc::clone(&self.hub.registry), Rc::clone(&self.client_entry));
-            Box::new(ClientContext { registry, client_entry })
-        };
         match protocol {
             Protocol::Binary => Box::new(BinaryCodec::new(self.hub.protocol)),
             Protocol::Resp => {
+                self.context().set_description(ClientDescription { resp: 2, ..Default::default() });
                 let seed = random_u128() as u64;
-                Box::new(RespCodec::new(self.hub.protocol, self.id, seed, context()))
+                Box::new(RespCodec::new(self.hub.protocol, self.id, seed))
             }
-            Protocol::Http => Box::new(HttpCodec::new(self.hub.protocol, context())),
+            Protocol::Http => Box::new(HttpCodec::new(self.hub.protocol)),
             Protocol::Text => Box::new(TextCodec::new(self.hub.protocol)),
         }
     }

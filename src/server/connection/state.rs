@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::delayed::Delayed;
 use crate::protocol::{Codec, ProtocolError};
 use crate::request::{Expected, Reply, Request};
+use crate::server::client_registry::ClientContext;
 use crate::server::config::ClientLimits;
 
 /// The size that is expected of the first value that a client reads.
@@ -109,10 +110,11 @@ impl State {
     /// Encodes the replies at the front of the slots, until the output is so large that reading
     /// pauses. Calls `note_reply` with the duration of each request, and with the request itself if
     /// `is_slow` returns true.
-    pub fn encode_answered(
+    pub fn encode_answered<'a>(
         &mut self,
         limits: &ClientLimits,
         now: Instant,
+        context: impl Fn() -> ClientContext<'a>,
         is_slow: impl Fn(Duration) -> bool,
         note_reply: impl Fn(Duration, Option<Box<[u8]>>),
     ) {
@@ -128,7 +130,7 @@ impl State {
                     let took = slot.requested_at.map(|at| now.saturating_duration_since(at));
                     let slow = took.filter(|&took| is_slow(took));
                     let request = slow.map(|_| codec.oldest_request());
-                    self.follow_up = codec.encode(&reply, &mut self.output);
+                    self.follow_up = codec.encode_with(&reply, &mut self.output, &mut context());
                     if let (None, Some(took)) = (&self.follow_up, took) {
                         note_reply(took, request);
                     }

@@ -3,7 +3,6 @@
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use crate::protocol::node_context::NoNode;
 use crate::protocol::resp::RespCodec;
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{
@@ -14,7 +13,7 @@ struct Client(RespCodec);
 
 impl Client {
     fn new() -> Self {
-        Self(RespCodec::new(Limits::default(), 1, 1, Box::new(NoNode)))
+        Self(RespCodec::new(Limits::default(), 1, 1))
     }
 
     /// Decodes a command.
