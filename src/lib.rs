@@ -1,8 +1,9 @@
 //! A key-value cache that speaks Redis and never loses an acknowledged write.
 //!
-//! This page is the map of the code. [`server`] owns threads, sockets, clocks and files. Everything
-//! below it is pure: time, randomness and the disk are passed in as values. That lets the tests run
-//! whole clusters, faults included, from one seed, and repeat each run exactly.
+//! This page is the map of the code. [`server`] and [`frontend`] own threads, sockets, clocks and
+//! files. Everything up to [`storage`] is pure: time, randomness and the disk are passed in as
+//! values. That lets the tests run whole clusters, faults included, from one seed, and repeat each
+//! run exactly.
 //!
 //! # Modules, from the bottom up
 //!
@@ -19,7 +20,9 @@
 //! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
-//! | [`server`] | the event loop, client connections, links between nodes, flags, metrics | all |
+//! | [`address`] | completes addresses whose host or port is left open | – |
+//! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` |
+//! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
 //!
@@ -76,9 +79,11 @@ extern crate self as raftcache;
 #[path = "../tests/faulty_disk/mod.rs"]
 mod faulty_disk;
 
+pub mod address;
 pub mod client;
 pub mod encoding;
 pub mod format;
+pub mod frontend;
 pub mod fsm;
 pub mod group;
 pub mod mutants;

@@ -2,26 +2,24 @@
 //! it may request at once. They use short time limits, and wait for the node's reaction for as long
 //! as it takes.
 //!
-//! Each test uses the server's own code between its sockets and its replica, and takes the place of
-//! the replica.
+//! Each test uses a front end with real sockets, and takes the place of the replica.
 
 #![expect(clippy::unwrap_used, reason = "a test ends where a step fails")]
 
+use std::cell::RefCell;
 use std::io::ErrorKind;
-use std::rc::Rc;
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftcache::group::Input;
-use raftcache::protocol;
-use raftcache::request::MemoryLimit;
-use raftcache::request::{Answer, Item, Reply, Request};
-use raftcache::server::config::ClientLimits;
-use raftcache::server::hub::Hub;
+use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
+use raftcache::group::{Input, ReadPermit, Ticket};
+use raftcache::request::{Answer, Item, MemoryLimit, Reply, Request};
+use raftcache::server::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::LocalSet;
-use tokio::time::timeout;
+use tokio::net::TcpStream;
+use tokio::task::{LocalSet, yield_now};
+use tokio::time::{sleep, timeout};
 
 const SHORT: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,47 +38,84 @@ fn run(test: impl Future<Output = ()>) {
     }));
 }
 
+/// A host on which every read waits for a turn.
+struct Follower;
+
+impl Host for Follower {
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
+
+    fn seed(&self) -> u64 {
+        1
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        0
+    }
+
+    fn read(&mut self, _: &mut ReadPermit, _: u64, _: &Request) -> Option<Reply> {
+        None
+    }
+}
+
 struct Server {
-    hub: Rc<Hub>,
-    listener: TcpListener,
+    frontend: RefCell<Frontend>,
+    address: SocketAddr,
 }
 
 impl Server {
-    async fn start(limits: ClientLimits) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (protocol, memory) = (protocol::Limits::default(), MemoryLimit::default());
-        Self { hub: Rc::new(Hub::new(limits, protocol, memory)), listener }
+    fn start(limits: ClientLimits) -> Self {
+        let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
+        let address = listeners[0].local_addr().unwrap();
+        let sockets = TcpSockets::new(listeners).unwrap();
+        let frontend = Frontend::new(sockets, limits, address.port(), MemoryLimit::default());
+        Self { frontend: RefCell::new(frontend), address }
     }
 
     async fn connect(&self) -> TcpStream {
-        let client = TcpStream::connect(self.listener.local_addr().unwrap()).await.unwrap();
-        let (stream, _) = self.listener.accept().await.unwrap();
-        self.hub.accept(stream);
-        client
+        TcpStream::connect(self.address).await.unwrap()
+    }
+
+    fn connection_count(&self) -> usize {
+        self.frontend.borrow().connection_count()
+    }
+
+    /// Runs the front end until it has requests.
+    async fn next_requests(&self) -> Vec<(Ticket, Request)> {
+        let request = |input| match input {
+            Input::Request { ticket, request } => Some((ticket, request)),
+            _ => None,
+        };
+        loop {
+            let is_busy = self.frontend.borrow().needs_turn();
+            if is_busy {
+                yield_now().await
+            } else {
+                sleep(Duration::from_millis(1)).await
+            }
+            let mut frontend = self.frontend.borrow_mut();
+            frontend.poll(&mut Follower).unwrap();
+            let requests: Vec<_> = frontend.take_inputs().filter_map(request).collect();
+            if !requests.is_empty() {
+                return requests;
+            }
+        }
+    }
+
+    fn deliver(&self, replies: Vec<(Ticket, Reply)>) {
+        self.frontend.borrow_mut().deliver([Output::Replies(replies)], &mut Follower);
     }
 
     /// Replies to all requests, forever.
     async fn reply_to_all(&self) {
-        let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
+        let item = Item { value: Bytes::from(vec![b'v'; VALUE_BYTES]), version: 1 };
+        let reply = |(ticket, request)| match request {
+            Request::Ping => (ticket, Reply::Pong),
+            _ => (ticket, Reply::Answers(vec![Answer::Item(Some(item.clone()))])),
+        };
         loop {
-            self.hub.turn_requested().await;
-            self.hub.begin_turn();
-            let replies: Vec<_> = self
-                .hub
-                .open_inbox()
-                .drain(..)
-                .filter_map(|input| match input {
-                    Input::Request { ticket, request: Request::Ping } => {
-                        Some((ticket, Reply::Pong))
-                    }
-                    Input::Request { ticket, .. } => {
-                        let item = Item { value: value.clone(), version: 1 };
-                        Some((ticket, Reply::Answers(vec![Answer::Item(Some(item))])))
-                    }
-                    _ => None,
-                })
-                .collect();
-            self.hub.deliver(replies);
+            self.deliver(self.next_requests().await.into_iter().map(reply).collect());
         }
     }
 }
@@ -106,7 +141,7 @@ async fn wait_for_close(client: &mut TcpStream) {
 fn an_incomplete_request_closes_its_connection_in_time() {
     run(async {
         let limits = ClientLimits { partial_request_timeout: SHORT, ..ClientLimits::default() };
-        let server = Server::start(limits).await;
+        let server = Server::start(limits);
         let (mut idle, mut partial, mut dripping) =
             (server.connect().await, server.connect().await, server.connect().await);
         let test = async {
@@ -126,7 +161,7 @@ fn an_incomplete_request_closes_its_connection_in_time() {
                 }
             }
             assert_served(&mut idle).await;
-            assert_eq!(server.hub.connection_count(), 1);
+            assert_eq!(server.connection_count(), 1);
         };
         tokio::select! { () = test => {}, () = server.reply_to_all() => {} }
     });
@@ -138,7 +173,7 @@ fn an_incomplete_request_closes_its_connection_in_time() {
 fn unread_replies_close_their_connection_in_time() {
     run(async {
         let limits = ClientLimits { slow_reader_timeout: SHORT, ..ClientLimits::default() };
-        let server = Server::start(limits).await;
+        let server = Server::start(limits);
         let (mut silent_client, mut reader) = (server.connect().await, server.connect().await);
         let test = async {
             silent_client.write_all(GET).await.unwrap();
@@ -146,8 +181,8 @@ fn unread_replies_close_their_connection_in_time() {
             let mut reply = vec![0; 1 + 4 + VALUE_BYTES];
             reader.read_exact(&mut reply).await.unwrap();
             assert!(reply[5..].iter().all(|&byte| byte == b'v'));
-            while server.hub.connection_count() > 1 {
-                tokio::time::sleep(SHORT / 10).await;
+            while server.connection_count() > 1 {
+                sleep(SHORT / 10).await;
             }
             assert_served(&mut reader).await;
             // The client receives what the system had buffered, and then the end.
@@ -164,17 +199,66 @@ fn unread_replies_close_their_connection_in_time() {
 #[test]
 fn no_request_is_executed_while_a_scan_is_unanswered() {
     run(async {
-        let server = Server::start(ClientLimits::default()).await;
+        let server = Server::start(ClientLimits::default());
         let mut client = server.connect().await;
         let scan = b"*2\r\n$4\r\nSCAN\r\n$1\r\n0\r\n";
         client.write_all(&scan.repeat(3)).await.unwrap();
         for _ in 0..3 {
-            server.hub.turn_requested().await;
-            server.hub.begin_turn();
-            let asked: Vec<Input> = server.hub.open_inbox().drain(..).collect();
-            let [Input::Request { ticket, .. }] = asked[..] else { panic!("{asked:?}") };
+            let asked = server.next_requests().await;
+            let [(ticket, _)] = asked[..] else { panic!("{asked:?}") };
             let names = Answer::Names { cursor: 0, names: Vec::new() };
-            server.hub.deliver(vec![(ticket, Reply::Answers(vec![names]))]);
+            server.deliver(vec![(ticket, Reply::Answers(vec![names]))]);
         }
+    });
+}
+
+/// Otherwise a client that sends a file that is too large, and looks for a reply only afterwards,
+/// would find that the connection was reset, but not why.
+#[test]
+fn a_client_that_is_still_sending_receives_the_error() {
+    const LARGE: usize = 24 << 20;
+    let head = format!("PUT /v1/keys/k HTTP/1.1\r\nHost: n\r\nContent-Length: {LARGE}\r\n\r\n");
+    let too_long = "GET /".to_owned() + &"a".repeat(9000);
+    for (begun, word) in [
+        (&head[..], "HTTP/1.1 413 "),
+        (&too_long, "HTTP/1.1 414 "),
+        ("*1\r\n$x\r\n", "-ERR Protocol error: invalid bulk length\r\n"),
+        ("SET k ", "ERR line too long\n"),
+        ("QUIT\n", "Success\n"),
+    ] {
+        run(async {
+            let server = Server::start(ClientLimits::default());
+            let test = async {
+                let (mut client, mut found) = (server.connect().await, String::new());
+                client.write_all(begun.as_bytes()).await.unwrap();
+                client.write_all(&vec![b'x'; LARGE]).await.expect("the client can send everything");
+                client.read_to_string(&mut found).await.expect("the connection isn't reset");
+                assert!(found.starts_with(word), "{found:?} instead of {word:?}");
+                drop(client);
+                while server.connection_count() > 0 {
+                    yield_now().await;
+                }
+            };
+            tokio::select! { () = test => {}, _ = server.next_requests() => panic!("{begun:?}") }
+        });
+    }
+}
+
+/// The event loop is woken once for all ready sockets, so a socket that one poll left out would
+/// have to wait for the next request of another client.
+#[test]
+fn one_poll_finds_all_ready_sockets() {
+    run(async {
+        let (server, mut clients) = (Server::start(ClientLimits::default()), Vec::new());
+        for _ in 0..300 {
+            clients.push(server.connect().await);
+        }
+        while server.connection_count() < clients.len() {
+            server.frontend.borrow_mut().poll(&mut Follower).unwrap();
+        }
+        for client in &mut clients {
+            client.write_all(PING).await.unwrap();
+        }
+        assert_eq!(server.next_requests().await.len(), clients.len());
     });
 }

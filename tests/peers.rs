@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
+use raftcache::frontend::Metrics;
 use raftcache::group::{Input, LeaderReply, Peer, PeerMessage, Probe};
-use raftcache::protocol;
 use raftcache::protocol::peer::{
     Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
 };
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
-use raftcache::request::{Answer, Item, MemoryLimit, Reply};
-use raftcache::server::config::{ClientLimits, PeerLimits};
+use raftcache::request::{Answer, Item, Reply};
+use raftcache::server::config::PeerLimits;
 use raftcache::server::dial::dial;
-use raftcache::server::hub::Hub;
+use raftcache::server::inbox::Inbox;
 use raftcache::server::incoming;
 use raftcache::server::journal::{Journal, Unjoined};
 use raftcache::server::peers::Peers;
@@ -49,7 +49,7 @@ fn run(test: impl Future<Output = ()>) {
 
 struct Node {
     id: NodeId,
-    hub: Rc<Hub>,
+    inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     address: String,
     accepting: JoinHandle<()>,
@@ -77,17 +77,16 @@ impl Node {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (reports, _) = unbounded_channel();
-        let (protocol, memory) = (protocol::Limits::default(), MemoryLimit::default());
-        let hub = Rc::new(Hub::new(ClientLimits::default(), protocol, memory));
-        let sync_duration = hub.registry.metrics.sync.clone();
+        let inbox = Rc::new(Inbox::default());
+        let sync_duration = Metrics::default().sync;
         let journal = Rc::new(Journal::new(unjoined, reports, sync_duration));
         let own = peer(id, cluster);
-        let peers = Peers::new(own, address.clone(), limits, Rc::clone(&hub), journal);
+        let peers = Peers::new(own, address.clone(), limits, Rc::clone(&inbox), journal, |_| None);
         let peers = Rc::new(peers);
         let accepting = spawn_local(incoming::accept(listener, Rc::clone(&peers)));
         Self {
             id,
-            hub,
+            inbox,
             peers,
             address,
             accepting,
@@ -112,7 +111,7 @@ impl Node {
 
     fn collect_inputs(&self) {
         let mut programs = self.programs.borrow_mut();
-        for input in self.hub.open_inbox().drain(..) {
+        for input in self.inbox.open().drain(..) {
             match input {
                 Input::PeerConnected(node, program) => drop(programs.insert(node, program)),
                 Input::PeerDisconnected(node) => drop(programs.remove(&node)),
@@ -123,7 +122,7 @@ impl Node {
 
     async fn wait_for_program(&self, node: NodeId, program: Option<&Program>) {
         while self.programs.borrow().get(&node) != program {
-            self.hub.turn_requested().await;
+            self.inbox.turn_requested().await;
             self.collect_inputs();
         }
     }
@@ -136,7 +135,7 @@ impl Node {
                 let first = self.arrived.borrow_mut().pop_front();
                 match first {
                     Some(input) => return input,
-                    None => self.hub.turn_requested().await,
+                    None => self.inbox.turn_requested().await,
                 }
             }
         })
@@ -518,7 +517,7 @@ fn a_full_queue_drops_messages_and_reports_it_once() {
         a.send(B, append(0, 1));
         let mut stream = accepting.await.unwrap();
         let mut last = 0;
-        while a.hub.open_inbox().drain(..).len() == 0 {
+        while a.inbox.open().drain(..).len() == 0 {
             last += 1;
             assert!(last < 1000, "the queue never filled up");
             a.send(B, append(last, 1 << 20));

@@ -45,7 +45,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 11] = [
+const LAYERS: [(&str, &str); 12] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
@@ -57,11 +57,12 @@ const LAYERS: [(&str, &str); 11] = [
     ("router", "request raft group"),
     ("protocol", "encoding format units request"),
     ("storage", "encoding format request raft fsm wal group"),
+    ("frontend", "address format request group protocol"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name.
-const FOLDERS: [(&str, &str); 2] = [
+const FOLDERS: [(&str, &str); 3] = [
     (
         "group",
         "clock config pending snapshot_jobs messages turn usage eviction reads writes core \
@@ -69,6 +70,7 @@ const FOLDERS: [(&str, &str); 2] = [
          log_time apply group status lease_reads requests",
     ),
     ("router", "peers queue forward_ids clients forward router"),
+    ("frontend", "limits metrics pause sockets replies context pipeline connection"),
 ];
 
 fn root() -> PathBuf {

@@ -121,10 +121,10 @@ impl Worker {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::frontend::Metrics;
     use crate::raft::{
         ClusterId, DiskWrite, Entry, EntryId, HardState, NodeId, Payload, Term, WriteSeq,
     };
-    use crate::server::metrics::Metrics;
     use crate::wal;
 
     #[test]

@@ -165,11 +165,11 @@ async fn receive(
         let Item::Message(message) = item? else {
             unreachable!("the decoder expects only one hello")
         };
-        peers.hub.submit(Input::Peer { from, message });
+        peers.inbox.submit(Input::Peer { from, message });
         // The inbox has no limit, so this waits until the next turn has emptied it.
         if frames.decoder().bytes_this_turn >= TURN_BYTES {
             frames.decoder_mut().bytes_this_turn = 0;
-            peers.hub.next_turn().await;
+            peers.inbox.next_turn().await;
         }
     }
     Ok(())

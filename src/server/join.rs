@@ -22,8 +22,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::address;
 use super::dial::dial;
+use crate::address;
 use crate::client::{Client, Error};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, LinkClass};

@@ -133,7 +133,7 @@ impl Link {
     fn dropped(&self, state: &mut State) {
         if state.overflow == Overflow::No {
             state.overflow = Overflow::Reported;
-            self.peers.hub.submit(Input::LinkLost(self.to));
+            self.peers.inbox.submit(Input::LinkLost(self.to));
         } else {
             state.overflow = Overflow::DroppedMore;
         }
@@ -177,7 +177,7 @@ impl Link {
     fn note_flushed(&self, state: &mut State) {
         self.idle.notify_one();
         if state.overflow == Overflow::DroppedMore {
-            self.peers.hub.submit(Input::LinkLost(self.to));
+            self.peers.inbox.submit(Input::LinkLost(self.to));
         }
         state.overflow = Overflow::No;
     }
@@ -297,7 +297,7 @@ impl Link {
         *state = State::new(state.closing);
         self.idle.notify_one();
         if !state.closing {
-            self.peers.hub.submit(Input::LinkLost(self.to));
+            self.peers.inbox.submit(Input::LinkLost(self.to));
         }
         state.closing
     }

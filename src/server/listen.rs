@@ -2,22 +2,19 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
-use std::time::Duration;
 
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
-use super::{StartError, address};
+use super::StartError;
+use crate::address;
+use crate::frontend::ACCEPT_RETRY_DELAY;
 
 /// Number of connections that the system may queue until they are accepted, unless its own limit is
 /// lower. With the usual 128, some of a thousand clients that start together would wait a second
 /// before they try again.
 const BACKLOG: i32 = 4096;
-
-/// Pause after a connection could not be accepted, usually because the process has no file
-/// descriptor left.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// File descriptors that clients leave for the journal, snapshots and other nodes.
 const RESERVED_DESCRIPTORS: u64 = 512;
@@ -91,7 +88,7 @@ pub fn fill_in_port(address: &str, listeners: &[StdListener]) -> io::Result<Stri
     }
 }
 
-/// Accepts connections and passes them to `serve`, until the task is aborted.
+/// Accepts other nodes and passes them to `serve`, until the task is aborted.
 pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, SocketAddr)) {
     loop {
         match listener.accept().await {
@@ -108,6 +105,7 @@ pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, Sock
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
+    use std::time::Duration;
 
     use super::*;
 

@@ -1,46 +1,48 @@
-//! The server: everything that uses sockets, threads and clocks.
+//! The server: the event loop, threads, clocks, files, and the links to other nodes.
 //!
 //! Begin here to see how a node runs. The server decides nothing about data: it hands requests and
 //! messages to the [`router`](crate::router) and carries out what the replica asks for.
 //!
 //! # Threads
 //!
-//! One thread runs the event loop. It owns the replica *and* all connections, so a request needs
-//! no lock and no switch between threads. Three more threads do work that would block it: one
-//! writes and fsyncs the journal ([`disk`]), one reads and writes snapshot files ([`snapshots`]),
-//! and one frees the disk space of deleted files ([`discard`]).
+//! One thread runs the event loop. It owns the replica *and* the [`frontend`](crate::frontend),
+//! which serves the clients, so a request needs no lock and no switch between threads. The links
+//! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
+//! it: one writes and fsyncs the journal ([`disk`]), one reads and writes snapshot files
+//! ([`snapshots`]), and one frees the disk space of deleted files ([`discard`]).
 //!
 //! # The event loop
 //!
 //! ```text
-//!  client connections --requests--> inbox --+
-//!  other nodes --------messages------------>+--> turn --> replies, messages to other nodes
+//!  front end ----------requests-------------+
+//!  other nodes --------messages--> inbox -->+--> turn --> replies, messages to other nodes
 //!  disk threads -------reports------------->+        \--> jobs for the disk threads
 //!  timer ---------------------------------->+
 //! ```
 //!
 //! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
 //! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
-//! returns: it queues jobs for the disk threads, sends messages to other nodes, and writes replies
-//! to clients.
+//! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
+//! to the front end.
 //!
-//! A turn begins only when every task that was ready has run. So all requests that had arrived by
-//! then share one append to the log, one write and one fsync.
+//! Before a turn, the front end reads all sockets that are ready. So all requests that had arrived
+//! by then share one append to the log, one write and one fsync.
 //!
 //! # The way of a request
 //!
-//! 1. [`listen`] accepts the client, and the [`hub`] starts a task for its [`connection`].
-//! 2. The task reads from the socket. The codec of the client's protocol decodes a
-//!    [`Request`](crate::request::Request).
+//! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
+//!    loop lets the front end run.
+//! 2. `frontend/connection.rs` reads from the socket. In `frontend/pipeline.rs`, the codec of the
+//!    client's protocol decodes a [`Request`].
 //! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
-//!    answers a read at once. Any other request goes to the inbox of the hub, with a ticket: the
-//!    numbers of the connection and of the request.
+//!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
+//!    ticket: the numbers of the connection and of the request.
 //! 4. The next turn gives the request to the replica. A follower forwards it to the leader. The
 //!    leader appends a write to its log, and sends it to the disk thread and to the followers.
 //! 5. The disk thread and the followers report that they have fsynced the entry. Once a majority
 //!    has, a later turn applies the entry and returns the reply with the ticket.
-//! 6. The hub finds the connection by the ticket. The connection encodes the reply and writes it to
-//!    the socket, still within that turn.
+//! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
+//!    socket, still within that turn.
 //!
 //! # Files
 //!
@@ -48,48 +50,38 @@
 //! |---|---|
 //! | [`config`] | turns flags and environment variables into settings |
 //! | [`start`] | opens the data directory and builds the replica |
-//! | [`listen`] | listens on the addresses for clients and nodes, and accepts connections |
-//! | [`hub`] | connects the event loop with the client connections |
-//! | [`connection`], [`cost`] | serves one client, and estimates the work that a request causes |
-//! | [`client_registry`] | lists the clients and counts requests, for INFO, CLIENT LIST and SLOWLOG |
-//! | [`pause`] | implements CLIENT PAUSE |
+//! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
+//! | [`inbox`] | queues the messages of other nodes for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | [`incoming`] | receives what other nodes send |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`journal`], [`disk`] | hand the journal to its thread, as soon as the node has a cluster |
 //! | [`snapshots`], [`discard`] | run the threads for snapshot files and for deleted files |
-//! | [`address`] | completes addresses whose host or port is left open |
-//! | [`metrics`], [`turn_timer`] | measure requests, the disk and turns, for `/metrics` |
+//! | [`turn_timer`] | warns about long turns |
 //! | [`memory`] | returns unused memory to the system |
 //! | [`os`] | contains every call that differs between systems |
 //!
 #![doc = include_str!("../docs/operations.md")]
 
-pub mod address;
-pub mod client_registry;
 pub mod config;
-pub mod connection;
-pub mod cost;
 pub mod dial;
 pub mod discard;
 pub mod disk;
-pub mod hub;
+pub mod inbox;
 pub mod incoming;
 pub mod join;
 pub mod journal;
 pub mod links;
 pub mod listen;
 pub mod memory;
-pub mod metrics;
 pub mod os;
-pub mod pause;
 pub mod peers;
 pub mod snapshots;
 pub mod start;
 pub mod turn_timer;
 
 use std::cell::RefCell;
-use std::future::ready;
+use std::future::{poll_fn, ready};
 use std::io;
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
@@ -97,22 +89,26 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-use tokio::task::{JoinHandle, LocalSet, spawn_local, yield_now};
+use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
 pub use config::{Flags, ServerConfig};
 
-use crate::group::{Effects, Input};
-use crate::protocol;
+use crate::address;
+use crate::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
+use crate::group::{Effects, Input, ReadPermit};
 use crate::raft::{ClusterId, Index};
+use crate::request::{Expected, Reply, Request};
 use crate::router::Router;
 use crate::storage::JournalJob;
 use crate::wal::WalError;
-use config::{ClientLimits, PeerLimits};
+use config::PeerLimits;
 use disk::Report;
-use hub::Hub;
+use inbox::Inbox;
 use join::{Joiner, MembershipStatus};
 use journal::Journal;
 use peers::{ForeignClaim, Peers};
@@ -227,25 +223,50 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     result
 }
 
-/// Makes sure that the alarm rings after `wait` at the latest. It may ring earlier, which costs one
-/// turn. Setting it costs two system calls, and most turns only move their deadline to a later
-/// time. So the alarm is not moved to a later time before it has rung.
-fn set_alarm(alarm: &mut Pin<Box<Sleep>>, wait: Duration) {
-    let at = Instant::now() + wait;
+/// Makes sure that the alarm rings by `at`. It may ring earlier, which costs one turn. Setting it
+/// costs two system calls, and most turns only move their deadline to a later time. So the alarm is
+/// not moved to a later time before it has rung.
+fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
     if alarm.is_elapsed() || at < alarm.deadline() {
         alarm.as_mut().reset(at);
+    }
+}
+
+/// The front end runs on the thread of the replica, so it can read the data between two turns.
+impl Host for Router {
+    fn now(&self) -> std::time::Instant {
+        std::time::Instant::now()
+    }
+
+    fn seed(&self) -> u64 {
+        os::random_u128() as u64
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        os::resident_bytes().unwrap_or(0)
+    }
+
+    fn read(&mut self, permit: &mut ReadPermit, id: u64, request: &Request) -> Option<Reply> {
+        self.try_serve_read(permit, id, request, os::now)
+    }
+
+    fn prefetch(&self, keys: &Expected) {
+        self.group().fsm().prefetch(keys);
     }
 }
 
 struct EventLoop {
     name: String,
     router: Rc<RefCell<Router>>,
-    hub: Rc<Hub>,
+    inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     reports: UnboundedReceiver<Report>,
-    /// The tasks that accept clients.
-    accepting: Vec<JoinHandle<()>>,
+    frontend: Frontend,
+    /// The descriptor that becomes readable when a socket of the front end is ready.
+    client_events: AsyncFd<mio::Registry>,
+    /// The queue to the front end, which receives it at the end of each turn.
+    outputs: Vec<Output>,
     removed: bool,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
@@ -265,37 +286,34 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let (reports_in, reports) = unbounded_channel();
         let limits = ClientLimits { connections: config.max_connections, ..Default::default() };
-        let hub = Rc::new(Hub::new(limits, protocol::Limits::default(), config.memory));
-        let sync_duration = hub.registry.metrics.sync.clone();
+        let sockets = TcpSockets::new(clients)?;
+        let descriptor = sockets.descriptor()?;
+        // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
+        let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
+        let port = address::port_of(&config.advertise);
+        let frontend = Frontend::new(sockets, limits, port, config.memory);
+        let sync_duration = frontend.metrics().sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports_in, sync_duration));
         if let Some(wal) = started.journal {
             journal.start(wal)?;
         }
-        hub.registry.node_info.borrow_mut().port = address::port_of(&config.advertise);
+        let router = Rc::new(RefCell::new(Router::new(started.group)));
+        let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
         let peers = Rc::new(Peers::new(
             started.own,
             config.peer_advertise.clone(),
             PeerLimits::default(),
-            Rc::clone(&hub),
+            Rc::clone(&inbox),
             Rc::clone(&journal),
+            move |node| {
+                Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
+            },
         ));
-        let mut accepting = Vec::new();
-        // All clients together are one task of the outer set. Otherwise a message from another
-        // node would wait behind thousands of clients that are ready at the same time.
-        let set = LocalSet::new();
-        set.spawn_local(Rc::clone(&hub).flush_scheduled());
-        for listener in clients {
-            let (listener, hub) = (TcpListener::from_std(listener)?, Rc::clone(&hub));
-            let accept = listen::accept(listener, move |stream, _| hub.accept(stream));
-            accepting.push(set.spawn_local(accept));
-        }
-        spawn_local(set);
         for listener in nodes {
             spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
         }
         let (clients, nodes) = (config.listen.join(", "), config.peer_listen.join(", "));
         log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
-        let router = Rc::new(RefCell::new(Router::new(started.group)));
         let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
         let shared_router = Rc::clone(&router);
         let joiner = Joiner {
@@ -307,16 +325,17 @@ impl EventLoop {
             }),
         };
         spawn_local(joiner.run());
-        hub.set_router(Rc::clone(&router));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             name: config.name.clone(),
             router,
-            hub,
+            inbox,
             peers,
             journal,
             reports,
-            accepting,
+            frontend,
+            client_events: watched.map_err(io::Error::from)?,
+            outputs: Vec::new(),
             removed: false,
             pinned: None,
             turn_timer: TurnTimer::default(),
@@ -328,38 +347,54 @@ impl EventLoop {
         // This is a task of its own, so that not every turn has to check for signals.
         let mut stop = spawn_local(os::stop_signal());
         let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
+        let mut begun = Instant::now();
         loop {
-            let begun = Instant::now();
             let effects = self.turn()?;
             // A connection closes only after its client has received all replies.
-            let is_done = effects.drained && self.hub.connection_count() == 0;
+            let is_done = effects.drained && self.frontend.connection_count() == 0;
             if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
                 break;
             }
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
-            set_alarm(&mut alarm, wait.min(STOP_TIMEOUT));
-            if wait.is_zero() || self.hub.has_work() || !self.reports.is_empty() {
-                // The next turn follows at once, so this lets the tasks of clients and nodes run
-                // first. Otherwise they run while the event loop waits.
+            let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
+            let is_busy = wait.is_zero() || self.frontend.needs_turn();
+            if is_busy || self.inbox.needs_turn() || !self.reports.is_empty() {
+                // The next turn follows at once, so this lets tokio look at the sockets and run the
+                // links first. Otherwise that happens while the event loop waits.
                 yield_now().await;
             }
             let ended = Instant::now();
-            self.hub.registry.note_event("event-loop", ended - begun);
+            self.outputs.push(Output::TurnTook(ended - begun));
             self.turn_timer.note(ended, ended - begun);
-            self.hub.registry.metrics.longest_turn.set(self.turn_timer.longest);
-            tokio::select! {
-                biased;
-                // The signal comes first, so that it is noticed however much work there is.
-                result = &mut stop, if self.stop_by.is_none() => {
-                    result.expect("the task is never cancelled")?;
-                    log::info!("{}: stopping", self.name);
-                    self.stop();
+            begun = loop {
+                let round_at = self.frontend.wake_at().map_or(turn_at, Instant::from_std);
+                set_alarm(&mut alarm, turn_at.min(round_at));
+                tokio::select! {
+                    biased;
+                    // The signal comes first, so that it is noticed however much work there is.
+                    result = &mut stop, if self.stop_by.is_none() => {
+                        result.expect("the task is never cancelled")?;
+                        log::info!("{}: stopping", self.name);
+                        self.stop();
+                    }
+                    // Clients can't starve the other branches, because the descriptor becomes ready
+                    // again only after this task has waited or yielded.
+                    events = poll_fn(|cx| self.client_events.poll_read_ready(cx)) => {
+                        events?.clear_ready();
+                        let begun = Instant::now();
+                        self.frontend.poll(&mut *self.router.borrow_mut())?;
+                        if self.frontend.needs_turn() || begun >= turn_at {
+                            break begun;
+                        }
+                        continue;
+                    }
+                    () = ready(()), if is_busy => {}
+                    () = self.inbox.turn_requested() => {}
+                    Some(report) = self.reports.recv() => self.inbox.submit(report?),
+                    () = &mut alarm => {}
                 }
-                () = ready(()), if wait.is_zero() => {}
-                () = self.hub.turn_requested() => {}
-                Some(report) = self.reports.recv() => self.hub.enqueue(report?),
-                () = &mut alarm => {}
-            }
+                break Instant::now();
+            };
         }
         self.peers.close(CLOSE_TIMEOUT).await;
         self.journal.close();
@@ -369,36 +404,28 @@ impl EventLoop {
     /// Accepts no more clients, and ends the event loop once all requests are answered.
     fn stop(&mut self) {
         // Connections of other nodes stay open, because one of them has to take over leadership.
-        self.accepting.iter().for_each(JoinHandle::abort);
-        self.hub.stop_reading();
-        self.hub.submit(Input::Stop);
+        self.outputs.push(Output::Close);
+        self.inbox.submit(Input::Stop);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
     /// Passes all inputs to the replica and carries out its effects.
     fn turn(&mut self) -> Result<Effects, StartError> {
         while let Ok(report) = self.reports.try_recv() {
-            self.hub.enqueue(report?);
+            self.inbox.submit(report?);
         }
         if let Some(claim) = self.peers.claim.take() {
             self.handle_claim(claim)?;
         }
-        self.hub.begin_turn();
-        // A new memory limit comes first, so that it applies to all requests that arrived after it.
-        let memory = self.hub.registry.new_memory_limit.take().map(Input::MemoryLimit);
         let (begun, applied) = (Instant::now(), self.applied());
-        let mut inbox = self.hub.open_inbox();
-        let arrived = memory.into_iter().chain(inbox.drain(..));
+        let mut inbox = self.inbox.open();
+        let arrived = self.frontend.take_inputs().chain(inbox.drain(..));
         let mut effects = self.router.borrow_mut().turn(arrived, os::now);
         drop(inbox);
-        let metrics = &self.hub.registry.metrics;
         if self.applied() > applied {
-            metrics.apply.observe(begun.elapsed().as_secs_f64());
+            self.outputs.push(Output::ApplyTook(begun.elapsed()));
         }
-        if let Some(took) = effects.slowest_commit {
-            metrics.commit.observe(took.as_secs_f64());
-            self.hub.registry.note_event("commit", took);
-        }
+        self.outputs.extend(effects.slowest_commit.map(Output::CommitTook));
         if let Some(write) = effects.write.take() {
             self.journal.submit(JournalJob::Write(write));
         }
@@ -419,9 +446,11 @@ impl EventLoop {
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
-        self.hub.registry.counts.set(self.router.borrow().counts());
-        self.hub.deliver(std::mem::take(&mut effects.replies));
         self.check_membership(effects.removed);
+        let mut router = self.router.borrow_mut();
+        self.outputs.push(Output::Counts(router.counts()));
+        self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
+        self.frontend.deliver(self.outputs.drain(..), &mut *router);
         Ok(effects)
     }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rand::TryRng;
 use rand::rngs::SysRng;
 use socket2::SockRef;
-use tokio::net::TcpStream;
 
 use super::discard::discard;
 use crate::group::Now;
@@ -39,22 +38,6 @@ fn boot_time() -> Time {
     static START: OnceLock<Instant> = OnceLock::new();
     let elapsed = START.get_or_init(Instant::now).elapsed();
     Time::from_micros(1 + u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
-}
-
-/// Whether the other side has closed a connection, even if data that it sent before is still
-/// unread.
-#[cfg(target_os = "linux")]
-pub fn has_hung_up(stream: &TcpStream) -> bool {
-    use rustix::event::{PollFd, PollFlags, Timespec, poll};
-    let mut fds = [PollFd::new(stream, PollFlags::RDHUP)];
-    let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut fds, Some(&at_once)).is_ok_and(|ready| ready > 0)
-}
-
-/// These systems report it only when the connection is read or written.
-#[cfg(not(target_os = "linux"))]
-pub fn has_hung_up(_stream: &TcpStream) -> bool {
-    false
 }
 
 /// Returns random bits for identities and seeds.

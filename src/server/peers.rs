@@ -29,12 +29,12 @@ use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::address;
 use super::config::PeerLimits;
 use super::dial::dial;
-use super::hub::Hub;
+use super::inbox::Inbox;
 use super::journal::Journal;
 use super::links::Link;
+use crate::address;
 use crate::format::Program;
 use crate::group::{Input, Peer, PeerMessage, Probe};
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
@@ -73,11 +73,13 @@ pub struct Peers {
     /// Limits for the connections between nodes.
     pub limits: PeerLimits,
     /// Receives the messages of other nodes.
-    pub hub: Rc<Hub>,
+    pub inbox: Rc<Inbox>,
     /// Describes this node to the others.
     own: RefCell<Peer>,
     own_peer_address: String,
     journal: Rc<Journal>,
+    /// Returns the name of a member, if the log knows it.
+    member_name: Box<dyn Fn(NodeId) -> Option<String>>,
     peer_addresses: RefCell<BTreeMap<NodeId, String>>,
     /// Names and addresses that nodes have announced when they connected to this one.
     announced: RefCell<BTreeMap<NodeId, Announcement>>,
@@ -100,15 +102,17 @@ impl Peers {
         own: Peer,
         own_peer_address: String,
         limits: PeerLimits,
-        hub: Rc<Hub>,
+        inbox: Rc<Inbox>,
         journal: Rc<Journal>,
+        member_name: impl Fn(NodeId) -> Option<String> + 'static,
     ) -> Self {
         Self {
             limits,
-            hub,
+            inbox,
             own: RefCell::new(own),
             own_peer_address,
             journal,
+            member_name: Box::new(member_name),
             peer_addresses: RefCell::default(),
             announced: RefCell::default(),
             probed_addresses: RefCell::default(),
@@ -156,7 +160,7 @@ impl Peers {
                     self.own.borrow().name,
                     self.describe(to)
                 );
-                self.hub.submit(Input::LinkLost(to));
+                self.inbox.submit(Input::LinkLost(to));
                 continue;
             };
             link.send(&message);
@@ -185,7 +189,7 @@ impl Peers {
     /// breaks are escaped, because a forged name could otherwise add lines to the log.
     pub fn describe(&self, node: NodeId) -> String {
         let announced = self.announced.borrow().get(&node).map(|node| node.name.clone());
-        match announced.or_else(|| self.hub.member_name(node)) {
+        match announced.or_else(|| (self.member_name)(node)) {
             Some(name) => name.escape_debug().to_string(),
             None => match self.address_of(node) {
                 Some(address) => format!("the former member at {}", address.escape_debug()),
@@ -259,7 +263,7 @@ impl Peers {
                 probe.address
             )),
         };
-        self.hub.submit(Input::Probed { id: probe.id, found });
+        self.inbox.submit(Input::Probed { id: probe.id, found });
     }
 
     async fn probe_address(&self, address: &str) -> Result<Peer, String> {
@@ -286,7 +290,7 @@ impl Peers {
             && cluster != ours
         {
             self.claim.replace(Some(ForeignClaim { by: hello.sender.name.clone(), cluster }));
-            self.hub.request_turn();
+            self.inbox.request_turn();
         }
     }
 
@@ -317,7 +321,7 @@ impl Peers {
                 member.escape_debug()
             );
             self.own.borrow_mut().cluster = Some(cluster);
-            self.hub.submit(Input::JoinedCluster(cluster));
+            self.inbox.submit(Input::JoinedCluster(cluster));
         }
         has_joined
     }
@@ -348,7 +352,7 @@ impl Peers {
                 .insert(from, Announcement { name: hello.sender.name.clone(), address, program });
         }
         drop(announced);
-        self.hub.submit(Input::PeerConnected(from, hello.sender.program.clone()));
+        self.inbox.submit(Input::PeerConnected(from, hello.sender.program.clone()));
         self.update_links();
         close_requested
     }
@@ -361,7 +365,7 @@ impl Peers {
         incoming.retain(|_, current| !Rc::ptr_eq(current, close_requested));
         if !incoming.keys().any(|(node, _)| *node == from) {
             self.announced.borrow_mut().remove(&from);
-            self.hub.submit(Input::PeerDisconnected(from));
+            self.inbox.submit(Input::PeerDisconnected(from));
         }
     }
 

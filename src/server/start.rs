@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::config::ServerConfig;
 use super::journal::Unjoined;
-use super::{StartError, address, os};
+use super::{StartError, os};
+use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::group::SnapshotInfo;

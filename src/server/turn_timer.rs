@@ -17,7 +17,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct TurnTimer {
     /// The longest turn since the start of the process.
-    pub longest: Duration,
+    longest: Duration,
     /// The longest turn since the last warning, and how many turns took too long since then.
     unreported: Option<(Duration, u64)>,
     reported_at: Option<Instant>,

@@ -1,15 +1,17 @@
 //! The metrics that monitoring systems read at `/metrics`, in the text format of OpenMetrics.
 //!
-//! Requests are counted in plain integers, because only the event loop's thread counts them.
-//! Durations are recorded in histograms, which the disk thread can use, too. Names, help texts and
+//! Requests and their durations are counted in plain integers, because only the front end counts
+//! them. The disk thread records its durations in a histogram with a lock. Names, help texts and
 //! the state of the node are added when the metrics are read.
 
-use std::cell::{Cell, RefCell};
-use std::time::Duration;
+use std::fmt;
+use std::time::{Duration, Instant};
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use prometheus_client::encoding::text::encode;
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
@@ -23,49 +25,75 @@ use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeInfo;
 use crate::request::{ErrorKind, RoleName, Status};
 
-type Counters<K> = RefCell<HashMap<K, u64, FixedState>>;
-
-type Label = [(&'static str, &'static str); 1];
+type Counters<K> = HashMap<K, u64, FixedState>;
 
 type Labels = Vec<(&'static str, String)>;
 
 /// Counts and durations since the start of the process.
 pub struct Metrics {
+    /// The time at which counting began.
+    pub started_at: Instant,
     requests: Counters<(Protocol, &'static str)>,
+    /// The last kind of request, and how many in a row aren't in `requests` yet. Most often the
+    /// next request is of the same kind, which saves a lookup.
+    streak: ((Protocol, &'static str), u64),
     refused: Counters<ErrorKind>,
-    request_durations: Family<Label, Histogram, fn() -> Histogram>,
-    /// The same histograms, for access without a lookup.
-    request_duration: [(Protocol, Histogram); 4],
+    request_durations: RequestDurations,
     /// Time from the proposal of an entry to its application, for the slowest entry of each turn.
     pub commit: Histogram,
     /// Time that the replica took for each turn in which it applied entries.
     pub apply: Histogram,
     /// Duration of the longest turn of the event loop.
-    pub longest_turn: Cell<Duration>,
+    pub longest_turn: Duration,
     /// Time to write and fsync a batch of the journal. The disk thread records it.
     pub sync: Histogram,
 }
 
-/// A histogram from 16 microseconds to 8 seconds.
+/// The upper bound of the first bucket of a histogram. Each further bucket doubles it.
+const FIRST_BUCKET: Duration = Duration::from_micros(16);
+
+/// Number of buckets with an upper bound. The last bound is 8 seconds.
+const BUCKETS: usize = 20;
+
+fn bucket_bounds() -> impl Iterator<Item = f64> {
+    exponential_buckets(FIRST_BUCKET.as_secs_f64(), 2.0, BUCKETS as u16)
+}
+
 fn latencies() -> Histogram {
-    Histogram::new(exponential_buckets(16e-6, 2.0, 20))
+    Histogram::new(bucket_bounds())
+}
+
+/// A histogram without a lock for each protocol: the sum, and the count of each bucket.
+#[derive(Debug, Clone, Default)]
+struct RequestDurations([(Duration, [u64; BUCKETS + 1]); Protocol::ALL.len()]);
+
+impl EncodeMetric for RequestDurations {
+    fn encode(&self, mut encoder: MetricEncoder) -> fmt::Result {
+        Protocol::ALL.into_iter().try_for_each(|protocol| {
+            let (sum, counts) = self.0[protocol as usize];
+            let buckets: Vec<_> = bucket_bounds().chain([f64::INFINITY]).zip(counts).collect();
+            let (label, count) = ([("protocol", protocol.name())], counts.iter().sum());
+            let mut encoder = encoder.encode_family(&label)?;
+            encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), count, &buckets, None)
+        })
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        let request_durations = Family::new_with_constructor(latencies as fn() -> Histogram);
-        let request_duration = Protocol::ALL.map(|protocol| {
-            let label = [("protocol", protocol.name())];
-            (protocol, request_durations.get_or_create(&label).clone())
-        });
         Self {
-            requests: RefCell::default(),
-            refused: RefCell::default(),
-            request_durations,
-            request_duration,
+            started_at: Instant::now(),
+            requests: Counters::default(),
+            streak: ((Protocol::Text, ""), 0),
+            refused: Counters::default(),
+            request_durations: RequestDurations::default(),
             commit: latencies(),
             apply: latencies(),
-            longest_turn: Cell::default(),
+            longest_turn: Duration::ZERO,
             sync: latencies(),
         }
     }
@@ -73,21 +101,25 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a request. The names are constants of this program, so their number is bounded.
-    pub fn count_request(&self, protocol: Protocol, command: &'static str) {
-        *self.requests.borrow_mut().entry((protocol, command)).or_default() += 1;
+    pub fn count_request(&mut self, protocol: Protocol, command: &'static str) {
+        if self.streak.0 != (protocol, command) {
+            let (kind, count) = std::mem::replace(&mut self.streak, ((protocol, command), 0));
+            *self.requests.entry(kind).or_default() += count;
+        }
+        self.streak.1 += 1;
     }
 
     /// Counts a refused request.
-    pub fn count_refused(&self, kind: ErrorKind) {
-        *self.refused.borrow_mut().entry(kind).or_default() += 1;
+    pub fn count_refused(&mut self, kind: ErrorKind) {
+        *self.refused.entry(kind).or_default() += 1;
     }
 
     /// Records how long a request took.
-    pub fn note_reply(&self, protocol: Protocol, took: Duration) {
-        let histogram = self.request_duration.iter().find(|(known, _)| *known == protocol);
-        if let Some((_, histogram)) = histogram {
-            histogram.observe(took.as_secs_f64());
-        }
+    pub fn note_reply(&mut self, protocol: Protocol, took: Duration) {
+        let (sum, counts) = &mut self.request_durations.0[protocol as usize];
+        let multiple = (took.as_nanos() as u64).div_ceil(FIRST_BUCKET.as_nanos() as u64);
+        counts[BUCKETS.min(multiple.next_power_of_two().ilog2() as usize)] += 1;
+        *sum += took;
     }
 
     /// Returns all metrics, including the state of the node.
@@ -105,14 +137,15 @@ impl Metrics {
 
     fn register_requests(&self, registry: &mut Registry) {
         let requests = Family::<Labels, Counter>::default();
-        for (&(protocol, command), &count) in self.requests.borrow().iter() {
+        let counts = self.requests.clone().into_iter().chain([self.streak]);
+        for ((protocol, command), count) in counts.filter(|&(_, count)| count > 0) {
             let labels =
                 vec![("protocol", protocol.name().to_owned()), ("command", command.to_owned())];
             requests.get_or_create(&labels).inc_by(count);
         }
         registry.register("requests", "Requests received", requests);
         let refused = Family::<Labels, Counter>::default();
-        for (&kind, &count) in self.refused.borrow().iter() {
+        for (&kind, &count) in &self.refused {
             refused.get_or_create(&vec![("reason", kind.name().to_owned())]).inc_by(count);
         }
         registry.register(
@@ -120,7 +153,8 @@ impl Metrics {
             "Requests that failed, by reason; those with the reason unknown may have taken effect",
             refused,
         );
-        let entries = "Time from the proposal of an entry on this node until it is applied, for the slowest entry of each turn";
+        let entries = "Time from the proposal of an entry on this node until it is applied, for \
+                       the slowest entry of each turn";
         let turns = "Time that the replica took for each turn in which it applied entries";
         let syncs = "Time to write and fsync a batch of the journal";
         for (name, help, histogram) in [
@@ -135,7 +169,7 @@ impl Metrics {
         let durations = self.request_durations.clone();
         registry.register_with_unit("request_duration", reads, Unit::Seconds, durations);
         let help = "Duration of the longest turn of the event loop since the start";
-        seconds(registry, "longest_turn", help, self.longest_turn.get().as_secs_f64());
+        seconds(registry, "longest_turn", help, self.longest_turn.as_secs_f64());
     }
 }
 
@@ -248,9 +282,29 @@ mod tests {
     }
 
     #[test]
+    fn request_durations_fall_into_the_same_buckets_as_other_durations() {
+        let mut metrics = Metrics::default();
+        for ns in [0, 1, 16_000, 16_001, 32_000, 48_000, 64_001, 8_000_000_000, 99_000_000_000] {
+            metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
+            metrics.sync.observe(Duration::from_nanos(ns).as_secs_f64());
+        }
+        let text = metrics.text(&Status::default(), &NodeInfo::default(), &Counts::default());
+        let expected: Vec<_> =
+            text.lines().filter(|line| line.contains("sync_duration_seconds_bucket")).collect();
+        assert_eq!(expected.len(), BUCKETS + 1);
+        assert!(expected[0].contains("le=\"0.000016\""), "{expected:?}");
+        for line in expected {
+            let line = line.replace("sync", "request").replace('}', ",protocol=\"text\"}");
+            assert!(text.lines().any(|found| found == line), "no {line:?} in\n{text}");
+        }
+    }
+
+    #[test]
     fn metrics_contain_all_counts() {
-        let metrics = Metrics::default();
-        (0..3).for_each(|_| metrics.count_request(Protocol::Resp, "get"));
+        let mut metrics = Metrics::default();
+        for command in ["get", "set", "get", "get"] {
+            metrics.count_request(Protocol::Resp, command);
+        }
         metrics.count_refused(ErrorKind::OutOfMemory);
         metrics.note_reply(Protocol::Http, Duration::from_millis(5));
         metrics.sync.observe(0.001);

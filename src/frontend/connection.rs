@@ -1,0 +1,248 @@
+//! A client connection: moves bytes between a socket and a [`Pipeline`], and decides when to close.
+//!
+//! All memory is bounded. A connection is not read while it has too many unanswered requests or
+//! unread replies. It is closed if its replies exceed a higher limit, or if it grows while the
+//! buffers of all connections together exceed theirs.
+//!
+//! A client that is sent an error may still be sending. If the node closed the socket while bytes
+//! are unread, the connection would be reset, and the client's system could drop a reply that the
+//! client hasn't read yet. So after the last reply the connection *lingers*: it closes only its
+//! sending side, and for a while it reads and discards what the client still sends.
+
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BytesMut};
+
+use super::context::Context;
+use super::pipeline::{BUFFER_BYTES, Pipeline};
+use super::sockets::{Readiness, Socket, unless_blocked};
+
+/// Bytes that are read from one client, or written to it, before the next client is served.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
+/// much again, if it looks for a reply only after it has sent a file that is too large.
+const MAX_DISCARDED_BYTES: usize = 64 << 20;
+
+/// Maximum time from the first byte of a client until it is clear which protocol it speaks. A
+/// client that sends nothing has no such limit.
+pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time that a client may neither send nor close after it was sent its last reply. A
+/// stopping node also closes a connection whose client reads no reply for this long.
+pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum time that a stalled request, such as WAIT, keeps its connection after the client has
+/// closed its sending side. The node can't tell whether such a client still waits or is gone.
+pub const HANG_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connection of one client.
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    ready: Readiness,
+    /// The requests and replies.
+    pub pipeline: Pipeline,
+    /// Whether the connection has to be closed now.
+    pub has_ended: bool,
+    /// Whether the connection is in the queue of those that have more to do.
+    pub is_deferred: bool,
+    /// The time of the connection's entry in the list of timers.
+    pub timer: Option<Instant>,
+    /// This connection's share of the bytes that are counted for all connections.
+    pub buffered_bytes: usize,
+    /// Whether the last byte has been read that the client will send, or that is discarded.
+    is_input_over: bool,
+    /// The time until which the connection lingers, and the bytes that it has discarded.
+    lingering: Option<(Instant, usize)>,
+    waits: Waits,
+}
+
+/// The times since which a connection has been waiting. `None` if it doesn't wait.
+#[derive(Default)]
+struct Waits {
+    /// For the rest of a request, or for any byte while it lingers.
+    input: Option<Instant>,
+    /// For the client to read its replies. Each write resets it.
+    output: Option<Instant>,
+    /// For a stalled request of a client that has hung up.
+    stalled: Option<Instant>,
+}
+
+impl Connection {
+    /// Creates a connection that was just accepted.
+    pub fn new(socket: Box<dyn Socket>) -> Self {
+        Self {
+            socket,
+            ready: Readiness::default(),
+            pipeline: Pipeline::default(),
+            has_ended: false,
+            is_deferred: false,
+            timer: None,
+            buffered_bytes: 0,
+            is_input_over: false,
+            lingering: None,
+            waits: Waits::default(),
+        }
+    }
+
+    /// Remembers that the socket has become ready.
+    pub fn note_readiness(&mut self, new: Readiness) {
+        self.ready.has_failed |= new.has_failed;
+        self.ready.has_hung_up |= new.has_hung_up || new.has_failed;
+        self.ready.is_readable |= new.is_readable || self.ready.has_hung_up;
+        self.ready.is_writable |= new.is_writable || new.has_failed;
+    }
+
+    /// The first half of a round: continues with what had to wait, then reads and decodes.
+    pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
+        self.pipeline.is_closing |= cx.common.is_stopping;
+        self.write(cx)?;
+        // Requests in the buffer come first. Otherwise a read could find the end of the input and
+        // close the connection before they are executed.
+        self.decode(cx);
+        if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
+            self.read(cx)?;
+        }
+        Ok(())
+    }
+
+    /// The second half of a round: writes, and checks the limits. Returns the time at which the
+    /// connection needs another round even if nothing happens.
+    pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
+        self.write(cx)?;
+        let delayed_until = self.pipeline.release_delayed(cx);
+        if self.pipeline.is_finished() {
+            self.has_ended = self.is_input_over || cx.common.is_stopping;
+            if !self.has_ended && self.lingering.is_none() {
+                // This frees the buffers and the codec.
+                (self.pipeline, self.waits) = Default::default();
+                self.pipeline.is_closing = true;
+                self.lingering = Some((cx.now + cx.common.limits.partial_request_timeout, 0));
+                self.socket.close_sending_side()?;
+            }
+        }
+        self.count_buffers(cx);
+        if self.ready.has_failed && !self.has_work(cx) {
+            return Err(ErrorKind::ConnectionReset.into());
+        }
+        match self.deadline(cx) {
+            Some(deadline) if deadline <= cx.now => Err(ErrorKind::TimedOut.into()),
+            deadline => Ok(earlier(deadline, delayed_until)),
+        }
+    }
+
+    /// Whether another round would make progress, given a budget.
+    pub fn has_work(&self, cx: &Context) -> bool {
+        (self.ready.is_writable && self.pipeline.has_unsent())
+            || ((self.ready.is_readable || self.pipeline.has_requests) && self.wants_input(cx))
+    }
+
+    fn wants_input(&self, cx: &Context) -> bool {
+        self.lingering.is_some() || self.pipeline.has_room(&cx.common.limits)
+    }
+
+    fn read(&mut self, cx: &mut Context) -> io::Result<()> {
+        let input = &mut self.pipeline.input;
+        input.reserve(BUFFER_BYTES);
+        let room = (input.capacity() - input.len()).min(CHUNK_BYTES);
+        let count = unless_blocked(self.socket.receive(input, room))?;
+        // A short read has emptied the socket, but the end of the input takes a read of its own.
+        self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
+        let Some(count) = count else { return Ok(()) };
+        cx.spend(0, count);
+        cx.client().last_active_at = cx.read_clock();
+        if count == 0 {
+            // The client will send no more, but it may still read its replies.
+            (self.is_input_over, self.pipeline.is_closing) = (true, true);
+        } else if let Some((_, discarded_bytes)) = &mut self.lingering {
+            input.clear();
+            *discarded_bytes += count;
+            self.is_input_over = *discarded_bytes >= MAX_DISCARDED_BYTES;
+            self.waits.input = None;
+        } else {
+            self.pipeline.has_requests = true;
+            self.decode(cx);
+        }
+        // Only small replies wait for the second half of the round.
+        if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
+    }
+
+    fn decode(&mut self, cx: &mut Context) {
+        if self.pipeline.has_requests && self.pipeline.decode(cx) {
+            (self.waits.input, self.waits.stalled) = (None, None);
+        }
+    }
+
+    /// Encodes and writes replies, as far as the socket and the budget allow.
+    fn write(&mut self, cx: &mut Context) -> io::Result<()> {
+        if !self.pipeline.has_unsent() || !cx.has_budget() {
+            return Ok(());
+        }
+        self.pipeline.encode(cx);
+        let output = &mut self.pipeline.output;
+        if self.ready.is_writable && !output.is_empty() {
+            let count = unless_blocked(self.socket.send(&output[..output.len().min(CHUNK_BYTES)]))?;
+            self.ready.is_writable = count.is_some();
+            let Some(count) = count else { return Ok(()) };
+            cx.spend(0, count);
+            output.advance(count);
+            self.waits.output = None;
+        }
+        if output.is_empty() && output.capacity() > BUFFER_BYTES {
+            *output = BytesMut::new();
+        }
+        Ok(())
+    }
+
+    /// Updates this connection's share of the bytes in all buffers. Ends the connection if its
+    /// unread replies exceed their limit, or if its share has grown while all buffers together
+    /// exceed theirs.
+    fn count_buffers(&mut self, cx: &mut Context) {
+        let (bytes, limits) = (self.pipeline.buffered_bytes(), &cx.common.limits);
+        let before = std::mem::replace(&mut self.buffered_bytes, bytes);
+        cx.common.buffered_bytes = cx.common.buffered_bytes + bytes - before;
+        let has_grown = bytes > before.max(BUFFER_BYTES);
+        let reason = if has_grown && cx.common.buffered_bytes > limits.buffers_total_bytes {
+            let limit = limits.buffers_total_bytes >> 20;
+            format!("the requests and replies of all clients together exceed {limit} MiB")
+        } else if self.pipeline.unsent_bytes() > limits.output_limit_bytes {
+            let limit = limits.output_limit_bytes >> 20;
+            format!("it has more than {limit} MiB of unread replies; it should send fewer requests")
+        } else {
+            return;
+        };
+        log::warn!("closing the connection of {cx}: {reason}");
+        self.has_ended = true;
+    }
+
+    /// The time at which the connection is closed unless it makes progress.
+    fn deadline(&mut self, cx: &Context) -> Option<Instant> {
+        let (pipeline, limits) = (&self.pipeline, &cx.common.limits);
+        let input_timeout = match (self.lingering, &pipeline.codec) {
+            (Some(_), _) => FAREWELL_TIMEOUT,
+            (None, None) => FIRST_LINE_TIMEOUT,
+            (None, Some(_)) => limits.partial_request_timeout,
+        };
+        let output_timeout =
+            if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
+        let is_partial = !pipeline.input.is_empty() && pipeline.has_room(limits);
+        let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
+        // While the connection waits for a new budget, the client isn't to blame.
+        let is_served = cx.has_budget() || !self.has_work(cx);
+        let mut deadline = self.lingering.map(|(until, _)| until);
+        let mut wait = |since: &mut Option<Instant>, is_waiting: bool, timeout: Duration| {
+            *since = (is_waiting && is_served).then(|| since.unwrap_or(cx.now));
+            deadline = earlier(deadline, since.map(|since| since + timeout));
+        };
+        wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
+        wait(&mut self.waits.output, pipeline.has_unsent(), output_timeout);
+        wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
+        deadline
+    }
+}
+
+/// The earlier of two times, where `None` means never.
+pub fn earlier(a: Option<Instant>, b: Option<Instant>) -> Option<Instant> {
+    a.into_iter().chain(b).min()
+}

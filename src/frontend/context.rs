@@ -1,0 +1,299 @@
+//! The state that all connections of a front end have in common: the budget, the queue of inputs,
+//! the list of clients and the counters. A connection and its codec borrow it as a [`Context`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use super::limits::ClientLimits;
+use super::metrics::Metrics;
+use super::pause::ClientPause;
+use crate::group::{Counts, Input, ReadPermit};
+use crate::protocol::node_context::{ClientDescription, ClientInfo, NodeContext, NodeInfo, Pause};
+use crate::protocol::slow_log::{SlowLog, SlowRequest};
+use crate::protocol::{Decoded, Protocol};
+use crate::request::{Answer, Expected, MemoryLimit, Reply, Request, Status};
+
+/// Reading or writing this many bytes takes about as long as executing one command.
+pub const BYTES_PER_COMMAND: usize = 1 << 10;
+
+/// Listing this many clients (CLIENT LIST) takes about as long as executing one command.
+const CLIENTS_PER_COMMAND: usize = 8;
+
+/// A value for each connection, by its number.
+pub type ByConnection<T> = hashbrown::HashMap<u64, T, foldhash::fast::FixedState>;
+
+/// The services that a front end borrows from the thread on which it runs.
+pub trait Host {
+    /// Reads the clock for timeouts and statistics. Leases don't depend on it.
+    fn now(&self) -> Instant;
+
+    /// Returns a random number, as the seed of a codec.
+    fn seed(&self) -> u64;
+
+    /// The memory that the process occupies in bytes, 0 if unknown.
+    fn resident_bytes(&self) -> u64;
+
+    /// Serves a read of connection `id` without a turn, or returns `None` if it has to wait for
+    /// one. No other request of the connection is pending. A `permit` is shared only by requests
+    /// that had arrived before its first use, and never lasts until a turn.
+    fn read(&mut self, permit: &mut ReadPermit, id: u64, request: &Request) -> Option<Reply>;
+
+    /// Loads keys into the processor's caches, because the next requests will use them.
+    fn prefetch(&self, _keys: &Expected) {}
+}
+
+/// A connected client, as CLIENT LIST shows it.
+pub struct Client {
+    /// The address of the client.
+    pub address: SocketAddr,
+    local_address: SocketAddr,
+    connected_at: Instant,
+    /// When the client last sent something.
+    pub last_active_at: Instant,
+    command: &'static str,
+    /// The name, library and state of the client.
+    pub description: ClientDescription,
+}
+
+/// The state of a front end that belongs to no single connection.
+#[derive(Default)]
+pub struct Common {
+    /// Limits for each client, and for all clients together.
+    pub limits: ClientLimits,
+    /// The queue to the ordering thread.
+    pub inputs: Vec<Input>,
+    /// Work that clients may still cause before the next turn, in commands.
+    pub budget: usize,
+    /// Bytes in the buffers of all connections.
+    pub buffered_bytes: usize,
+    /// Connections for which something has happened since the last round.
+    pub woken: Vec<u64>,
+    /// The clients. CLIENT KILL removes a client here, which makes its connection close.
+    pub clients: ByConnection<Client>,
+    /// Clients that wait for something that may take long, such as WAIT or the end of a pause.
+    pub blocked: BTreeSet<u64>,
+    /// The pause that CLIENT PAUSE has begun, if any.
+    pub pause: ClientPause,
+    /// Whether a pause was ended early, so that the blocked clients have to be woken.
+    pub is_unpaused: bool,
+    /// Whether the node is stopping.
+    pub is_stopping: bool,
+    /// Counts and durations for `/metrics`.
+    pub metrics: Metrics,
+    /// The latest counts of the replica.
+    pub counts: Counts,
+    /// The counts of the replica at the last CONFIG RESETSTAT.
+    counts_at_reset: Counts,
+    /// Settings and counts for INFO. Some counts are filled in only when INFO reads them.
+    info: NodeInfo,
+    slow_log: SlowLog,
+    ignored_settings: BTreeMap<&'static str, String>,
+}
+
+impl Common {
+    /// Starts without clients. INFO and CONFIG GET show `port` and `memory`.
+    pub fn new(limits: ClientLimits, port: u16, memory: MemoryLimit) -> Self {
+        let info = NodeInfo { port, memory, ..NodeInfo::default() };
+        Self { budget: limits.work_per_turn, limits, info, ..Self::default() }
+    }
+
+    /// Adds a client that has connected from the first address to the second.
+    pub fn add_client(&mut self, id: u64, addresses: (SocketAddr, SocketAddr), now: Instant) {
+        let client = Client {
+            address: addresses.0,
+            local_address: addresses.1,
+            connected_at: now,
+            last_active_at: now,
+            command: "",
+            description: ClientDescription::default(),
+        };
+        self.clients.insert(id, client);
+        self.info.connections += 1;
+    }
+
+    /// Removes a client from all lists.
+    pub fn remove_client(&mut self, id: u64) {
+        self.clients.remove(&id);
+        self.blocked.remove(&id);
+    }
+
+    /// Records an event for LATENCY, if it took long enough.
+    pub fn note_event(&mut self, event: &'static str, took: Duration) {
+        self.slow_log.note_event(event, took, now_s);
+    }
+
+    /// Counts keys that a request has found or missed, or why it was refused.
+    pub fn count_reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Answers(answers) => answers.iter().for_each(|answer| {
+                self.info.hits += u64::from(matches!(answer, Answer::Item(Some(_))));
+                self.info.misses += u64::from(matches!(answer, Answer::Item(None)));
+            }),
+            Reply::Error(kind, _) => self.metrics.count_refused(*kind),
+            _ => {}
+        }
+    }
+}
+
+/// Seconds since 1970.
+fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
+
+/// Everything outside a connection that the connection and its codec can use.
+pub struct Context<'a> {
+    /// The number of the connection that is being served. The process never uses a number twice.
+    pub id: u64,
+    /// The last reading of the clock.
+    pub now: Instant,
+    /// The state of the front end.
+    pub common: &'a mut Common,
+    /// The thread on which the front end runs.
+    pub host: &'a mut dyn Host,
+}
+
+impl Context<'_> {
+    /// Reads the clock anew.
+    pub fn read_clock(&mut self) -> Instant {
+        self.now = self.host.now();
+        self.now
+    }
+
+    /// The client of the connection.
+    pub fn client(&mut self) -> &mut Client {
+        self.common.clients.get_mut(&self.id).expect("a killed client isn't served")
+    }
+
+    /// Whether clients may cause more work before the next turn.
+    pub fn has_budget(&self) -> bool {
+        self.common.budget > 0
+    }
+
+    /// Deducts work from the budget: decoded commands, and bytes read or written.
+    pub fn spend(&mut self, commands: usize, bytes: usize) {
+        let work = commands + bytes / BYTES_PER_COMMAND;
+        self.common.budget = self.common.budget.saturating_sub(work);
+    }
+
+    /// Counts a decoded request.
+    pub fn count_request(&mut self, protocol: Protocol, decoded: &Decoded) {
+        let command = match (protocol, decoded, self.client().command) {
+            // The RESP codec has noted the name of a known command.
+            (Protocol::Resp, _, "") => "unknown",
+            (Protocol::Resp, _, name) => name,
+            (_, Decoded::Request(request), _) => request.name(),
+            _ => "other",
+        };
+        self.common.info.requests += 1;
+        self.common.metrics.count_request(protocol, command);
+    }
+
+    /// Records how long a request took. `request` is given only if it was slow.
+    pub fn note_reply(&mut self, protocol: Protocol, took: Duration, request: Option<Box<[u8]>>) {
+        self.common.metrics.note_reply(protocol, took);
+        self.common.note_event("command", took);
+        if let Some(asked) = request {
+            let (address, name) = (self.client().address, self.client().description.name.clone());
+            let slow = SlowRequest { id: 0, at_s: now_s(), took, protocol, asked, address, name };
+            self.common.slow_log.add_request(slow);
+        }
+    }
+
+    fn client_info(&self, id: u64) -> Option<ClientInfo> {
+        self.common.clients.get(&id).map(|client| ClientInfo {
+            id,
+            address: client.address.to_string(),
+            local_address: client.local_address.to_string(),
+            age_s: (self.now - client.connected_at).as_secs(),
+            idle_s: (self.now - client.last_active_at).as_secs(),
+            command: client.command,
+            description: client.description.clone(),
+        })
+    }
+}
+
+/// Names the client in log lines. CLIENT LIST shows the same address and number.
+impl fmt::Display for Context<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "client {} (id={})", self.common.clients[&self.id].address, self.id)
+    }
+}
+
+impl NodeContext for Context<'_> {
+    fn node_info(&self) -> NodeInfo {
+        let common = &*self.common;
+        NodeInfo {
+            process_id: std::process::id(),
+            format: common.counts.format,
+            uptime_s: (self.now - common.metrics.started_at).as_secs(),
+            clients: common.clients.len() as u64,
+            blocked_clients: common.blocked.len() as u64,
+            clients_limit: common.limits.connections as u64,
+            resident_bytes: self.host.resident_bytes(),
+            evicted: common.counts.evicted.saturating_sub(common.counts_at_reset.evicted),
+            expired: common.counts.expired.saturating_sub(common.counts_at_reset.expired),
+            ..common.info
+        }
+    }
+
+    fn clients(&mut self) -> Vec<ClientInfo> {
+        self.spend(self.common.clients.len() / CLIENTS_PER_COMMAND, 0);
+        let ids: BTreeSet<u64> = self.common.clients.keys().copied().collect();
+        ids.into_iter().filter_map(|id| self.client_info(id)).collect()
+    }
+
+    fn kill(&mut self, client: u64) {
+        self.common.remove_client(client);
+        self.common.woken.push(client);
+    }
+
+    fn pause(&mut self, pause: Option<Pause>) {
+        self.common.is_unpaused |= pause.is_none();
+        self.common.pause.set(pause.filter(|_| !self.common.is_stopping), self.host.now());
+    }
+
+    fn slow_log(&self) -> &SlowLog {
+        &self.common.slow_log
+    }
+
+    fn slow_log_mut(&mut self) -> &mut SlowLog {
+        &mut self.common.slow_log
+    }
+
+    fn own_client(&self) -> Option<ClientInfo> {
+        self.client_info(self.id)
+    }
+
+    fn set_description(&mut self, description: ClientDescription) {
+        self.client().description = description;
+    }
+
+    fn note_command(&mut self, name: &'static str) {
+        self.client().command = name;
+    }
+
+    fn ignored_setting(&self, name: &str) -> Option<String> {
+        self.common.ignored_settings.get(name).cloned()
+    }
+
+    fn set_ignored_setting(&mut self, name: &'static str, value: String) {
+        self.common.ignored_settings.insert(name, value);
+    }
+
+    fn set_memory_limit(&mut self, limit: MemoryLimit) {
+        self.common.info.memory = limit;
+        self.common.inputs.push(Input::MemoryLimit(limit));
+    }
+
+    fn metrics(&self, status: &Status) -> String {
+        self.common.metrics.text(status, &self.node_info(), &self.common.counts)
+    }
+
+    fn reset_counts(&mut self) {
+        self.common.counts_at_reset = self.common.counts;
+        let info = &mut self.common.info;
+        (info.connections, info.requests, info.hits, info.misses) = (0, 0, 0, 0);
+    }
+}

@@ -1,0 +1,40 @@
+//! CLIENT PAUSE: requests that arrive at this node wait until the pause ends.
+
+use std::time::{Duration, Instant};
+
+use crate::protocol::node_context::Pause;
+use crate::request::{Command, Request};
+
+/// Maximum length of a pause.
+const LONGEST: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+
+/// The end of the last pause, if any, and whether it concerns only writes.
+#[derive(Default)]
+pub struct ClientPause(Option<(Instant, bool)>);
+
+impl ClientPause {
+    /// Begins a pause, or ends it if `pause` is `None`. If a pause is in force, the new one can
+    /// only extend it, and only add reads to it.
+    pub fn set(&mut self, pause: Option<Pause>, now: Instant) {
+        let (end, allows_reads) = self.0.filter(|&(end, _)| now < end).unwrap_or((now, true));
+        self.0 = pause.map(|Pause { length, writes_only }| {
+            (end.max(now + length.min(LONGEST)), allows_reads && writes_only)
+        });
+    }
+
+    /// The time until which a request has to wait, if it has to. Requests about nodes don't wait,
+    /// and neither do those that only count keys, because INFO makes them.
+    pub fn holds_until(&self, request: &Request, now: Instant) -> Option<Instant> {
+        let (end, allows_reads) = self.0.filter(|&(end, _)| now < end)?;
+        let is_held = match request {
+            Request::Run { batch, .. } if batch.commands.iter().all(counts_keys) => false,
+            Request::Run { batch, .. } => !allows_reads || batch.is_write(),
+            request => matches!(request, Request::OpenSession),
+        };
+        is_held.then_some(end)
+    }
+}
+
+fn counts_keys(command: &Command) -> bool {
+    matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
+}

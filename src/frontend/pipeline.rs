@@ -1,0 +1,292 @@
+//! The requests and replies of one client, from the bytes that it sent to the bytes that it gets.
+//!
+//! A pipeline recognises the protocol, decodes requests, and queues them for the ordering thread.
+//! It answers a read at once if the host permits it. It encodes replies in the order of the
+//! requests, and only as fast as the client reads them. It knows nothing of sockets.
+
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+
+use super::context::{BYTES_PER_COMMAND, Common, Context};
+use super::limits::ClientLimits;
+use super::replies::{ReplyQueue, SlotReply};
+use crate::address;
+use crate::group::{Input, ReadPermit, Ticket};
+use crate::protocol::binary::BinaryCodec;
+use crate::protocol::http::HttpCodec;
+use crate::protocol::node_context::NodeContext;
+use crate::protocol::resp::RespCodec;
+use crate::protocol::text::TextCodec;
+use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
+use crate::request::{Reply, Request, expected};
+
+/// The size of the input and of the output buffer that an idle client keeps.
+pub const BUFFER_BYTES: usize = 16 << 10;
+
+/// The last decoded request, if it can't be executed or answered yet.
+enum Delayed {
+    /// A request that waits for the end of a CLIENT PAUSE.
+    Request(Request),
+    /// The reply to DEBUG SLEEP, which is sent at this time.
+    Reply(Bytes, Instant),
+}
+
+/// The input, the requests and the replies of a client.
+#[derive(Default)]
+pub struct Pipeline {
+    /// Bytes that were read but not decoded.
+    pub input: BytesMut,
+    /// Whether the input may contain a complete request.
+    pub has_requests: bool,
+    /// Encoded replies that aren't written to the socket yet.
+    pub output: BytesMut,
+    /// Whether the connection ends once all decoded requests are answered. The rest of the input is
+    /// ignored, as if it had not arrived.
+    pub is_closing: bool,
+    /// The client's protocol and its codec, as soon as the first bytes have shown it.
+    pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
+    replies: ReplyQueue,
+    delayed: Option<Delayed>,
+    /// An error that ends the connection. The client gets it after all replies.
+    farewell: Option<ProtocolError>,
+}
+
+impl Pipeline {
+    /// Decodes and handles requests, as far as the limits and the budget allow. Returns whether
+    /// there was a complete one.
+    pub fn decode(&mut self, cx: &mut Context) -> bool {
+        if self.has_requests && self.codec.is_none() && !self.is_closing {
+            self.recognise(cx);
+        }
+        let was_large = self.input.len() > BUFFER_BYTES;
+        // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
+        let (mut permit, mut count) = (ReadPermit::NotChecked, 0);
+        while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
+            // This looks only at the requests behind the first one, because a single request would
+            // gain nothing.
+            if let (1, Some((_, codec))) = (count % expected::MOST, &self.codec) {
+                cx.host.prefetch(&codec.peek_keys(&self.input));
+            }
+            let decoded = self.decode_one(cx);
+            self.has_requests = decoded.is_some() && !self.input.is_empty();
+            let Some(decoded) = decoded else { break };
+            self.handle(decoded, &mut permit, cx);
+            count += 1;
+        }
+        if was_large && self.input.len() <= BUFFER_BYTES {
+            // An idle connection doesn't keep the memory of a large request, even if the client has
+            // begun to send another one.
+            self.input = BytesMut::from(&self.input[..]);
+        }
+        count > 0
+    }
+
+    /// Creates the codec for the client's protocol, if enough bytes have arrived to tell.
+    fn recognise(&mut self, cx: &mut Context) {
+        let protocol = match recognise(&self.input) {
+            Recognition::NeedMore => return,
+            Recognition::Protocol(protocol) => protocol,
+            Recognition::Close(reason) => {
+                log::info!("closing the connection of {cx}: {reason}");
+                self.is_closing = true;
+                return self.output.extend_from_slice(reason.farewell());
+            }
+        };
+        let limits = cx.common.limits.protocol;
+        let codec: Box<dyn Codec + Send> = match protocol {
+            Protocol::Binary => Box::new(BinaryCodec::new(limits)),
+            Protocol::Resp => Box::new(RespCodec::new(limits, cx.id, cx.host.seed())),
+            Protocol::Http => Box::new(HttpCodec::new(limits)),
+            Protocol::Text => Box::new(TextCodec::new(limits)),
+        };
+        cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
+        (self.codec, self.replies) = (Some((protocol, codec)), ReplyQueue::new(limits.reply_bytes));
+    }
+
+    /// Takes one request off the input. Returns `None` if it is incomplete or invalid.
+    fn decode_one(&mut self, cx: &mut Context) -> Option<Decoded> {
+        let (protocol, codec) = self.codec.as_mut()?;
+        let before = self.input.len();
+        let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
+            log::info!("closing the connection of {cx}: {error}");
+            (self.farewell, self.is_closing) = (Some(error), true);
+            None
+        })?;
+        self.is_closing |= codec.ends_connection();
+        cx.spend(1, before - self.input.len());
+        cx.count_request(*protocol, &decoded);
+        Some(decoded)
+    }
+
+    fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut Context) {
+        let reply = match decoded {
+            Decoded::Request(request) => return self.submit(request, permit, cx),
+            Decoded::NoReply => return,
+            Decoded::Reply(reply) => SlotReply::Reply(reply),
+            Decoded::EncodedReply(bytes) => {
+                // Listing ten thousand clients is as much work as thousands of commands.
+                cx.spend(0, bytes.len());
+                SlotReply::Encoded(bytes)
+            }
+            Decoded::DelayedReply(after, bytes) => {
+                self.replies.add_slot(None, None);
+                self.delayed = Some(Delayed::Reply(bytes, cx.read_clock() + after));
+                cx.common.blocked.insert(cx.id);
+                return;
+            }
+        };
+        let ticket = Ticket { connection: cx.id, number: self.replies.add_slot(None, None) };
+        self.set_reply(ticket, reply, cx.common);
+    }
+
+    /// Queues a request for the ordering thread, unless it is paused or can be answered at once.
+    fn submit(&mut self, mut request: Request, permit: &mut ReadPermit, cx: &mut Context) {
+        match &mut request {
+            Request::Run { batch, .. } => cx.spend(batch.work(), 0),
+            // A node that asks to join may not know under which address others reach it, but this
+            // connection shows where it comes from.
+            Request::Join { peer_address, .. } => {
+                *peer_address = address::with_host(peer_address, cx.client().address.ip());
+            }
+            _ => {}
+        }
+        let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
+        let is_blocked = is_paused || matches!(request, Request::AwaitDurable { .. });
+        match is_blocked {
+            true => cx.common.blocked.insert(cx.id),
+            false => cx.common.blocked.remove(&cx.id),
+        };
+        let is_next = self.replies.unanswered == 0;
+        let requested_at = (!is_blocked).then(|| cx.client().last_active_at);
+        let number = self.replies.add_slot(Some(&request), requested_at);
+        if is_paused {
+            self.delayed = Some(Delayed::Request(request));
+        } else if is_next && let Some(reply) = cx.host.read(permit, cx.id, &request) {
+            cx.common.count_reply(&reply);
+            self.replies.set(number, SlotReply::Reply(reply));
+            // Encoding the reply now frees its memory for the next one.
+            self.encode(cx);
+        } else {
+            let ticket = Ticket { connection: cx.id, number };
+            cx.common.inputs.push(Input::Request { ticket, request });
+        }
+    }
+
+    /// Stores the reply to a request, without encoding it yet.
+    pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
+        self.replies.set(ticket.number, reply);
+        // Only the last request of a client can block it.
+        if ticket.number == self.replies.last_number() {
+            common.blocked.remove(&ticket.connection);
+        }
+    }
+
+    /// Executes the delayed request or releases the delayed reply, if it is due. If it isn't,
+    /// returns when it will be.
+    pub fn release_delayed(&mut self, cx: &mut Context) -> Option<Instant> {
+        let until = match self.delayed.as_ref()? {
+            Delayed::Request(request) => cx.common.pause.holds_until(request, cx.now),
+            // If the node stops, the reply is due at once.
+            Delayed::Reply(_, at) => (cx.now < *at && !self.is_closing).then_some(*at),
+        };
+        if until.is_none() {
+            let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
+            match self.delayed.take()? {
+                Delayed::Request(request) => {
+                    cx.common.inputs.push(Input::Request { ticket, request })
+                }
+                Delayed::Reply(bytes, _) => {
+                    self.set_reply(ticket, SlotReply::Encoded(bytes), cx.common)
+                }
+            }
+        }
+        until
+    }
+
+    /// Encodes the replies that are next, until the output is so large that decoding pauses.
+    pub fn encode(&mut self, cx: &mut Context) {
+        let Some((protocol, codec)) = &mut self.codec else { return };
+        let begun = if self.replies.is_ready() { cx.read_clock() } else { cx.now };
+        let (before, mut follow_up, mut may_be_slow) = (self.output.len(), None, false);
+        while self.output.len() < cx.common.limits.output_pause_bytes
+            && follow_up.is_none()
+            && let Some(slot) = self.replies.pop()
+        {
+            match slot.reply.expect("the slot has a reply") {
+                SlotReply::Encoded(bytes) => self.output.extend_from_slice(&bytes),
+                SlotReply::Reply(reply) => {
+                    let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
+                    may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
+                    let took = slot.requested_at.map(|at| begun - at);
+                    let is_slow = took.is_some_and(|took| cx.slow_log().is_slow(took));
+                    let request = is_slow.then(|| codec.oldest_request());
+                    follow_up = codec.encode_with(&reply, &mut self.output, cx);
+                    if let (None, Some(took)) = (&follow_up, took) {
+                        cx.note_reply(*protocol, took, request);
+                    }
+                    // A transaction executes local commands only now, and one may end this
+                    // connection, such as CLIENT KILL.
+                    self.is_closing |= codec.ends_connection();
+                }
+            }
+        }
+        // The time counts as work as well, a microsecond as much as a command. A HEAD request
+        // encodes a whole document only to learn its length, and a thousand of them would keep the
+        // event loop busy for seconds. One small answer isn't worth reading the clock.
+        let took_us = if may_be_slow { (cx.read_clock() - begun).as_micros() as usize } else { 0 };
+        cx.spend(took_us, self.output.len() - before);
+        match follow_up {
+            // The wait could take forever, and the connection has to end.
+            Some(Request::AwaitDurable { .. }) if self.is_closing => {}
+            // Each step takes a turn of its own. KEYS may need thousands, and other clients and
+            // nodes would have to wait for all of them.
+            Some(request) => self.submit(request, &mut ReadPermit::Denied, cx),
+            None => {
+                if let Some(error) = self.farewell.take_if(|_| self.replies.count() == 0) {
+                    codec.farewell(&error, &mut self.output);
+                }
+            }
+        }
+    }
+
+    /// Whether another request may be decoded.
+    pub fn has_room(&self, limits: &ClientLimits) -> bool {
+        !self.is_closing
+            && self.replies.count() < limits.pipeline_requests
+            && self.unsent_bytes() + self.replies.expected_bytes < limits.output_pause_bytes
+            && !self.is_stalled()
+    }
+
+    /// Whether nothing is decoded until an earlier request is finished, such as WAIT or KEYS.
+    pub fn is_stalled(&self) -> bool {
+        let awaits_reply = || self.codec.as_ref().is_some_and(|(_, codec)| codec.awaits_reply());
+        self.delayed.is_some() || (self.replies.count() > 0 && awaits_reply())
+    }
+
+    /// Whether there are replies to write, encoded or not.
+    pub fn has_unsent(&self) -> bool {
+        let has_farewell = self.farewell.is_some() && self.replies.count() == 0;
+        !self.output.is_empty() || self.replies.is_ready() || has_farewell
+    }
+
+    /// Whether the last reply of the connection is written.
+    pub fn is_finished(&self) -> bool {
+        self.is_closing && self.replies.count() == 0 && !self.has_unsent()
+    }
+
+    /// Bytes of replies that aren't written to the socket yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.output.len() + self.replies.bytes
+    }
+
+    /// Bytes of all requests and replies that the pipeline holds.
+    pub fn buffered_bytes(&self) -> usize {
+        let in_codec = self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes());
+        let delayed = self.delayed.as_ref().map_or(0, |delayed| match delayed {
+            Delayed::Request(request) => request.size_bytes(),
+            Delayed::Reply(bytes, _) => bytes.len(),
+        });
+        self.input.len() + self.unsent_bytes() + in_codec + delayed
+    }
+}

@@ -1,0 +1,134 @@
+//! The replies of one connection, in the order of its requests.
+//!
+//! Each request has a slot, in which its reply waits until all earlier ones are encoded. In its
+//! slot, a reply shares its value with the data set. Once it is encoded, it is a copy.
+//!
+//! The size of a reply is known only after the request was executed. So the queue expects each
+//! value to be about as large as the last ones, and the connection executes only as many reads at a
+//! time as fit into its limit. A client that requests 16 MiB a thousand times is therefore served
+//! as fast as it reads.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::request::{Command, Reply, Request};
+
+/// The size that is expected of the first value that a client reads.
+const FIRST_VALUE_BYTES: usize = 256 << 10;
+
+/// The smallest size that is expected of a value.
+const MIN_VALUE_BYTES: usize = 4 << 10;
+
+/// An idle connection keeps memory for this many slots.
+const KEPT_SLOTS: usize = 64;
+
+/// The reply to a request, as it waits in its slot.
+pub enum SlotReply {
+    /// A reply that the codec has to encode.
+    Reply(Reply),
+    /// A reply that is encoded already.
+    Encoded(Bytes),
+}
+
+/// The place of a request's reply in the order of replies.
+pub struct Slot {
+    /// The reply, as soon as it is known.
+    pub reply: Option<SlotReply>,
+    /// Maximum number of values in the reply.
+    values: usize,
+    /// The size of the reply, or its expected size.
+    pub bytes: usize,
+    /// When the request arrived. `None` if its duration doesn't count, because the codec answered
+    /// it, or because it waits on purpose, for replicas or for the end of a pause.
+    pub requested_at: Option<Instant>,
+}
+
+/// One slot for each request whose reply isn't encoded yet, the oldest first.
+#[derive(Default)]
+pub struct ReplyQueue {
+    slots: VecDeque<Slot>,
+    /// The number of the request in the first slot.
+    first_number: u64,
+    /// Number of slots without a reply.
+    pub unanswered: usize,
+    /// Bytes of the replies in the slots.
+    pub bytes: usize,
+    /// Bytes that the missing replies are expected to have.
+    pub expected_bytes: usize,
+    /// The expected size of the next value, which follows the largest of the last values.
+    value_bytes: usize,
+    /// The largest size of a reply. The client gets an error instead of a larger one.
+    max_reply_bytes: usize,
+}
+
+impl ReplyQueue {
+    /// Creates an empty queue for replies of at most this size.
+    pub fn new(max_reply_bytes: usize) -> Self {
+        Self { max_reply_bytes, value_bytes: FIRST_VALUE_BYTES, ..Self::default() }
+    }
+
+    /// Number of slots.
+    pub fn count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// The number of the request in the last slot.
+    pub fn last_number(&self) -> u64 {
+        self.first_number + self.slots.len() as u64 - 1
+    }
+
+    /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply.
+    pub fn add_slot(&mut self, request: Option<&Request>, requested_at: Option<Instant>) -> u64 {
+        let (mut values, mut has_names) = (0, false);
+        if let Some(Request::Run { batch, .. }) = request {
+            for command in batch.commands.iter().flat_map(Command::steps) {
+                values += usize::from(matches!(command, Command::Get(_)));
+                has_names |= matches!(command, Command::Scan { .. });
+            }
+        }
+        // Names of keys may be long, and their number isn't known in advance. So no other request
+        // of this client is decoded until such a reply is known.
+        let bytes = if has_names { usize::MAX } else { values.saturating_mul(self.value_bytes) };
+        let bytes = bytes.min(self.max_reply_bytes);
+        self.expected_bytes += bytes;
+        self.unanswered += 1;
+        self.slots.push_back(Slot { reply: None, values, bytes, requested_at });
+        self.last_number()
+    }
+
+    /// Stores the reply to a request.
+    pub fn set(&mut self, number: u64, reply: SlotReply) {
+        let bytes = match &reply {
+            SlotReply::Reply(reply) => reply.size_bytes().min(self.max_reply_bytes),
+            SlotReply::Encoded(bytes) => bytes.len(),
+        };
+        let index = usize::try_from(number - self.first_number).expect("slots are in memory");
+        let slot = &mut self.slots[index];
+        self.expected_bytes -= std::mem::replace(&mut slot.bytes, bytes);
+        self.bytes += bytes;
+        slot.reply = Some(reply);
+        self.unanswered -= 1;
+        if let Some(each) = bytes.checked_div(slot.values) {
+            let decayed = self.value_bytes - self.value_bytes / 16;
+            self.value_bytes = each.max(decayed).max(MIN_VALUE_BYTES);
+        }
+    }
+
+    /// Whether the first slot has its reply.
+    pub fn is_ready(&self) -> bool {
+        self.slots.front().is_some_and(|slot| slot.reply.is_some())
+    }
+
+    /// Removes the first slot, if it has its reply.
+    pub fn pop(&mut self) -> Option<Slot> {
+        let slot = self.slots.pop_front_if(|slot| slot.reply.is_some())?;
+        self.first_number += 1;
+        self.bytes -= slot.bytes;
+        if self.slots.is_empty() && self.slots.capacity() > KEPT_SLOTS {
+            self.slots.shrink_to(KEPT_SLOTS);
+        }
+        Some(slot)
+    }
+}

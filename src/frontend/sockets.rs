@@ -1,0 +1,153 @@
+//! The front end's interface to the network, and its implementation for TCP. No call waits.
+
+use std::io::{self, ErrorKind, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Registry, Token};
+use socket2::SockRef;
+
+/// The number under which all listeners are reported. Connections are numbered from 1.
+pub const LISTENERS: u64 = 0;
+
+/// The state of a socket.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Readiness {
+    /// Bytes have arrived.
+    pub is_readable: bool,
+    /// The socket has room for more bytes.
+    pub is_writable: bool,
+    /// The client has closed its sending side. Bytes that it sent before may still be unread.
+    pub has_hung_up: bool,
+    /// The connection is broken, for example by a reset.
+    pub has_failed: bool,
+}
+
+/// All sockets of a front end.
+pub trait Sockets {
+    /// Reports each socket that has become ready since the last call. A change is reported only
+    /// once, so the caller has to remember it until the socket is empty or full.
+    fn poll(&mut self, report: impl FnMut(u64, Readiness)) -> io::Result<()>;
+
+    /// Accepts a client, which is then reported as `id`. Returns `None` if no client waits.
+    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>>;
+
+    /// Closes the listeners.
+    fn stop_listening(&mut self);
+}
+
+/// The socket of one client. Dropping it closes the connection.
+pub trait Socket: Send {
+    /// Prepares a new socket for use. Returns the address of the client, and that of the node.
+    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)>;
+
+    /// Appends up to `most` bytes to `input`, which has room for them, and returns their number.
+    /// Fewer bytes mean that the socket is empty now, and 0 that the client will send no more.
+    fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize>;
+
+    /// Sends as many bytes as the socket has room for, and returns their number.
+    fn send(&mut self, bytes: &[u8]) -> io::Result<usize>;
+
+    /// Tells the client that nothing more will be sent.
+    fn close_sending_side(&mut self) -> io::Result<()>;
+}
+
+/// Turns the error of a call that would have to wait into `None`.
+pub fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// TCP sockets in an event queue of the system, such as epoll.
+pub struct TcpSockets {
+    poll: Poll,
+    events: Events,
+    listeners: Vec<TcpListener>,
+}
+
+impl TcpSockets {
+    /// Accepts clients on these listeners, which must be non-blocking.
+    pub fn new(listeners: Vec<StdListener>) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let mut listeners: Vec<_> = listeners.into_iter().map(TcpListener::from_std).collect();
+        for listener in &mut listeners {
+            poll.registry().register(listener, Token(LISTENERS as usize), Interest::READABLE)?;
+        }
+        Ok(Self { poll, events: Events::with_capacity(64), listeners })
+    }
+
+    /// Returns a descriptor that becomes readable when [`Sockets::poll`] has something to report.
+    pub fn descriptor(&self) -> io::Result<Registry> {
+        self.poll.registry().try_clone()
+    }
+}
+
+impl Sockets for TcpSockets {
+    fn poll(&mut self, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
+        loop {
+            match self.poll.poll(&mut self.events, Some(Duration::ZERO)) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                other => other?,
+            }
+            for event in &self.events {
+                let readiness = Readiness {
+                    is_readable: event.is_readable(),
+                    is_writable: event.is_writable(),
+                    has_hung_up: event.is_read_closed(),
+                    has_failed: event.is_error(),
+                };
+                report(event.token().0 as u64, readiness);
+            }
+            if self.events.iter().count() < self.events.capacity() {
+                return Ok(());
+            }
+            // The list grows until all sockets fit, so this loop ends however fast clients send.
+            self.events = Events::with_capacity(2 * self.events.capacity());
+        }
+    }
+
+    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
+        for _ in 0..self.listeners.len() {
+            // The listeners alternate, so that a busy one doesn't starve another.
+            self.listeners.rotate_left(1);
+            if let Some((mut stream, _)) = unless_blocked(self.listeners[0].accept())? {
+                let token = Token(usize::try_from(id).map_err(io::Error::other)?);
+                let interest = Interest::READABLE | Interest::WRITABLE;
+                self.poll.registry().register(&mut stream, token, interest)?;
+                return Ok(Some(Box::new(stream)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn stop_listening(&mut self) {
+        self.listeners.clear();
+    }
+}
+
+impl Socket for TcpStream {
+    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)> {
+        // Without this, the system delays small replies to fill a packet.
+        self.set_nodelay(true)?;
+        Ok((self.peer_addr()?, self.local_addr()?))
+    }
+
+    fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
+        let count = SockRef::from(&*self).recv(&mut input.spare_capacity_mut()[..most])?;
+        // SAFETY: `recv` has initialised the first `count` bytes of the spare capacity.
+        unsafe { input.set_len(input.len() + count) };
+        Ok(count)
+    }
+
+    fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write(bytes)
+    }
+
+    fn close_sending_side(&mut self) -> io::Result<()> {
+        self.shutdown(Shutdown::Write)
+    }
+}

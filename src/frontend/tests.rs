@@ -1,0 +1,7 @@
+//! Tests of the front end, with fake sockets and a clock that only the test advances.
+//! `tests/connections.rs` has those that need real sockets.
+
+mod closing;
+mod fake;
+mod serving;
+mod waiting;

@@ -1,0 +1,351 @@
+//! A front end whose sockets are buffers, and whose replica is a state machine that executes
+//! requests at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+
+use crate::frontend::{
+    ClientLimits, Frontend, Host, LISTENERS, Output, Readiness, Socket, Sockets,
+};
+use crate::fsm::{self, Action, Fsm, Proposal};
+use crate::group::{Input, ReadPermit, Ticket};
+use crate::request::{Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request};
+
+/// A socket is full once its client has this many unread bytes.
+const SOCKET_BYTES: usize = 1 << 20;
+
+/// A PING that makes a connection speak RESP. Inline commands may follow it.
+pub const RESP_PING: &str = "*1\r\n$4\r\nPING\r\n";
+
+/// The state of a fake connection.
+#[derive(Default)]
+pub struct Wire {
+    /// Bytes that the node hasn't read.
+    pub requests: BytesMut,
+    replies: Vec<u8>,
+    /// Whether the next poll reports the socket.
+    has_changed: bool,
+    has_hung_up: bool,
+    is_reset: bool,
+    has_node_hung_up: bool,
+    /// The calls on all sockets: `r` for a read and `w` for a write.
+    calls: Arc<Mutex<String>>,
+}
+
+/// One end of a connection. The test has one, and the node has the other until it closes it.
+pub struct End(Arc<Mutex<Wire>>);
+
+impl End {
+    pub fn wire(&self) -> MutexGuard<'_, Wire> {
+        self.0.lock().unwrap()
+    }
+
+    fn change(&self) -> MutexGuard<'_, Wire> {
+        let mut wire = self.wire();
+        wire.has_changed = true;
+        wire
+    }
+
+    pub fn write(&self, bytes: impl AsRef<[u8]>) {
+        self.change().requests.extend_from_slice(bytes.as_ref());
+    }
+
+    /// Takes the replies that have arrived. The node hears of it only if the socket was full.
+    pub fn read(&self) -> String {
+        let mut wire = self.wire();
+        wire.has_changed |= wire.replies.len() == SOCKET_BYTES;
+        String::from_utf8(std::mem::take(&mut wire.replies)).unwrap()
+    }
+
+    /// Closes the sending side.
+    pub fn hang_up(&self) {
+        self.change().has_hung_up = true;
+    }
+
+    pub fn reset(&self) {
+        self.change().is_reset = true;
+    }
+
+    /// Whether the node has closed its socket. The test and the fake poll still refer to it.
+    pub fn is_closed(&self) -> bool {
+        Arc::strong_count(&self.0) == 2
+    }
+}
+
+impl Socket for End {
+    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)> {
+        Ok((([127, 0, 0, 7], 7).into(), ([127, 0, 0, 1], 1).into()))
+    }
+
+    fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
+        let mut wire = self.wire();
+        wire.calls.lock().unwrap().push('r');
+        match wire.requests.len().min(most) {
+            _ if wire.is_reset => Err(ErrorKind::ConnectionReset.into()),
+            0 if !wire.has_hung_up => Err(ErrorKind::WouldBlock.into()),
+            count => {
+                input.extend_from_slice(&wire.requests.split_to(count));
+                Ok(count)
+            }
+        }
+    }
+
+    fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut wire = self.wire();
+        wire.calls.lock().unwrap().push('w');
+        match bytes.len().min(SOCKET_BYTES - wire.replies.len()) {
+            _ if wire.is_reset => Err(ErrorKind::BrokenPipe.into()),
+            0 => Err(ErrorKind::WouldBlock.into()),
+            count => {
+                wire.replies.extend_from_slice(&bytes[..count]);
+                Ok(count)
+            }
+        }
+    }
+
+    fn close_sending_side(&mut self) -> io::Result<()> {
+        self.wire().has_node_hung_up = true;
+        Ok(())
+    }
+}
+
+/// Sockets that report each change once, as epoll does.
+#[derive(Default)]
+pub struct FakeSockets {
+    /// The results of the next calls of `accept`.
+    pub backlog: VecDeque<io::Result<End>>,
+    has_new_clients: bool,
+    accepted: BTreeMap<u64, End>,
+}
+
+impl Sockets for FakeSockets {
+    fn poll(&mut self, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
+        if std::mem::take(&mut self.has_new_clients) {
+            report(LISTENERS, Readiness::default());
+        }
+        for (&id, end) in &self.accepted {
+            let mut wire = end.wire();
+            let readiness = Readiness {
+                is_readable: !wire.requests.is_empty(),
+                is_writable: wire.replies.len() < SOCKET_BYTES,
+                has_hung_up: wire.has_hung_up,
+                has_failed: wire.is_reset,
+            };
+            if std::mem::take(&mut wire.has_changed) {
+                report(id, readiness);
+            }
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
+        let Some(end) = self.backlog.pop_front().transpose()? else { return Ok(None) };
+        self.accepted.insert(id, End(Arc::clone(&end.0)));
+        Ok(Some(Box::new(end)))
+    }
+
+    fn stop_listening(&mut self) {
+        self.backlog.clear();
+    }
+}
+
+pub struct FakeHost {
+    /// The time. `None` stands for the real clock.
+    pub now: Option<Instant>,
+    /// Whether reads are served without a turn.
+    pub has_lease: bool,
+    /// Number of reads that came with a new permit.
+    pub new_permits: usize,
+    pub data: Fsm,
+}
+
+impl Host for FakeHost {
+    fn now(&self) -> Instant {
+        self.now.unwrap_or_else(Instant::now)
+    }
+
+    fn seed(&self) -> u64 {
+        1
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        0
+    }
+
+    fn read(&mut self, permit: &mut ReadPermit, _: u64, request: &Request) -> Option<Reply> {
+        let Request::Run { batch, .. } = request else { return None };
+        if batch.is_write() || matches!(permit, ReadPermit::Denied) {
+            return None;
+        }
+        if !self.has_lease {
+            self.new_permits += 1;
+            *permit = ReadPermit::Denied;
+        }
+        self.has_lease.then(|| self.data.query(batch, 0))
+    }
+}
+
+pub struct Server {
+    pub frontend: Frontend<FakeSockets>,
+    pub host: FakeHost,
+    /// The calls on all sockets: `r` for a read and `w` for a write.
+    pub calls: Arc<Mutex<String>>,
+    /// Number of requests that were executed in turns.
+    pub executed: usize,
+}
+
+impl Server {
+    pub fn start() -> Self {
+        Self::with(ClientLimits::default())
+    }
+
+    pub fn with(limits: ClientLimits) -> Self {
+        let frontend = Frontend::new(FakeSockets::default(), limits, 1, MemoryLimit::default());
+        let data = Fsm::new(fsm::Limits::default());
+        let host = FakeHost { now: Some(Instant::now()), has_lease: false, new_permits: 0, data };
+        Self { frontend, host, calls: Arc::default(), executed: 0 }
+    }
+
+    /// Connects a client that has sent these bytes. The node hasn't noticed it yet.
+    pub fn dial(&mut self, bytes: impl AsRef<[u8]>) -> End {
+        let wire = Wire { calls: Arc::clone(&self.calls), ..Wire::default() };
+        let client = End(Arc::new(Mutex::new(wire)));
+        client.write(bytes);
+        self.frontend.sockets.backlog.push_back(Ok(End(Arc::clone(&client.0))));
+        self.frontend.sockets.has_new_clients = true;
+        client
+    }
+
+    /// Connects a client that has sent these bytes. The node accepts it and reads once.
+    pub fn connect(&mut self, bytes: impl AsRef<[u8]>) -> End {
+        let client = self.dial(bytes);
+        (0..2).for_each(|_| self.poll());
+        client
+    }
+
+    /// Connects a client that speaks RESP.
+    pub fn connect_resp(&mut self) -> End {
+        let client = self.connect(RESP_PING);
+        assert_eq!(self.read_all(&client), "+PONG\r\n");
+        client
+    }
+
+    pub fn poll(&mut self) {
+        self.frontend.poll(&mut self.host).unwrap();
+    }
+
+    pub fn deliver(&mut self, output: Output) {
+        self.frontend.deliver([output], &mut self.host);
+    }
+
+    fn run(&mut self, batch: Batch) -> Reply {
+        let data = &mut self.host.data;
+        if !batch.is_write() {
+            return data.query(&batch, 0);
+        }
+        let action = Action::Run { batch, session: None };
+        data.apply(data.applied() + 1, &Proposal { stamp_ms: 1, action })
+    }
+
+    /// Stores a value of this many bytes, all of them `v`.
+    pub fn set(&mut self, name: impl ToString, bytes: usize) {
+        let (key, value) = (Key::new(name.to_string()), Bytes::from(vec![b'v'; bytes]));
+        let (expiry, condition) = (Expiry::Never, Condition::Always);
+        self.run(Batch::of(Command::Set { key, value, expiry, condition }));
+    }
+
+    /// Begins a turn and returns the requests that have arrived.
+    pub fn take_requests(&mut self) -> Vec<(Ticket, Request)> {
+        let request = |input| match input {
+            Input::Request { ticket, request } => Some((ticket, request)),
+            _ => None,
+        };
+        self.frontend.take_inputs().filter_map(request).collect()
+    }
+
+    /// Ends a turn with the replies to these requests.
+    pub fn reply_to(&mut self, requests: Vec<(Ticket, Request)>) {
+        self.executed += requests.len();
+        let reply = |(ticket, request)| match request {
+            Request::Run { batch, .. } => (ticket, self.run(batch)),
+            Request::Ping => (ticket, Reply::Pong),
+            other => panic!("{other:?}"),
+        };
+        let replies = requests.into_iter().map(reply).collect();
+        self.deliver(Output::Replies(replies));
+    }
+
+    /// Takes a turn and returns the tickets of its requests.
+    pub fn turn(&mut self) -> Vec<Ticket> {
+        let requests = self.take_requests();
+        let tickets = requests.iter().map(|&(ticket, _)| ticket).collect();
+        self.reply_to(requests);
+        tickets
+    }
+
+    /// Takes turns for as long as the front end asks for them, and returns their number.
+    pub fn settle(&mut self) -> usize {
+        self.poll();
+        let mut turns = 0;
+        while self.frontend.needs_turn() {
+            self.turn();
+            turns += 1;
+            assert!(turns < 100_000, "the front end never comes to rest");
+        }
+        turns
+    }
+
+    /// Lets time pass. The front end runs at its end only if it has asked to be woken by then.
+    pub fn wait(&mut self, time: Duration) {
+        self.settle();
+        self.host.now = Some(self.host.now() + time);
+        if self.frontend.wake_at().is_some_and(|at| at <= self.host.now()) {
+            self.settle();
+        }
+    }
+
+    /// Checks that the node closes a connection after exactly this time.
+    pub fn assert_closes_after(&mut self, client: &End, time: Duration) {
+        self.wait(time - Duration::from_millis(1));
+        assert!(!client.is_closed(), "the connection is closed too early");
+        self.wait(Duration::from_millis(1));
+        assert!(client.is_closed(), "the connection is still open");
+    }
+
+    /// Reads until no further reply comes.
+    pub fn read_all(&mut self, client: &End) -> String {
+        let read = || {
+            self.settle();
+            Some(client.read()).filter(|replies| !replies.is_empty())
+        };
+        std::iter::from_fn(read).collect()
+    }
+
+    /// Sends a line and returns all replies.
+    pub fn ask(&mut self, client: &End, line: &str) -> String {
+        client.write(format!("{line}\r\n"));
+        self.read_all(client)
+    }
+
+    /// Reads until the node closes its sending side.
+    pub fn read_to_close(&mut self, client: &End) -> String {
+        let replies = self.read_all(client);
+        assert!(client.is_closed() || client.wire().has_node_hung_up, "no end: {replies:?}");
+        assert!(client.wire().requests.is_empty(), "unread bytes would reset the connection");
+        replies
+    }
+
+    /// Checks that all connections get closed, and that nothing is left of them.
+    pub fn assert_all_closed(&mut self) {
+        self.settle();
+        let common = &self.frontend.common;
+        assert_eq!((self.frontend.connection_count(), common.buffered_bytes), (0, 0));
+        assert!(common.clients.is_empty() && common.blocked.is_empty());
+        assert_eq!(self.frontend.wake_at(), None);
+    }
+}

@@ -1,0 +1,156 @@
+//! Tests of accepting clients, of the budget, and of reads that need no turn.
+
+use std::io;
+use std::time::Duration;
+
+use super::fake::{RESP_PING, Server};
+use crate::frontend::{ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, ClientLimits, Frontend, Output};
+use crate::group::Input;
+use crate::request::{Command, Request};
+
+#[test]
+fn a_front_end_and_its_queues_can_move_to_another_thread() {
+    fn assert_send<T: Send>() {}
+    assert_send::<(Frontend, Input, Output)>();
+}
+
+#[test]
+fn accepting_continues_after_an_error_and_after_a_full_round() {
+    let mut server = Server::start();
+    server.frontend.sockets.backlog.push_back(Err(io::Error::other("too many open files")));
+    (0..=ACCEPTS_PER_ROUND).for_each(|_| drop(server.dial("")));
+    server.wait(ACCEPT_RETRY_DELAY / 2);
+    assert_eq!(server.frontend.connection_count(), 0);
+    server.wait(ACCEPT_RETRY_DELAY / 2);
+    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND);
+    assert_eq!(server.frontend.wake_at(), server.host.now);
+    server.wait(Duration::ZERO);
+    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND + 1);
+}
+
+#[test]
+fn a_client_beyond_the_limit_is_refused_until_another_one_leaves() {
+    let mut server = Server::with(ClientLimits { connections: 1, ..Default::default() });
+    let first = server.connect_resp();
+    assert!(server.connect(RESP_PING).is_closed());
+    first.hang_up();
+    server.connect_resp();
+}
+
+/// Without a budget, a few clients could fill a turn of a second. The node would answer no
+/// heartbeat in that time.
+#[test]
+fn requests_beyond_the_budget_wait_for_later_turns_in_order() {
+    let mut server = Server::with(ClientLimits { work_per_turn: 10, ..Default::default() });
+    // The first client uses up the budget.
+    server.connect("SET k v\n".repeat(100));
+    server.connect("SET k v\n");
+    let mut turns = Vec::new();
+    while server.frontend.needs_turn() {
+        turns.push(server.turn());
+    }
+    assert!(turns.iter().all(|tickets| tickets.len() <= 6), "{turns:?}");
+    let of_first = turns.iter().flatten().filter(|ticket| ticket.connection == 1);
+    assert!(of_first.map(|ticket| ticket.number).eq(0..100), "{turns:?}");
+    let position = turns[1..].iter().flatten().position(|ticket| ticket.connection == 2);
+    assert!(position.unwrap() <= 6, "the first client delays the second: {turns:?}");
+}
+
+/// This also shows that a request takes only one read and one write.
+#[test]
+fn all_received_requests_are_read_before_the_first_reply_is_written() {
+    let mut server = Server::start();
+    let clients: Vec<_> = (0..20).map(|_| server.connect("")).collect();
+    clients.iter().for_each(|client| client.write(RESP_PING));
+    assert_eq!(server.settle(), 0);
+    assert_eq!(*server.calls.lock().unwrap(), "r".repeat(20) + &"w".repeat(20));
+    assert!(clients.iter().all(|client| client.read() == "+PONG\r\n"));
+}
+
+/// Otherwise one client that requests a large value a thousand times, and reads no reply, could
+/// fill the buffers that all clients share.
+#[test]
+fn a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
+    let mut server = Server::start();
+    server.set("k", (1 << 20) - 1);
+    let client = server.connect("GET k\n".repeat(500));
+    for read in 0..500 {
+        server.settle();
+        assert!(server.executed - read <= 4, "{} executed, {read} read", server.executed);
+        assert_eq!(client.read().len(), 1 << 20);
+    }
+    assert_eq!(server.executed, 500);
+}
+
+/// Otherwise thousands of commands without a reply, such as COMMAND, could run in one turn and
+/// delay other clients by a tenth of a second.
+#[test]
+fn commands_without_a_reply_use_up_the_budget() {
+    for quiet in ["PING\r\n", "\r\n", "*0\r\n"] {
+        let mut server = Server::with(ClientLimits { work_per_turn: 10, ..Default::default() });
+        let client = server.connect_resp();
+        client.write(format!("CLIENT REPLY OFF\r\n{}SET k v\r\n", quiet.repeat(100)));
+        let turns = server.settle();
+        assert!(turns >= 10, "a hundred times {quiet:?} took only {turns} turns");
+        assert_eq!(server.executed, 1);
+    }
+}
+
+/// Starts a server that has a lease, and this many keys. Their names are numbers.
+fn leader(keys: u32, value_bytes: usize) -> Server {
+    let mut server = Server::start();
+    server.host.has_lease = true;
+    (0..keys).for_each(|number| server.set(number, value_bytes));
+    server
+}
+
+#[test]
+fn reads_are_answered_without_a_turn() {
+    let mut server = leader(1, 1);
+    let client = server.connect("*2\r\n$3\r\nGET\r\n$1\r\n0\r\n".repeat(3000));
+    (0..10).for_each(|_| server.poll());
+    assert_eq!(client.read(), "$1\r\nv\r\n".repeat(3000));
+    assert!(!server.frontend.needs_turn());
+}
+
+/// A permit from before the arrival of a read could rest on a lease that has ended since.
+#[test]
+fn reads_that_arrive_later_get_a_new_permit() {
+    let mut server = Server::start();
+    let clients = [server.connect_resp(), server.connect_resp()];
+    for round in 1..=3 {
+        clients.iter().for_each(|client| client.write("GET k\r\n"));
+        server.settle();
+        assert_eq!(server.host.new_permits, 2 * round);
+    }
+}
+
+/// GET arrives together with SET and PING, and has to see what SET has written.
+#[test]
+fn a_read_behind_a_write_waits_for_a_turn() {
+    let mut server = leader(1, 1);
+    let client = server.connect(format!("{RESP_PING}SET 0 new\r\nPING\r\nGET 0\r\n"));
+    assert_eq!(server.turn().len(), 2);
+    assert_eq!(client.read(), "+PONG\r\n+OK\r\n+PONG\r\n$3\r\nnew\r\n");
+}
+
+/// Otherwise KEYS could take thousands of steps in a row, and other clients would have to wait for
+/// all of them.
+#[test]
+fn only_the_first_step_of_a_request_needs_no_turn() {
+    let mut server = leader(10_000, 1);
+    server.connect("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n");
+    let step = server.take_requests();
+    let [(_, Request::Run { batch, .. })] = &step[..] else { panic!("{step:?}") };
+    assert!(matches!(batch.commands[..], [Command::Scan { cursor: 1.., .. }]), "{batch:?}");
+}
+
+/// A HEAD request makes a document of which only the length is sent. Without counting that, such
+/// requests could keep the event loop busy for seconds.
+#[test]
+fn encoding_without_sending_uses_up_the_budget() {
+    let mut server = leader(1, 16 << 20);
+    server.host.now = None;
+    server.connect("HEAD /key/0 HTTP/1.1\r\nHost: n\r\n\r\n".repeat(10));
+    assert_eq!(server.frontend.common.budget, 0);
+}

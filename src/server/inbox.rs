@@ -1,0 +1,57 @@
+//! The inputs for the next turn that don't come from clients, such as messages of other nodes.
+
+use std::cell::{Cell, RefCell, RefMut};
+
+use tokio::sync::Notify;
+
+use crate::group::Input;
+
+/// A queue from the tasks of the event loop's thread to the event loop.
+#[derive(Default)]
+pub struct Inbox {
+    inputs: RefCell<Vec<Input>>,
+    needs_turn: Cell<bool>,
+    turn_requested: Notify,
+    turn_started: Notify,
+}
+
+impl Inbox {
+    /// Queues an input for the replica and requests a turn. Tasks that are ready run before that
+    /// turn, so their inputs share it.
+    pub fn submit(&self, input: Input) {
+        self.inputs.borrow_mut().push(input);
+        self.request_turn();
+    }
+
+    /// Wakes the event loop to take a turn.
+    pub fn request_turn(&self) {
+        if !self.needs_turn.replace(true) {
+            self.turn_requested.notify_waiters();
+        }
+    }
+
+    /// Whether a turn was requested since the last one.
+    pub fn needs_turn(&self) -> bool {
+        self.needs_turn.get()
+    }
+
+    /// Waits until a turn is requested.
+    pub async fn turn_requested(&self) {
+        if !self.needs_turn() {
+            self.turn_requested.notified().await;
+        }
+    }
+
+    /// Waits until the next turn has taken all queued inputs.
+    pub async fn next_turn(&self) {
+        self.turn_started.notified().await;
+    }
+
+    /// Gives a turn access to the queued inputs, and wakes the tasks that wait for a turn. No input
+    /// can be queued until the returned guard is dropped.
+    pub fn open(&self) -> RefMut<'_, Vec<Input>> {
+        self.needs_turn.set(false);
+        self.turn_started.notify_waiters();
+        self.inputs.borrow_mut()
+    }
+}
