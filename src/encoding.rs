@@ -89,6 +89,11 @@ impl Reader {
         Ok(self.rest.get_u128_le())
     }
 
+    /// Sixteen bytes, signed.
+    pub fn i128(&mut self) -> Result<i128, Malformed> {
+        self.u128().map(u128::cast_signed)
+    }
+
     /// A byte that must be 0 or 1.
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         match self.u8()? {
@@ -200,7 +205,23 @@ macro_rules! wire_numbers {
     )+ };
 }
 
-wire_numbers!(u8 u32 u64 i64);
+wire_numbers!(u8 u32 u64 i64 i128);
+
+macro_rules! wire_tuples {
+    ($(($($type:ident $field:tt),*))+) => { $(
+        impl<$($type: Wire),*> Wire for ($($type,)*) {
+            fn encode(&self, _buffer: &mut Vec<u8>) {
+                $(self.$field.encode(_buffer);)*
+            }
+
+            fn decode(_reader: &mut Reader) -> Result<Self, Malformed> {
+                Ok(($($type::decode(_reader)?,)*))
+            }
+        }
+    )+ };
+}
+
+wire_tuples!(() (A 0, B 1) (A 0, B 1, C 2));
 
 impl Wire for bool {
     fn encode(&self, buffer: &mut Vec<u8>) {

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Client, Error};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, MemberInfo,
-    Reply, Request, Status, Ttl, Upgrade, Version,
+    Operation, Reply, Request, Status, Ttl, Upgrade, Value, Version,
 };
 
 /// The result of a `Set` with a condition.
@@ -164,6 +164,15 @@ impl Client {
     /// Adds `by` to a number and returns the result.
     pub async fn increment(&mut self, key: Key, by: i64) -> Result<i64, Error> {
         self.integer(Command::Increment { key, by }).await
+    }
+
+    /// Executes an operation such as INCREX, which [`Operation::parse`] makes of its words. An
+    /// error reply becomes [`Error::Refused`].
+    pub async fn run_operation(&mut self, operation: Operation) -> Result<Value, Error> {
+        match self.one(Command::Operation(operation), Consistency::Linearizable).await? {
+            Answer::Value(Value::Error(why)) => Err(Error::Refused(ErrorKind::Invalid, why)),
+            answer => expect!(answer, Answer::Value(value) => value),
+        }
     }
 
     /// Returns the number of keys in a database.

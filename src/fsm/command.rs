@@ -93,6 +93,10 @@ fn growth_of(command: &Command) -> u64 {
         Command::Copy { to, .. } => OVERHEAD_BYTES + to.name.len() as u64,
         // The difference between the lengths of both names.
         Command::Rename { from, to, .. } => to.name.len().saturating_sub(from.name.len()) as u64,
+        Command::Operation(operation) => operation.growth_bytes().map_or(0, |bytes| {
+            let written = operation.accesses().filter(|(_, access)| access.writes());
+            bytes + written.map(|(key, _)| OVERHEAD_BYTES + key.name.len() as u64).sum::<u64>()
+        }),
         _ => 0,
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! All of them keep the key's deadline. If one fails, it changes nothing.
 
-use super::decimal::Decimal;
 use super::execute::Execution;
 use super::item::{Item, NEVER};
 use super::limits::GROWN_VALUE_BYTES;
+use crate::request::decimal::Decimal;
 use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
 
 impl Execution<'_> {

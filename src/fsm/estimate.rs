@@ -44,6 +44,9 @@ impl WorkEstimate {
                 | Command::Rename { from: key, .. }
                 | Command::Append { key, .. }
                 | Command::SetRange { key, .. } => size_of(key, written_bytes),
+                Command::Operation(operation) if operation.definition().scans_values => {
+                    operation.keys().iter().map(|key| size_of(key, written_bytes)).sum()
+                }
                 _ => 0,
             };
             estimate.altered_bytes += altered_bytes;
@@ -57,6 +60,7 @@ impl WorkEstimate {
                 Command::SetRange { offset, .. } => u64::from(*offset),
                 Command::Increment { .. } => INTEGER_BYTES,
                 Command::IncrementFloat { .. } => DECIMAL_BYTES,
+                Command::Operation(operation) => operation.growth_bytes().unwrap_or(0),
                 _ => 0,
             };
         }

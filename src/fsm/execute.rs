@@ -95,6 +95,9 @@ impl<'a> View<'a> {
             }
             Command::CountExpiring { db } => count(self.store.count_expiring(*db, self.now_ms)),
             Command::Count { db } => count(self.store.count_live(*db, self.now_ms)),
+            Command::Operation(operation) if !operation.is_write() => {
+                self.read_operation(operation)
+            }
             _ => return None,
         })
     }
@@ -201,6 +204,14 @@ impl<'a> Execution<'a> {
         Ok(())
     }
 
+    /// Counts the size of an answer, also as work, because reading a value may copy it.
+    pub(super) fn count_answer(&mut self, answer: Answer) -> Answer {
+        let bytes = answer.size_bytes();
+        self.progress.answered_bytes = self.progress.answered_bytes.saturating_add(bytes);
+        self.work_bytes += bytes;
+        answer
+    }
+
     pub(super) fn view(&self) -> View<'_> {
         View { store: self.store, now_ms: self.now_ms }
     }
@@ -262,12 +273,11 @@ impl<'a> Execution<'a> {
     }
 
     fn execute(&mut self, command: &Command) -> Option<Answer> {
-        if let Some(answer) = self.view().read(command) {
-            // Reading a value into an answer may copy it.
-            let bytes = answer.size_bytes();
-            self.progress.answered_bytes = self.progress.answered_bytes.saturating_add(bytes);
-            self.work_bytes += bytes + command.work() * COMMAND_COST_BYTES;
-            return Some(answer);
+        if !matches!(command, Command::Operation(_))
+            && let Some(answer) = self.view().read(command)
+        {
+            self.work_bytes += command.work() * COMMAND_COST_BYTES;
+            return Some(self.count_answer(answer));
         }
         self.work_bytes += COMMAND_COST_BYTES;
         let result = match command {
@@ -278,6 +288,7 @@ impl<'a> Execution<'a> {
             Command::Expire { key, expiry } => self.expire(key, *expiry),
             Command::Increment { key, by } => self.increment(key, *by),
             Command::Clear { db } => Ok(self.clear(*db)?),
+            Command::Operation(operation) => Ok(self.run_operation(operation)),
             Command::Append { key, value } => self.append(key, value),
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),

@@ -174,6 +174,10 @@ impl Limits {
         if is_nested(command) && command.steps().iter().any(is_nested) {
             return Err("a condition can't contain another condition".to_owned());
         }
+        let is_operation = |command: &Command| matches!(command, Command::Operation(_));
+        if is_nested(command) && command.steps().iter().any(is_operation) {
+            return Err("a condition can't contain an operation".to_owned());
+        }
         result.map(|()| bytes)
     }
 

@@ -51,7 +51,7 @@
 //! | [`command`] | the content of a log entry, and its encoding |
 //! | [`apply`] | applying an entry, at once or in parts |
 //! | [`execute`], [`edit`] | the effect of each command; `edit` has those that change a value in place |
-//! | [`decimal`] | exact arithmetic for INCRBYFLOAT |
+//! | [`operation`] | runs the commands that `request::operation` declares |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`store`] | the sixteen databases, with their totals |
 //! | [`slots`] | the hash table that finds keys |
@@ -64,7 +64,6 @@
 pub mod apply;
 pub mod command;
 mod crc16;
-pub mod decimal;
 pub mod edit;
 pub mod estimate;
 pub mod execute;
@@ -74,6 +73,7 @@ pub mod hasher;
 pub mod heap;
 pub mod item;
 pub mod limits;
+pub mod operation;
 pub mod reply;
 pub mod sessions;
 pub mod slots;

@@ -27,7 +27,9 @@ pub use reply::{Awaited, Form, decode_reply};
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::encoding::Malformed;
-use crate::request::{Command, Condition, Expected, Expiry, Key, Reply, Request};
+use crate::request::{
+    Command, Condition, ErrorKind, Expected, Expiry, Key, Reply, Request, operation,
+};
 
 /// The opcodes, by their names in the reference.
 mod op {
@@ -35,6 +37,7 @@ mod op {
     pub const CLASSIC_GET: u8 = 0x02;
     pub const CLASSIC_JOIN: u8 = 0x03;
     pub const CLASSIC_JOIN_ALIAS: u8 = 0x04;
+    pub const OPERATION: u8 = 0x0f;
     pub const PING: u8 = 0x10;
     pub const GET: u8 = 0x11;
     pub const SET: u8 = 0x12;
@@ -87,7 +90,10 @@ const ALL_DATABASES: u8 = 0xff;
 
 /// Whether the fields of a request begin with a consistency.
 fn has_consistency(opcode: u8) -> bool {
-    matches!(opcode, op::GET | op::EXISTS | op::TTL | op::MGET | op::COUNT | op::BATCH)
+    matches!(
+        opcode,
+        op::GET | op::EXISTS | op::TTL | op::MGET | op::COUNT | op::BATCH | op::OPERATION
+    )
 }
 
 /// How a reply is encoded. This depends on the request.
@@ -108,7 +114,7 @@ impl ReplyFormat {
         match self {
             Self::ClassicStatus => reply::encode_classic_status(reply, output),
             Self::ClassicValue => reply::encode_classic_value(reply, output),
-            Self::One => reply::encode_one(reply, output),
+            Self::One => reply::encode_one(reply, limits, output),
             Self::List => reply::encode_list(reply, limits, output),
         }
     }
@@ -137,13 +143,20 @@ impl Codec for BinaryCodec {
     ) -> Result<Option<Decoded>, ProtocolError> {
         let Some(&opcode) = input.first() else { return Ok(None) };
         let request = match opcode {
-            op::CLASSIC_SET => classic_set(input, &self.limits)?,
-            op::CLASSIC_GET => classic_get(input, &self.limits)?,
-            op::CLASSIC_JOIN | op::CLASSIC_JOIN_ALIAS => classic_join(input, &self.limits)?,
-            op::EXTENDED => decode::decode_extended(input, &self.limits)?,
-            _ => decode::decode(opcode, input, &self.limits)?,
+            op::CLASSIC_SET => classic_set(input, &self.limits),
+            op::CLASSIC_GET => classic_get(input, &self.limits),
+            op::CLASSIC_JOIN | op::CLASSIC_JOIN_ALIAS => classic_join(input, &self.limits),
+            op::EXTENDED => decode::decode_extended(input, &self.limits),
+            _ => decode::decode(opcode, input, &self.limits),
         };
-        Ok(request.map(|(request, format)| {
+        // The frame was intact, so the connection can go on after an operation is refused.
+        if let Err(ProtocolError::Malformed(why @ (operation::UNKNOWN | operation::INVALID))) =
+            request
+        {
+            self.reply_formats.push_back(ReplyFormat::One);
+            return Ok(Some(Decoded::Reply(Reply::Error(ErrorKind::Invalid, why.0.to_owned()))));
+        }
+        Ok(request?.map(|(request, format)| {
             self.reply_formats.push_back(format);
             decode::check_databases(request)
         }))

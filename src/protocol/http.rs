@@ -29,6 +29,8 @@ use std::sync::LazyLock;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub use json::result as result_json;
+
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::request::{Reply, Request};
@@ -63,6 +65,9 @@ raftcache, a replicated in-memory cache
 PUT    /v1/keys/{k}   store the body; ?ttl=10s ?nx ?xx ?version=7
 GET    /v1/keys/{k}   the value; ?consistency=stale
 DELETE /v1/keys/{k}   delete the key; ?version=7
+
+GET    /v1/commands   the commands for the next route
+POST   /v1/commands/{name}/{word}/...
 
 POST   /key           store all pairs of {\"k\":\"v\", ...}
 GET    /key/{k}       {\"k\":\"v\"}

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use super::value::Value;
+
 /// The answer to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -34,6 +36,8 @@ pub enum Answer {
     Nested(Option<Vec<Answer>>),
     /// The command had no effect because of the stored data or a limit.
     Failed(Failure),
+    /// The reply of an operation, which can be an error.
+    Value(Value),
 }
 
 impl Answer {
@@ -45,6 +49,7 @@ impl Answer {
                 names.iter().map(|name| size_of_val(name) + name.len()).sum()
             }
             Self::Nested(Some(answers)) => answers.iter().map(Self::size_bytes).sum(),
+            Self::Value(value) => value.size_bytes(),
             _ => 0,
         };
         size_of::<Self>() + more

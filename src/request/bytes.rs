@@ -19,6 +19,7 @@
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
+//! operation | value type u8 | number u8 | number of keys u32 | key … | length u32 | arguments …
 //! reply     | kind u8 | …
 //!             0 guard failed
 //!             1 answers        number of answers u32, answer …
@@ -51,8 +52,8 @@ use bytes::BufMut;
 pub use reply::{decode_reply, encode_reply};
 
 use super::{
-    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Request,
-    SessionStamp, Test,
+    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
+    Request, SessionStamp, Test,
 };
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 
@@ -230,6 +231,7 @@ fn decode_db(reader: &mut Reader) -> Result<u8, Malformed> {
 
 const WHEN: u8 = 18;
 const CHAIN: u8 = 20;
+const OPERATION: u8 = 21;
 
 wire_enum! { Command, "unknown command";
     0 (Command::Get(key)) key;
@@ -253,13 +255,29 @@ wire_enum! { Command, "unknown command";
     WHEN (Command::When { tests, then }) tests, then = decode_steps;
     19 (Command::CountExpiring { db }) db = decode_db;
     CHAIN (Command::Chain { tests, then }) tests, then = decode_steps;
+    OPERATION (Command::Operation(operation)) operation;
+}
+
+impl Wire for Operation {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.definition().encoded_id().encode(buffer);
+        buffer.put_u32_le(self.keys().len() as u32);
+        self.keys().iter().for_each(|key| key.encode(buffer));
+        self.arguments().encode(buffer);
+    }
+
+    /// An operation that this version doesn't know makes its whole entry unreadable. The node then
+    /// stops. If it skipped the operation, its state would differ from that of the other nodes.
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Self::from_parts(Wire::decode(reader)?, Wire::decode(reader)?, reader.bytes()?)
+    }
 }
 
 /// Reads the commands of a `When` or a `Chain`. None of them can be a `When` or a `Chain` itself,
-/// so damaged input can't cause a deep recursion.
+/// so damaged input can't cause a deep recursion. None can be an operation either.
 fn decode_steps(reader: &mut Reader) -> Result<Vec<Command>, Malformed> {
     decode_list(reader, |reader| match reader.u8()? {
-        WHEN | CHAIN => Err(Malformed("unknown command")),
+        WHEN | CHAIN | OPERATION => Err(Malformed("unknown command")),
         number => Command::decode_fields(number, reader),
     })
 }

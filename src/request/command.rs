@@ -2,45 +2,12 @@
 
 use bytes::Bytes;
 
+pub use super::key::{DATABASES, Expiry, Key};
+use super::operation::Operation;
 use crate::format::Format;
 
 #[cfg(doc)]
 use super::Answer;
-
-/// The number of databases. They are numbered from 0 to 15.
-pub const DATABASES: u8 = 16;
-
-/// The name of a key, with its database.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Key {
-    /// The database, below [`DATABASES`].
-    pub db: u8,
-    /// The name, which may be empty.
-    pub name: Bytes,
-}
-
-impl Key {
-    /// A key in database 0.
-    pub fn new(name: impl Into<Bytes>) -> Self {
-        Self { db: 0, name: name.into() }
-    }
-}
-
-/// The time at which a key expires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expiry {
-    /// Never. An existing deadline is removed.
-    Never,
-    /// As before the command.
-    Keep,
-    /// This many milliseconds after the command is applied.
-    AfterMs(u64),
-    /// At this log time, in milliseconds since 1970.
-    AtMs(u64),
-    /// This many milliseconds later than before, or earlier if the number is negative. A key
-    /// without a deadline stays without one.
-    LaterMs(i64),
-}
 
 /// What must be true of a key for a command to be executed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -206,6 +173,9 @@ pub enum Command {
         /// The commands.
         then: Vec<Command>,
     },
+    /// Executes a command that is declared in [`operation`](super::operation). It can't be a part
+    /// of a `When` or a `Chain`. The answer is [`Answer::Value`].
+    Operation(Operation),
 }
 
 /// What must be true of a key's current deadline for an `ExpireOnly` to change it. A key without a
@@ -265,6 +235,7 @@ impl Command {
             | Self::Copy { .. }
             | Self::Clear { .. } => true,
             Self::When { then, .. } | Self::Chain { then, .. } => then.iter().any(Self::is_write),
+            Self::Operation(operation) => operation.is_write(),
         }
     }
 
@@ -287,6 +258,7 @@ impl Command {
             Self::Clear { .. } => "clear",
             Self::When { .. } => "when",
             Self::Chain { .. } => "chain",
+            Self::Operation(operation) => operation.definition().declaration.name,
         }
     }
 
@@ -312,6 +284,7 @@ impl Command {
             | Self::Rename { .. }
             | Self::Copy { .. }
             | Self::Clear { .. } => Format::V1,
+            Self::Operation(operation) => operation.definition().format,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()
             }
@@ -333,6 +306,7 @@ impl Command {
             | Self::IncrementFloat { key, .. }
             | Self::Append { key, .. }
             | Self::SetRange { key, .. } => see(key),
+            Self::Operation(operation) => operation.keys().iter().for_each(see),
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => {
                 see(from);
                 see(to);
@@ -367,6 +341,7 @@ impl Command {
             }
             Self::Append { value, .. } | Self::SetRange { value, .. } => see(value),
             Self::IncrementFloat { by, .. } => see(by),
+            Self::Operation(operation) => see(operation.arguments()),
             Self::Scan { pattern: Some(pattern), .. } => see(pattern),
             Self::When { tests, then } | Self::Chain { tests, then } => {
                 tests.iter().filter_map(|test| test.condition.value()).for_each(&mut *see);
@@ -396,12 +371,14 @@ impl Command {
         }
     }
 
-    /// The number of commands and tests in the command, itself included.
+    /// The number of commands and tests in the command, itself included. An operation counts once
+    /// for each of its keys.
     pub fn parts(&self) -> usize {
         match self {
             Self::When { tests, then } | Self::Chain { tests, then } => {
                 1 + tests.len() + then.len()
             }
+            Self::Operation(operation) => operation.keys().len().max(1),
             _ => 1,
         }
     }

@@ -19,6 +19,9 @@
 //! | module | contents |
 //! |---|---|
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
+//! | [`operation`], [`value`] | commands that every protocol offers, and **how to add one** |
+//! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
+//! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
 //! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
 //! | [`glob`] | the patterns of KEYS and SCAN |
@@ -27,9 +30,15 @@
 pub mod answer;
 pub mod bytes;
 pub mod command;
+pub mod decimal;
+pub mod declaration;
 pub mod eviction;
 pub mod expected;
 pub mod glob;
+mod key;
+pub mod operation;
+pub mod syntax;
+pub mod value;
 
 use std::time::Duration;
 
@@ -37,6 +46,8 @@ pub use answer::{Answer, Failure, Item, Ttl};
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 pub use expected::Expected;
+pub use operation::Operation;
+pub use value::Value;
 
 use crate::format::{Format, Program};
 

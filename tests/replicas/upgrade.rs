@@ -2,8 +2,8 @@
 
 use raftcache::format::Format;
 use raftcache::group::Input;
-use raftcache::raft::{Entry, EntryId, NodeId, Payload};
-use raftcache::request::{ErrorKind, Reply, Request, Upgrade};
+use raftcache::raft::NodeId;
+use raftcache::request::{Answer, Command, ErrorKind, Operation, Reply, Request, Upgrade, Value};
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{error, get, is_stored, members, set, value};
@@ -147,32 +147,22 @@ fn the_cluster_keeps_its_format_if_a_majority_goes_back_at_the_last_moment() {
     assert_eq!(cluster.nodes[&leader].router.group().raft().format(), None);
 }
 
-/// The cluster gets the made-up format 0, for which even SET and GET are too new.
 #[test]
 fn a_command_of_a_higher_format_is_refused_until_the_upgrade() {
     let (mut cluster, nodes) = three();
+    let increx = Operation::parse(0, &["INCREX".into(), "k".into()]).unwrap();
+    let increx = Request::run(Command::Operation(increx));
+    assert_eq!(formats(&mut cluster), [1, 1, 1]);
     for node in nodes {
-        cluster.restart_with(node, |journal| {
-            let last = journal.entries.last().unwrap().id;
-            let payload = Payload::Format { format: Format(0), secret: None };
-            journal
-                .entries
-                .push(Entry { id: EntryId { index: last.index.next(), ..last }, payload });
-        });
-    }
-    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
-    assert_eq!(formats(&mut cluster), [0, 0, 0]);
-    for node in nodes {
-        for request in [set("k", "v"), get("k")] {
-            assert_refused(cluster.call(node, 1, request), "`cachecli upgrade`");
-        }
+        assert_refused(cluster.call(node, 1, increx.clone()), "`cachecli upgrade`");
     }
     assert!(matches!(cluster.call(cluster.leader().unwrap(), 1, UPGRADE), Reply::Upgrade(_)));
     // This follower has yet to apply the entry again.
     let follower = cluster.follower();
     cluster.restart(follower);
     cluster.run_ms(1);
-    assert!(is_stored(&cluster.call(follower, 1, set("k", "v"))));
+    let counted = Answer::Value(Value::List(vec![Value::Integer(1); 2]));
+    assert_eq!(cluster.call(follower, 1, increx), Reply::Answers(vec![counted]));
 }
 
 /// Its journal would have to wait for space to mark the identity, and so would its votes.

@@ -5,9 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::builder::{OsStringValueParser, StyledStr, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Args as Group, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgMatches, Args as Group, FromArgMatches, Parser, Subcommand, ValueEnum};
 use raftcache::client::without_scheme;
 use raftcache::format::LONG_VERSION;
+use raftcache::request::operation;
 use raftcache::units::{self, duration};
 
 const EXIT_CODES: &str = "\
@@ -191,6 +192,8 @@ pub enum Command {
         #[arg(long)]
         version: Option<u64>,
     },
+    #[command(flatten)]
+    Operation(Words),
     /// Write many generated keys
     Seed(Many),
     /// Read generated keys back and verify them
@@ -228,6 +231,42 @@ pub enum Command {
     },
     /// Measure throughput and latency, and verify the values that are read
     Bench(Bench),
+}
+
+/// The name and the arguments of a command that [`operation`] declares. Each is a subcommand.
+#[derive(Debug)]
+pub struct Words(pub Vec<Bytes>);
+
+impl Subcommand for Words {
+    fn augment_subcommands(parent: clap::Command) -> clap::Command {
+        parent.subcommands(operation::definitions().map(|definition| {
+            let words = Arg::new("WORDS").num_args(0..).allow_negative_numbers(true);
+            clap::Command::new(definition.declaration.name)
+                .about(definition.declaration.summary.trim_end_matches('.'))
+                .arg(words.value_parser(raw_bytes()).help(definition.usage))
+        }))
+    }
+
+    fn augment_subcommands_for_update(parent: clap::Command) -> clap::Command {
+        Self::augment_subcommands(parent)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        operation::find(name.as_bytes()).is_some()
+    }
+}
+
+impl FromArgMatches for Words {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let missing = || clap::Error::new(ErrorKind::MissingSubcommand);
+        let (name, matches) = matches.subcommand().ok_or_else(missing)?;
+        let arguments = matches.get_many::<Bytes>("WORDS").into_iter().flatten().cloned();
+        Ok(Self([name.to_owned().into()].into_iter().chain(arguments).collect()))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|words| *self = words)
+    }
 }
 
 #[derive(Debug, Clone, Group)]

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome};
 use raftcache::request::{
-    Answer, Batch, Command as Operation, Condition, Consistency, Expiry, Item, Key, Ttl,
+    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
-use crate::args::{Command, Options, Output};
+use crate::args::{Command, Options, Output, Words};
 use crate::output::{self, Shown, item_json};
 use crate::{bench, diagnosis, load, seed, status, upgrade};
 
@@ -156,6 +156,11 @@ impl Session {
                 let number = self.client.increment(self.key(&key), by).await?;
                 Ok(Shown::text(number.to_string(), json!({ "value": number })))
             }
+            Command::Operation(Words(words)) => {
+                let usage = |why| Failure::Usage(format!("{why}; see {} --help", text(&words[0])));
+                let operation = Operation::parse(self.options.db, &words).map_err(usage)?;
+                Ok(Shown::result(&self.client.run_operation(operation).await?))
+            }
             Command::Seed(many) => seed::write(self, &many).await,
             Command::Read(many) => seed::read(self, &many).await,
             Command::Runset => seed::run_set(self).await,
@@ -230,7 +235,7 @@ impl Session {
     }
 
     async fn del(&mut self, names: Vec<Bytes>) -> Outcome {
-        let commands = names.iter().map(|name| Operation::Delete(self.key(name))).collect();
+        let commands = names.iter().map(|name| request::Command::Delete(self.key(name))).collect();
         let batch = Batch::all(commands);
         let answers = self.client.run_batch(batch, Consistency::Linearizable).await?;
         let removed = |answer: &Answer| matches!(answer, Answer::Integer(1));

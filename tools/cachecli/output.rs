@@ -3,7 +3,8 @@
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use raftcache::request::Item;
+use raftcache::protocol::http::result_json;
+use raftcache::request::{self, Item};
 use serde_json::{Value, json};
 
 use crate::args::Output;
@@ -33,6 +34,15 @@ impl Shown {
         table.push(b'\n');
         let json = item_json(item);
         Self { table, raw: item.value.to_vec(), json, exit: 0 }
+    }
+
+    /// The reply of an operation. If that is a single value, raw output is exactly its bytes.
+    pub fn result(value: &request::Value) -> Self {
+        let raw = match value {
+            request::Value::Bytes(bytes) => bytes.to_vec(),
+            _ => lines(value, ""),
+        };
+        Self { table: lines(value, "(missing)"), raw, json: result_json(value), exit: 0 }
     }
 
     /// A table with a header. Raw output has tabs between the columns and no header.
@@ -69,6 +79,16 @@ impl Shown {
             Output::Json => writeln!(stdout, "{}", self.json),
         });
         if written { self.exit.into() } else { NOT_WRITTEN.into() }
+    }
+}
+
+/// A line for each number or text in the reply of an operation. `null` stands for an absent one.
+fn lines(value: &request::Value, null: &str) -> Vec<u8> {
+    match (value, value.text()) {
+        (request::Value::Null, _) => format!("{null}\n").into(),
+        (request::Value::Integer(number), _) => format!("{number}\n").into(),
+        (_, Some(text)) => [text, b"\n"].concat(),
+        _ => value.elements().flat_map(|element| lines(element, null)).collect(),
     }
 }
 

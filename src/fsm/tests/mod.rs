@@ -6,6 +6,7 @@ mod conditions;
 mod edit;
 mod formats;
 mod memory;
+mod operations;
 mod oracle;
 mod parts;
 mod random;

@@ -9,8 +9,8 @@ use super::{ALL_DATABASES, FrameResult, ReplyFormat, has_consistency, op};
 use crate::encoding::{Malformed, Reader};
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::{
-    Batch, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key, Reply,
-    Request, SessionStamp,
+    Batch, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key, Operation,
+    Reply, Request, SessionStamp,
 };
 
 /// The smallest encodings of a command (CLEAR), a guard, a key, and a pair of MSET. No count can be
@@ -20,10 +20,10 @@ const MIN_GUARD_BYTES: usize = 1 + 4 + 8;
 const MIN_KEY_BYTES: usize = 1 + 4;
 const MIN_PAIR_BYTES: usize = MIN_KEY_BYTES + 4;
 
-/// Takes a request with an opcode of 0x10 to 0x1E off the front of `input`. Any other opcode is an
+/// Takes a request with an opcode of 0x0F to 0x1E off the front of `input`. Any other opcode is an
 /// error, and so is 0x16.
 pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> FrameResult {
-    if !matches!(opcode, op::PING..=op::EXPIRE | op::PERSIST..=op::BATCH) {
+    if !matches!(opcode, op::OPERATION..=op::EXPIRE | op::PERSIST..=op::BATCH) {
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 1, limits)? else { return Ok(None) };
@@ -196,6 +196,11 @@ impl Fields<'_> {
             op::EXPIRE => Command::Expire { key: self.key()?, expiry: self.expiry()? },
             op::PERSIST => Command::Expire { key: self.key()?, expiry: Expiry::Never },
             op::INCRBY => Command::Increment { key: self.key()?, by: self.reader.i64()? },
+            op::OPERATION => {
+                let id = (self.reader.u8()?, self.reader.u8()?);
+                let keys = self.list(MIN_KEY_BYTES, Self::key)?;
+                Command::Operation(Operation::from_parts(id, keys, self.value()?)?)
+            }
             op::CLEAR => {
                 let db = self.reader.u8()?;
                 Command::Clear { db: Some(db).filter(|&db| db != ALL_DATABASES) }

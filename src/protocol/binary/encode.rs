@@ -54,6 +54,7 @@ fn opcode_of(command: &Command) -> Result<u8, ProtocolError> {
         Command::Expire { .. } => op::EXPIRE,
         Command::Increment { .. } => op::INCRBY,
         Command::Clear { .. } => op::CLEAR,
+        Command::Operation(_) => op::OPERATION,
         _ => return Err(ProtocolError::Unspoken),
     })
 }
@@ -178,6 +179,13 @@ impl Writer<'_> {
                 self.output.put_i64_le(*by);
             }
             Command::Clear { db } => self.output.put_u8(db.unwrap_or(ALL_DATABASES)),
+            Command::Operation(operation) => {
+                let (value_type, number) = operation.definition().encoded_id();
+                self.output.put_slice(&[value_type, number]);
+                self.count(operation.keys().len())?;
+                operation.keys().iter().try_for_each(|key| self.key(key))?;
+                self.value(operation.arguments())?;
+            }
             _ => return Err(ProtocolError::Unspoken),
         }
         Ok(())

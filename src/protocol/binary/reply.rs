@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{info, status};
-use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{
@@ -41,9 +41,12 @@ pub(super) fn encode_classic_value(reply: &Reply, output: &mut BytesMut) {
 }
 
 /// Encodes the reply to a request with one command, or with none.
-pub(super) fn encode_one(reply: &Reply, output: &mut BytesMut) {
+pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) {
     match reply {
         Reply::Answers(answers) => match &answers[..] {
+            [Answer::Value(value)] if value.size_bytes() > limits.reply_bytes => {
+                put_error(output, ErrorKind::Unknown, TOO_LARGE_TO_SEND);
+            }
             [answer] => put_answer(output, answer),
             // This would be a bug in the node, but the client still needs a reply.
             _ => put_error(output, ErrorKind::Unknown, "the node gave no valid reply"),
@@ -65,7 +68,7 @@ pub(super) fn encode_one(reply: &Reply, output: &mut BytesMut) {
 
 /// Encodes the reply to MGET, MSET or BATCH.
 pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut) {
-    let Reply::Answers(answers) = reply else { return encode_one(reply, output) };
+    let Reply::Answers(answers) = reply else { return encode_one(reply, limits, output) };
     let size: usize = answers.iter().map(answer_bytes).sum();
     if size + HEAD_BYTES + 4 > limits.reply_bytes {
         // The outcome is called unknown, because a batch that writes has been applied.
@@ -84,6 +87,7 @@ fn answer_bytes(answer: &Answer) -> usize {
     let payload = match answer {
         Answer::Item(Some(item)) => 8 + item.value.len(),
         Answer::Failed(_) => 64,
+        Answer::Value(value) => value.size_bytes(),
         _ => 8,
     };
     HEAD_BYTES + payload
@@ -104,6 +108,11 @@ fn put_answer(output: &mut BytesMut, answer: &Answer) {
         Answer::Integer(number) => put_number(output, status::OK, *number as u64),
         Answer::Ttl(Ttl::Never) => put_number(output, status::OK, NO_DEADLINE as u64),
         Answer::Ttl(Ttl::Ms(ms)) => put_number(output, status::OK, (*ms).min(i64::MAX as u64)),
+        Answer::Value(value) => {
+            let mut payload = Vec::new();
+            value.encode(&mut payload);
+            put_reply(output, status::OK, |output| output.put_slice(&payload));
+        }
         Answer::Names { .. } | Answer::Nested(_) => {
             put_message(output, status::ERROR, "this protocol does not support it");
         }
@@ -215,6 +224,8 @@ pub enum Form {
     Ttl,
     /// Nothing.
     Nothing,
+    /// The reply of an operation.
+    Value,
 }
 
 impl Form {
@@ -224,6 +235,7 @@ impl Form {
             Command::Set { .. } => Self::Version,
             Command::Ttl(_) => Self::Ttl,
             Command::Clear { .. } => Self::Nothing,
+            Command::Operation(_) => Self::Value,
             // Commands that this protocol doesn't support are never sent.
             _ => Self::Integer,
         }
@@ -344,6 +356,7 @@ fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malf
     let mut reader = Reader::new(payload);
     let answer = match (status, form) {
         (status::OK, Form::Nothing) => Answer::Done,
+        (status::OK, Form::Value) => Answer::Value(Wire::decode(&mut reader)?),
         (status::OK, Form::Version) => Answer::Stored { version: reader.u64()? },
         (status::OK, Form::Integer) => Answer::Integer(reader.i64()?),
         (status::OK, Form::Ttl) => Answer::Ttl(match reader.i64()? {

@@ -399,7 +399,7 @@ fn fields_must_fill_their_frame_exactly() {
 
 #[test]
 fn unknown_opcodes_end_the_connection() {
-    let known = |opcode| matches!(opcode, 1..=4 | 0x10..=0x15 | 0x17..=0x1f);
+    let known = |opcode| matches!(opcode, 1..=4 | 0x0f..=0x15 | 0x17..=0x1f);
     for opcode in (0..=u8::MAX).filter(|&opcode| !known(opcode)) {
         assert_eq!(decode_error(&hex(&[opcode])), ProtocolError::UnknownOpcode(opcode));
     }

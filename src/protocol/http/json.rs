@@ -8,7 +8,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
 use crate::format::{Format, VERSION};
-use crate::request::{MemberInfo, RoleName, Status};
+use crate::request::{self, MemberInfo, RoleName, Status, operation};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
@@ -54,6 +54,46 @@ pub fn max_text_bytes(text: &str) -> usize {
 /// An object with one pair.
 pub fn pair(key: &str, value: &str) -> Value {
     json!({ key: value })
+}
+
+/// The document of `/v1/commands`.
+pub fn commands() -> Value {
+    let describe = |definition: &operation::Definition| {
+        let operation::Definition { declaration, usage, .. } = definition;
+        json!({ "name": declaration.name, "usage": usage, "summary": declaration.summary })
+    };
+    operation::definitions().map(describe).collect()
+}
+
+/// The reply of an operation as a JSON document.
+pub fn result(value: &request::Value) -> Value {
+    json!({ "result": element(value) })
+}
+
+/// A double becomes a string, because it can have more digits than readers of JSON keep. A map
+/// becomes a list of pairs, because its names needn't be text.
+fn element(value: &request::Value) -> Value {
+    use request::Value::{Bytes, Double, Error, Integer, List, Map, Null, Set, Status};
+    match value {
+        Null => Value::Null,
+        Integer(number) => json!(number),
+        Double(text) | Status(text) => json!(text),
+        Error(text) => json!({ "error": text }),
+        Bytes(bytes) => match std::str::from_utf8(bytes) {
+            Ok(text) => json!(text),
+            Err(_) => json!({ "hex": format!("{bytes:x}") }),
+        },
+        List(values) | Set(values) => values.iter().map(element).collect(),
+        Map(pairs) => pairs.iter().map(|(name, value)| [name, value].map(element)).collect(),
+    }
+}
+
+/// The largest size of the reply of an operation as JSON, in bytes.
+pub fn max_result_bytes(value: &request::Value) -> usize {
+    const FIXED_BYTES: usize = 32;
+    let text = value.text().unwrap_or_default();
+    let text_bytes = std::str::from_utf8(text).map_or(2 * text.len(), max_text_bytes);
+    FIXED_BYTES + text_bytes + value.elements().map(max_result_bytes).sum::<usize>()
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.

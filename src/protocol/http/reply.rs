@@ -6,7 +6,7 @@ use super::json;
 use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
-use crate::request::{Answer, ErrorKind, Item, Reply};
+use crate::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, Value};
 
 /// What has to be encoded in a segment of a path.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -31,6 +31,8 @@ pub enum ReplyFormat {
     Line,
     /// The plain value.
     Raw,
+    /// The reply of an operation as JSON, or 400 if it is an error.
+    Operation,
     /// The document of `/status`.
     Status,
     /// The text of `/metrics`.
@@ -79,6 +81,13 @@ impl ReplyFormat {
         match (self, answer) {
             (_, Answer::Failed(failure)) => bad_request(&failure.to_string()),
             (Self::Done, Answer::Stored { .. } | Answer::Integer(_)) => Response::text(""),
+            (Self::Operation, Answer::Value(Value::Error(why))) => bad_request(why),
+            (Self::Operation, Answer::Value(value)) => {
+                if json::max_result_bytes(value) > limits.reply_bytes {
+                    return error_response(ErrorKind::Unknown, TOO_LARGE_TO_SEND);
+                }
+                Response::json(200, &json::result(value))
+            }
             (Self::Ready, Answer::Integer(_)) => Response::text("OK"),
             (Self::Stored { .. }, Answer::Stored { version }) => {
                 Response::no_content().with_version(*version)

@@ -13,7 +13,9 @@ use super::reply::ReplyFormat;
 use super::response::{Response, bad_request};
 use super::{INDEX, MAX_SMALL_BODY_BYTES};
 use crate::protocol::{Limits, ProtocolError};
-use crate::request::{Batch, Command, Condition, Consistency, Expiry, Guard, Key, Request};
+use crate::request::{
+    Batch, Command, Condition, Consistency, Expiry, Guard, Key, Operation, Request, operation,
+};
 
 /// The format of a value, which depends on the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub enum Route {
     Join { id: &'static str, is_id_required: bool },
     /// Remove the node that the body names.
     Leave,
+    /// Execute the operation with these words. A body that isn't empty is one more word.
+    Operation(Vec<Bytes>),
 }
 
 impl Route {
@@ -80,6 +84,17 @@ impl Route {
                 let set = Command::set(self::key(key, limits)?, percent_decoded(value)?);
                 Ok(Self::Request(Request::run(set), ReplyFormat::Done))
             }
+            ["v1", "commands"] => {
+                allow("GET, HEAD").and(Err(Response::json(200, &json::commands())))
+            }
+            ["v1", "commands", name, ..] => {
+                if operation::find(name.as_bytes()).is_none() {
+                    return Err(Response::error(404, "no such command; see GET /v1/commands"));
+                }
+                write("POST")?;
+                let words = segments[2..].iter().map(|word| percent_decoded(word));
+                Ok(Self::Operation(words.collect::<Result<_, _>>()?))
+            }
             ["join"] => write("POST").map(|()| Self::Join { id: "id", is_id_required: false }),
             ["api", "v1", "node"] => {
                 write("POST").map(|()| Self::Join { id: "node_id", is_id_required: true })
@@ -98,7 +113,7 @@ impl Route {
     pub fn body_limit(&self, limits: &Limits) -> usize {
         match self {
             Self::SetAll => limits.request_bytes,
-            Self::Put { .. } => limits.value_bytes,
+            Self::Put { .. } | Self::Operation(_) => limits.value_bytes,
             Self::Request(..) | Self::Join { .. } | Self::Leave => MAX_SMALL_BODY_BYTES,
         }
     }
@@ -122,6 +137,11 @@ impl Route {
                 // If the name is empty, the node at the address is asked for it.
                 let name = if is_id_required { node.required(id)? } else { node.get(id)? };
                 Ok((Request::Join { name, peer_address }, ReplyFormat::Done))
+            }
+            Self::Operation(mut words) => {
+                words.extend(Some(body).filter(|body| !body.is_empty()));
+                let operation = Operation::parse(0, &words).map_err(|why| bad_request(&why.0))?;
+                Ok((Request::run(Command::Operation(operation)), ReplyFormat::Operation))
             }
             Self::Leave => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };

@@ -51,6 +51,7 @@ pub fn decode_reply(reader: &mut Reader) -> Result<Reply, Malformed> {
 }
 
 const NESTED: u8 = 12;
+const VALUE: u8 = 13;
 
 wire_enum! { Answer, "unknown kind of answer";
     0 (Answer::Done);
@@ -66,13 +67,14 @@ wire_enum! { Answer, "unknown kind of answer";
     10 (Answer::Names { cursor, names }) cursor, names;
     11 (Answer::Nested(None));
     NESTED (Answer::Nested(Some(answers))) answers = decode_nested;
+    VALUE (Answer::Value(value)) value;
 }
 
 /// Reads the answers of a `When` or a `Chain`. None of them can contain answers itself, so damaged
 /// input can't cause a deep recursion.
 fn decode_nested(reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
     decode_list(reader, |reader| match reader.u8()? {
-        NESTED => Err(Malformed("unknown kind of answer")),
+        NESTED | VALUE => Err(Malformed("unknown kind of answer")),
         number => Answer::decode_fields(number, reader),
     })
 }
@@ -80,6 +82,7 @@ fn decode_nested(reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
 fn decode_answers(reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
     decode_nested_lists(reader, |answer| match answer {
         Answer::Nested(Some(answers)) => 1 + answers.len(),
+        Answer::Value(value) => value.parts(),
         _ => 1,
     })
 }

@@ -1,4 +1,4 @@
-//! Exact decimal numbers with 17 places, for INCRBYFLOAT.
+//! Exact decimal numbers with 17 places, for INCRBYFLOAT and INCREX.
 //!
 //! Binary floating-point numbers would give 0.30000000000000004 for 0.1 + 0.2, and the extended
 //! precision that Redis uses differs between machines. Here a number is an integer in units of
@@ -15,15 +15,15 @@ const PLACES: i32 = 17;
 const ONE: i128 = 100_000_000_000_000_000;
 
 /// The largest number.
-const LIMIT: i128 = 100_000_000_000_000_000_000 * ONE;
+pub(super) const LIMIT: i128 = 100_000_000_000_000_000_000 * ONE;
 
 /// The maximum length of a number's text. Redis has the same limit. Reading 16 MiB of zeros would
 /// take a tenth of a second, on every node and for every command.
-const TEXT_BYTES: usize = 5 * 1024;
+pub(super) const TEXT_BYTES: usize = 5 * 1024;
 
 /// A number within ±10^20, in units of 10^-17.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Decimal(i128);
+pub struct Decimal(pub(super) i128);
 
 impl Decimal {
     /// The number 0.

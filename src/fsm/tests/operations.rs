@@ -1,0 +1,129 @@
+//! Operations in the state machine. `tests/redis/increx.txt` has the replies of INCREX.
+
+use super::*;
+use crate::request::declaration::{Access, Category, Declaration};
+use crate::request::operation::{self, Definition, Functions, ValueType};
+use crate::request::{Operation, Ttl, Value};
+
+fn parse(line: &'static str) -> Command {
+    let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
+    Command::Operation(Operation::parse(0, &words).unwrap())
+}
+
+fn counted(new: i64, added: i64) -> Answer {
+    Answer::Value(Value::List(vec![Value::Integer(new), Value::Integer(added)]))
+}
+
+#[test]
+fn increx_limits_a_rate_by_log_time() {
+    let mut node = Node::new();
+    let mut hit = |at_ms| node.run(at_ms, parse("INCREX k UBOUND 2 PX 100 ENX"));
+    let expected = [counted(1, 1), counted(2, 1), counted(2, 0), counted(1, 1)];
+    assert_eq!([hit(0), hit(50), hit(99), hit(100)], expected);
+    assert_eq!(node.ask(0, Command::Deadline(key("k"))), Answer::Ttl(Ttl::Ms(200)));
+}
+
+#[test]
+fn the_decimal_numbers_of_increx_end_at_ten_to_the_twentieth() {
+    let mut node = Node::new();
+    node.run(0, parse("INCREX k BYFLOAT 9e19"));
+    node.run(0, parse("INCREX k BYFLOAT 9e19 UBOUND 1e300"));
+    assert_eq!(node.value("k").unwrap(), "90000000000000000000");
+    node.run(0, parse("INCREX k BYFLOAT 9e19 SATURATE"));
+    assert_eq!(node.value("k").unwrap(), "100000000000000000000");
+}
+
+#[test]
+fn a_repeated_operation_takes_effect_once_even_after_a_snapshot() {
+    let mut node = Node::new();
+    let session = node.open(0);
+    for _ in 0..2 {
+        assert_eq!(one(node.retry(0, session, 1, parse("INCREX k"))), counted(1, 1));
+        node.fsm = copy(&mut node.fsm);
+    }
+    assert_eq!(node.value("k").unwrap(), "1");
+}
+
+#[test]
+fn an_entry_with_an_unknown_operation_is_unreadable() {
+    let mut node = Node::new();
+    node.run(0, parse("INCREX k"));
+    let mut bytes = node.log[0].encode().to_vec();
+    // The number follows the head of the batch, the kind of command and the value type.
+    bytes[18 + 2] = 255;
+    assert_eq!(Proposal::decode(bytes.into()), Err(operation::UNKNOWN));
+}
+
+#[test]
+fn limits_and_growth_follow_from_the_definition() {
+    let batch = Batch::of(parse("INCREX key"));
+    assert_eq!(command::growth_bytes(&batch), item::OVERHEAD_BYTES + 3 + 40);
+    assert!(Limits { key_bytes: 2, ..Limits::default() }.check(&batch).is_err());
+    let nested = Batch::of(Command::Chain { tests: vec![], then: batch.commands });
+    assert!(Limits::default().check(&nested).is_err());
+}
+
+const LENGTH: Definition = Definition {
+    declaration: Declaration {
+        name: "length",
+        arity: -2,
+        categories: &[Category::Read],
+        keys: &[Access::READ.rest(1, 1)],
+        summary: "Returns the length of the first value.",
+    },
+    usage: "KEY…",
+    id: (ValueType::String, 255),
+    format: Format::V2,
+    scans_values: true,
+    code: &Functions {
+        parse: |_| Ok(()),
+        growth_bytes: None,
+        apply: |(), scope| Ok(Value::Integer(scope.value(0).unwrap_or_default().len() as i64)),
+    },
+};
+
+/// Deletes the first key, and doubles the value of the second.
+const DOUBLE: Definition = Definition {
+    declaration: Declaration { categories: &[Category::Write], ..LENGTH.declaration },
+    code: &Functions {
+        parse: |_| Ok(()),
+        growth_bytes: None,
+        apply: |(), scope| {
+            scope.delete(0);
+            scope.set(1, scope.value(1).ok_or("ERR no such key")?.repeat(2), None);
+            Ok(Value::Null)
+        },
+    },
+    ..LENGTH
+};
+
+fn call(definition: &'static Definition, names: &[&str]) -> Command {
+    let keys = names.iter().map(|name| key(name)).collect();
+    Command::Operation(Operation::new(definition, keys, Bytes::new()).unwrap())
+}
+
+fn has_failed(answer: &Answer, reason: &str) -> bool {
+    matches!(answer, Answer::Value(Value::Error(text)) if text.contains(reason))
+}
+
+#[test]
+fn an_operation_that_fails_changes_nothing() {
+    let mut node = Node::new();
+    node.run(0, Command::set(key("a"), "1"));
+    assert!(has_failed(&node.run(0, call(&DOUBLE, &["a", "b"])), "no such key"));
+    node.run(0, Command::set(key("b"), vec![0; 9 << 20]));
+    assert!(has_failed(&node.run(0, call(&DOUBLE, &["a", "b"])), "maximum allowed size"));
+    node.run(0, call(&DOUBLE, &["b", "a"]));
+    assert_eq!((node.value("a"), node.value("b")), (Some("11".into()), None));
+}
+
+#[test]
+fn an_operation_that_reads_needs_no_entry_but_its_work_is_limited() {
+    let mut node = Node::new();
+    node.run(0, Command::set(key("k"), vec![0; 1 << 20]));
+    assert_eq!(node.ask(0, call(&LENGTH, &["k"])), Answer::Value(Value::Integer(1 << 20)));
+    assert!(node.fsm.check(&Batch::all(vec![call(&LENGTH, &["k"]); 64])).is_ok());
+    assert!(node.fsm.check(&Batch::all(vec![call(&LENGTH, &["k"]); 65])).is_err());
+    assert!(has_failed(&node.run(0, call(&LENGTH, &["k"; 65])), "too much work"));
+    assert!(has_failed(&node.ask(0, call(&LENGTH, &["k"; 65])), "too much work"));
+}

@@ -1,0 +1,219 @@
+//! The facts about a command that are known without running it: name, arity, keys and categories.
+//!
+//! Each command has one [`Declaration`], beside its code. The terms are those of Redis' COMMAND and
+//! ACL, and `tests/redis.rs` compares all declarations with those of a `redis-server`.
+
+/// The description of a command, or of a subcommand such as CLIENT ID.
+#[derive(Debug, Clone, Copy)]
+pub struct Declaration {
+    /// In lower case. The name of a subcommand begins with that of its command: `client|id`.
+    pub name: &'static str,
+    /// Number of words, including the command's name. A negative number is a minimum.
+    pub arity: i32,
+    /// The ACL categories, without those that follow from others; see [`Declaration::is_in`].
+    pub categories: &'static [Category],
+    /// The positions of the keys, in the order of the words.
+    pub keys: &'static [KeySpec],
+    /// One sentence for help texts.
+    pub summary: &'static str,
+}
+
+impl Declaration {
+    /// Whether a call can have this many words.
+    pub fn fits(&self, words: usize) -> bool {
+        let arity = self.arity.unsigned_abs() as usize;
+        if self.arity < 0 { words >= arity } else { words == arity }
+    }
+
+    /// Whether the command belongs to an ACL category.
+    pub fn is_in(&self, category: Category) -> bool {
+        match category {
+            Category::Slow => !self.is_in(Category::Fast),
+            Category::Dangerous if self.is_in(Category::Admin) => true,
+            _ => self.categories.contains(&category),
+        }
+    }
+
+    /// Returns the position of each key in a call of `count` words, and what the call does to it.
+    /// The number of words has to [fit](Self::fits).
+    pub fn keys_of<'a>(
+        &self,
+        count: usize,
+        word: impl Fn(usize) -> &'a [u8],
+    ) -> impl Iterator<Item = (usize, Access)> {
+        self.keys.iter().flat_map(move |spec| {
+            let (positions, step) = match spec.extent {
+                Extent::Fixed(keys) => (spec.first..count.min(spec.first + keys), 1),
+                Extent::Rest { step } => (spec.first..count, step),
+                Extent::Counted { step } => {
+                    let words = leading_number(word(spec.first)).saturating_mul(step);
+                    let end = words.saturating_add(spec.first + 1);
+                    (spec.first + 1..if end <= count { end } else { 0 }, step)
+                }
+            };
+            let is_given = |option: &&str| {
+                let mut optional = self.arity.unsigned_abs() as usize..count;
+                optional.any(|i| word(i).eq_ignore_ascii_case(option.as_bytes()))
+            };
+            let access = match spec.without_options {
+                Some((options, access)) if !options.iter().any(is_given) => access,
+                _ => spec.access,
+            };
+            positions.step_by(step).map(move |position| (position, access))
+        })
+    }
+}
+
+/// Parses the number at the start of a word as C's `atoi` does. Without a number it returns 0.
+fn leading_number(word: &[u8]) -> usize {
+    let text = word.trim_ascii_start();
+    let text = text.strip_prefix(b"+").unwrap_or(text);
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    std::str::from_utf8(&text[..digits]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// An ACL category of Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Category {
+    /// Works on keys of any type, or on a whole database.
+    Keyspace,
+    /// Reads keys and changes none.
+    Read,
+    /// Can change keys.
+    Write,
+    /// Works on strings.
+    String,
+    /// Is meant for operators. This implies `Dangerous`.
+    Admin,
+    /// Takes constant time for each key.
+    Fast,
+    /// Isn't `Fast`. Declarations leave this out.
+    Slow,
+    /// Can make its connection wait.
+    Blocking,
+    /// Can destroy data, stall a node or reveal its internals.
+    Dangerous,
+    /// Is about connections.
+    Connection,
+    /// Is MULTI or one of its relatives.
+    Transaction,
+    /// Is about scripts.
+    Scripting,
+}
+
+impl Category {
+    /// All categories with their names, in the order in which Redis lists them.
+    pub const ALL: [(Self, &str); 12] = [
+        (Self::Keyspace, "@keyspace"),
+        (Self::Read, "@read"),
+        (Self::Write, "@write"),
+        (Self::String, "@string"),
+        (Self::Admin, "@admin"),
+        (Self::Fast, "@fast"),
+        (Self::Slow, "@slow"),
+        (Self::Blocking, "@blocking"),
+        (Self::Dangerous, "@dangerous"),
+        (Self::Connection, "@connection"),
+        (Self::Transaction, "@transaction"),
+        (Self::Scripting, "@scripting"),
+    ];
+}
+
+/// What a command does to a key, as the flags of a key specification in Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Access(pub &'static [&'static str]);
+
+impl Access {
+    /// Tells facts about a key, such as its length, but not its value.
+    pub const INSPECT: Self = Self(&["RO"]);
+    /// Returns or copies the value or the deadline.
+    pub const READ: Self = Self(&["RO", "access"]);
+    /// Changes a key, and reveals its value.
+    pub const MODIFY: Self = Self(&["RW", "access", "update"]);
+    /// Changes a key without revealing its value.
+    pub const UPDATE: Self = Self(&["RW", "update"]);
+    /// Adds to a value without revealing it.
+    pub const EXTEND: Self = Self(&["RW", "insert"]);
+    /// Overwrites a key, whatever it holds.
+    pub const REPLACE: Self = Self(&["OW", "update"]);
+    /// Writes a key only if it is absent.
+    pub const CREATE: Self = Self(&["OW", "insert"]);
+    /// Deletes a key, and returns or moves its value.
+    pub const TAKE: Self = Self(&["RW", "access", "delete"]);
+    /// Deletes a key, whatever it holds.
+    pub const DELETE: Self = Self(&["RM", "delete"]);
+    /// Deletes a key, depending on its value.
+    pub const DELETE_IF: Self = Self(&["RW", "delete"]);
+
+    /// Whether the command reveals the key's content.
+    pub fn reads(self) -> bool {
+        self.0.contains(&"access")
+    }
+
+    /// Whether the command can change the key.
+    pub fn writes(self) -> bool {
+        !self.0.contains(&"RO")
+    }
+
+    /// Word `position` is a key.
+    pub const fn at(self, position: usize) -> KeySpec {
+        self.several(position, 1)
+    }
+
+    /// There are `count` keys, from word `first` on.
+    pub const fn several(self, first: usize, count: usize) -> KeySpec {
+        KeySpec { first, extent: Extent::Fixed(count), access: self, without_options: None }
+    }
+
+    /// There is a key every `step` words, from word `first` to the end.
+    pub const fn rest(self, first: usize, step: usize) -> KeySpec {
+        KeySpec { extent: Extent::Rest { step }, ..self.at(first) }
+    }
+
+    /// Word `counter` is the number of keys. They follow it, one every `step` words.
+    pub const fn counted(self, counter: usize, step: usize) -> KeySpec {
+        KeySpec { extent: Extent::Counted { step }, ..self.at(counter) }
+    }
+}
+
+/// The positions of keys that a command treats alike. The methods of [`Access`] make one.
+#[derive(Debug, Clone, Copy)]
+pub struct KeySpec {
+    /// The position of the first key, or of the word with the number of keys. The name is word 0.
+    pub first: usize,
+    /// The number of keys.
+    pub extent: Extent,
+    /// The most that a call does to these keys.
+    pub access: Access,
+    /// Options, and the lesser access of a call that has none of them.
+    pub without_options: Option<(&'static [&'static str], Access)>,
+}
+
+impl KeySpec {
+    /// Gives a lesser access to calls that have none of these options.
+    pub const fn without(self, options: &'static [&'static str], access: Access) -> Self {
+        Self { without_options: Some((options, access)), ..self }
+    }
+
+    /// The number of keys, or `None` if it depends on the call.
+    pub fn count(&self) -> Option<usize> {
+        if let Extent::Fixed(count) = self.extent { Some(count) } else { None }
+    }
+}
+
+/// The number of keys in a [`KeySpec`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extent {
+    /// This many adjacent words are keys.
+    Fixed(usize),
+    /// The keys go on to the last word.
+    Rest {
+        /// The distance between two keys, in words.
+        step: usize,
+    },
+    /// The word before the keys has their number.
+    Counted {
+        /// The distance between two keys, in words.
+        step: usize,
+    },
+}

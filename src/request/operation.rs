@@ -1,0 +1,168 @@
+//! Operations: commands that are declared once, and that every protocol then offers.
+//!
+//! A [`Definition`] has all there is to know about such a command. Its parser runs where the words
+//! arrive, and makes an [`Operation`]: the command's number, its keys and its parsed arguments. The
+//! log holds that record, and every node calls the same pure function when it applies it.
+//!
+//! # How to add a command
+//!
+//! Add a definition to the list of its value type, such as `operation/strings.rs`. Redis clients,
+//! MULTI, COMMAND, `POST /v1/commands/…`, the binary protocol and `cachecli` need no further code.
+//! `tests/docs.rs` asks for a line in the manual.
+//!
+//! ```
+//! # use raftcache::format::Format;
+//! # use raftcache::request::{Value, declaration::*, operation::*};
+//! # const REVERSE: Definition =
+//! Definition {
+//!     declaration: Declaration {
+//!         name: "reverse",
+//!         arity: 2,
+//!         categories: &[Category::Write, Category::String],
+//!         keys: &[Access::MODIFY.at(1)],
+//!         summary: "Reverses the bytes of a value.",
+//!     },
+//!     usage: "KEY",
+//!     id: (ValueType::String, 1),
+//!     format: Format::V2,
+//!     scans_values: true,
+//!     code: &Functions {
+//!         parse: |_words| Ok(()),
+//!         growth_bytes: None,
+//!         apply: |(), scope| {
+//!             let Some(old) = scope.value(0) else { return Ok(Value::Null) };
+//!             let new: bytes::Bytes = old.iter().rev().copied().collect();
+//!             scope.set(0, new.clone(), scope.deadline_ms(0));
+//!             Ok(Value::Bytes(new))
+//!         },
+//!     },
+//! }
+//! # ;
+//! ```
+//!
+//! - Take an unused number, and a cluster format that no released version reads.
+//! - Old logs are applied again, and sessions keep replies. So after a release, the arguments'
+//!   encoding, `scans_values`, and the effect, replies and error texts of `apply` never change.
+//! - Clients of the binary protocol send encoded arguments, which `parse` has never seen. `apply`
+//!   must handle whatever their [`Wire::decode`](crate::encoding::Wire::decode) accepts.
+//!
+//! A command that only Redis clients need, and that existing [`Command`](super::Command)s can
+//! express, is declared in [`protocol::resp`](crate::protocol::resp) and needs no new format.
+
+mod definition;
+mod strings;
+#[cfg(test)]
+mod tests;
+
+use std::iter::repeat_n;
+
+use bytes::Bytes;
+
+pub use definition::{Code, Definition, Functions, Scope, Stored, ValueType};
+
+use super::declaration::{Access, Category};
+use super::key::Key;
+use super::syntax::{CommandError, wrong_arity};
+use super::value::Value;
+use crate::encoding::Malformed;
+
+/// The error for a type and number that this version doesn't know.
+pub const UNKNOWN: Malformed = Malformed("unknown operation");
+
+/// The error for keys or arguments that don't suit their operation.
+pub const INVALID: Malformed = Malformed("invalid keys or arguments of an operation");
+
+/// Returns the definitions of all value types.
+pub fn definitions() -> impl Iterator<Item = &'static Definition> {
+    strings::DEFINITIONS.iter()
+}
+
+/// Returns the definition with this name, ignoring case.
+pub fn find(name: &[u8]) -> Option<&'static Definition> {
+    definitions().find(|known| name.eq_ignore_ascii_case(known.declaration.name.as_bytes()))
+}
+
+/// A call of a [`Definition`]. Its constructors check it, so it can always be applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Operation {
+    definition: &'static Definition,
+    keys: Vec<Key>,
+    arguments: Bytes,
+    growth_bytes: u64,
+}
+
+impl Operation {
+    /// Parses the words of a command, such as `INCREX hits EX 60`, for keys in database `db`.
+    pub fn parse(db: u8, words: &[Bytes]) -> Result<Self, CommandError> {
+        let definition = words.first().and_then(|name| find(name)).ok_or("ERR unknown command")?;
+        let declaration = &definition.declaration;
+        if !declaration.fits(words.len()) {
+            return Err(wrong_arity(declaration.name));
+        }
+        let arguments = definition.code.parse(words)?;
+        let keys = declaration.keys_of(words.len(), |i| &words[i]);
+        let keys = keys.map(|(i, _)| Key { db, name: words[i].clone() }).collect();
+        Self::new(definition, keys, arguments).map_err(|error| format!("ERR {}", error.0).into())
+    }
+
+    /// Checks the fields of an encoded operation. The error is [`UNKNOWN`] or [`INVALID`].
+    pub fn from_parts(id: (u8, u8), keys: Vec<Key>, arguments: Bytes) -> Result<Self, Malformed> {
+        let definition = definitions().find(|known| known.encoded_id() == id).ok_or(UNKNOWN)?;
+        Self::new(definition, keys, arguments)
+    }
+
+    pub(crate) fn new(
+        definition: &'static Definition,
+        keys: Vec<Key>,
+        arguments: Bytes,
+    ) -> Result<Self, Malformed> {
+        let specs = definition.declaration.keys;
+        let least: usize = specs.iter().map(|spec| spec.count().unwrap_or(1)).sum();
+        let takes_more = specs.iter().any(|spec| spec.count().is_none());
+        if keys.len() < least || (keys.len() > least && !takes_more) {
+            return Err(INVALID);
+        }
+        let growth_bytes = definition.code.check(&arguments).map_err(|_| INVALID)?;
+        Ok(Self { definition, keys, arguments, growth_bytes })
+    }
+
+    /// The command that is called.
+    pub fn definition(&self) -> &'static Definition {
+        self.definition
+    }
+
+    /// The keys, in the order of the command's words.
+    pub fn keys(&self) -> &[Key] {
+        &self.keys
+    }
+
+    /// The keys, each with the most that the operation does to it.
+    pub fn accesses(&self) -> impl Iterator<Item = (&Key, Access)> {
+        let specs = self.definition.declaration.keys.iter();
+        let rest = self.keys.len() - specs.clone().filter_map(|spec| spec.count()).sum::<usize>();
+        let accesses =
+            specs.flat_map(move |spec| repeat_n(spec.access, spec.count().unwrap_or(rest)));
+        self.keys.iter().zip(accesses)
+    }
+
+    /// The encoded arguments. Together they count as one value for the limits of a node.
+    pub fn arguments(&self) -> &Bytes {
+        &self.arguments
+    }
+
+    /// Whether the operation can change data.
+    pub fn is_write(&self) -> bool {
+        self.definition.declaration.is_in(Category::Write)
+    }
+
+    /// The most bytes that the operation adds to values. `None` if it needs no memory at all.
+    pub fn growth_bytes(&self) -> Option<u64> {
+        self.definition.code.grows().then_some(self.growth_bytes)
+    }
+
+    /// Computes the reply, and leaves the writes in `scope`. After an error they must be dropped.
+    pub fn apply(&self, scope: &mut Scope<'_>) -> Result<Value, CommandError> {
+        let value = self.definition.code.apply(&self.arguments, scope)?;
+        if value.is_within_limits() { Ok(value) } else { Err("ERR the reply is too large".into()) }
+    }
+}

@@ -1,0 +1,207 @@
+//! The operations on strings.
+
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use super::definition::{Definition, Functions, Scope, ValueType};
+use crate::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
+use crate::format::Format;
+use crate::request::decimal::{self, Decimal};
+use crate::request::declaration::{Access, Category, Declaration};
+use crate::request::key::Expiry;
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed};
+use crate::request::value::Value;
+
+pub(super) static DEFINITIONS: &[Definition] = &[
+    // INCREX is that of Redis 8.8.
+    Definition {
+        declaration: Declaration {
+            name: "increx",
+            arity: -2,
+            categories: &[Category::Write, Category::String, Category::Fast],
+            keys: &[Access::MODIFY.at(1)],
+            summary: "Adds to a number within bounds, and sets its TTL.",
+        },
+        usage: "KEY [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] \
+                [EX s | PX ms | EXAT s | PXAT ms | PERSIST] [ENX]",
+        id: (ValueType::String, 0),
+        format: Format::V2,
+        scans_values: false,
+        code: &Functions {
+            parse: Increx::parse,
+            growth_bytes: Some(|_| NUMBER_BYTES),
+            apply: Increx::apply,
+        },
+    },
+];
+
+/// The maximum length of a number that INCREX stores, with its sign and point.
+const NUMBER_BYTES: u32 = 40;
+
+/// The arguments of INCREX, in the order in which they are encoded.
+struct Increx {
+    kind: NumberKind,
+    by: i128,
+    lower: i128,
+    upper: i128,
+    /// Whether a sum beyond a bound becomes that bound. Otherwise it leaves the key as it is.
+    saturates: bool,
+    expiry: Expiry,
+    /// Whether a key that has a deadline keeps it (ENX).
+    keeps_deadline: bool,
+}
+
+impl Increx {
+    /// Checks the options in the same order as Redis, so that the same error comes first.
+    fn parse(words: &[Bytes]) -> Result<Self, CommandError> {
+        let (mut by, mut lower, mut upper, mut time) = (None, None, None, None);
+        let (mut saturates, mut persists, mut keeps_deadline) = (false, false, false);
+        let mut words = words[2..].iter();
+        while let Some(option) = words.next() {
+            let mut next = || words.next().ok_or(SYNTAX);
+            match &option.to_ascii_uppercase()[..] {
+                b"BYINT" if by.is_none() => by = Some(NumberKind::Integer.increment(next()?)?),
+                b"BYFLOAT" if by.is_none() => by = Some(NumberKind::Decimal.increment(next()?)?),
+                b"LBOUND" if lower.is_none() => lower = Some(next()?),
+                b"UBOUND" if upper.is_none() => upper = Some(next()?),
+                b"SATURATE" if !saturates => saturates = true,
+                b"ENX" if !keeps_deadline && !persists => keeps_deadline = true,
+                b"PERSIST" if !keeps_deadline && !persists && time.is_none() => persists = true,
+                _ if persists || time.is_some() => return Err(SYNTAX),
+                unit => time = Some((TimeUnit::of(unit).ok_or(SYNTAX)?, next()?)),
+            }
+        }
+        let (kind, by) = by.unwrap_or((NumberKind::Integer, 1));
+        let (least, most) = kind.range().into_inner();
+        let lower = lower.map_or(Ok(least), |word| kind.bound("LBOUND", word))?.max(least);
+        let upper = upper.map_or(Ok(most), |word| kind.bound("UBOUND", word))?.min(most);
+        if lower > upper {
+            return Err("ERR LBOUND can't be greater than UBOUND".into());
+        }
+        let expiry = match time {
+            Some((unit, number)) => unit.positive(number, "increx")?,
+            None if keeps_deadline => return Err("ERR ENX flag requires an expiration".into()),
+            None if persists => Expiry::Never,
+            None => Expiry::Keep,
+        };
+        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_deadline })
+    }
+
+    /// Replies with the number that the key now has, and the amount that was really added.
+    fn apply(self, scope: &mut Scope<'_>) -> Result<Value, CommandError> {
+        let Self { kind, by, lower, upper, saturates, expiry, keeps_deadline } = self;
+        let reply = |new, added| Ok(Value::List(vec![kind.value(new), kind.value(added)]));
+        let deadline_ms = scope.new_deadline_ms(0, expiry).map_err(|why| failed("increx", why))?;
+        let old = scope.value(0).map_or(Ok(0), |text| kind.stored(text))?;
+        // Both numbers are within the range of their kind, so the sum fits into an i128.
+        let new = (old + by).clamp(lower, upper);
+        if new != old + by && !saturates {
+            return reply(old, 0);
+        }
+        if !kind.range().contains(&(new - old)) {
+            return Err("ERR applied increment would overflow".into());
+        }
+        let kept_ms = scope.deadline_ms(0).filter(|_| keeps_deadline);
+        scope.set(0, kind.text(new), kept_ms.or(deadline_ms));
+        reply(new, new - old)
+    }
+}
+
+impl Wire for Increx {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.kind.encode(buffer);
+        (self.by, self.lower, self.upper).encode(buffer);
+        (self.saturates, self.expiry, self.keeps_deadline).encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let kind = NumberKind::decode(reader)?;
+        let (by, lower, upper) = Wire::decode(reader)?;
+        let (saturates, expiry, keeps_deadline) = Wire::decode(reader)?;
+        let are_in_range = [by, lower, upper].iter().all(|number| kind.range().contains(number));
+        if !are_in_range || lower > upper || matches!(expiry, Expiry::LaterMs(_)) {
+            return Err(Malformed("an argument of INCREX is out of range"));
+        }
+        Ok(Self { kind, by, lower, upper, saturates, expiry, keeps_deadline })
+    }
+}
+
+/// The meaning of the numbers of INCREX.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NumberKind {
+    /// They are 64-bit integers.
+    Integer,
+    /// They are in the units of a [`Decimal`].
+    Decimal,
+}
+
+wire_enum! { NumberKind, "unknown kind of number";
+    0 (NumberKind::Integer);
+    1 (NumberKind::Decimal);
+}
+
+impl NumberKind {
+    fn range(self) -> RangeInclusive<i128> {
+        match self {
+            Self::Integer => i64::MIN.into()..=i64::MAX.into(),
+            Self::Decimal => -decimal::LIMIT..=decimal::LIMIT,
+        }
+    }
+
+    /// Parses a number. `what` names it in the error.
+    fn parse(self, what: &str, text: &[u8]) -> Result<i128, CommandError> {
+        let (number, expected) = match self {
+            Self::Integer => (parse_i64(text).map(i128::from), "an integer or out of range"),
+            Self::Decimal => (Decimal::parse(text).map(|number| number.0), "a valid float"),
+        };
+        number.ok_or_else(|| format!("ERR {what} is not {expected}").into())
+    }
+
+    fn is_infinity(self, text: &[u8]) -> bool {
+        let ([b'+' | b'-', word @ ..] | word) = text;
+        self == Self::Decimal
+            && (word.eq_ignore_ascii_case(b"inf") || word.eq_ignore_ascii_case(b"infinity"))
+    }
+
+    fn increment(self, word: &[u8]) -> Result<(Self, i128), CommandError> {
+        if self.is_infinity(word) {
+            return Err("ERR BYFLOAT increment cannot be Infinity".into());
+        }
+        Ok((self, self.parse("Increment", word)?))
+    }
+
+    fn stored(self, value: &[u8]) -> Result<i128, CommandError> {
+        if self.is_infinity(value) {
+            return Err("ERR value cannot be Infinity".into());
+        }
+        self.parse("value", value)
+    }
+
+    /// Parses a bound. A decimal one may be beyond the range, as `inf` and `1e300` are.
+    fn bound(self, option: &str, word: &[u8]) -> Result<i128, CommandError> {
+        self.parse(option, word).or_else(|error| {
+            let may_be_float = self == Self::Decimal && word.len() <= decimal::TEXT_BYTES;
+            match may_be_float.then(|| String::from_utf8_lossy(word).parse::<f64>()) {
+                Some(Ok(1e20..)) => Ok(i128::MAX),
+                Some(Ok(..=-1e20)) => Ok(i128::MIN),
+                _ => Err(error),
+            }
+        })
+    }
+
+    fn text(self, number: i128) -> String {
+        match self {
+            Self::Integer => number.to_string(),
+            Self::Decimal => Decimal(number).to_string(),
+        }
+    }
+
+    /// Returns a number of this kind's range as a reply.
+    fn value(self, number: i128) -> Value {
+        match self {
+            Self::Integer => Value::Integer(number as i64),
+            Self::Decimal => Value::Double(self.text(number)),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! What the parsers of commands share: the errors of Redis, and the options for times.
+
+use std::borrow::Cow;
+
+use super::answer::Failure;
+use super::key::Expiry;
+use crate::encoding::parse_i64;
+
+/// Why a command had no effect: the text of its error reply, which begins with a code word.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct CommandError(pub Cow<'static, str>);
+
+impl From<&'static str> for CommandError {
+    fn from(text: &'static str) -> Self {
+        Self(text.into())
+    }
+}
+
+impl From<String> for CommandError {
+    fn from(text: String) -> Self {
+        Self(text.into())
+    }
+}
+
+/// The error for an unknown option, or for options that contradict each other.
+pub const SYNTAX: CommandError = CommandError(Cow::Borrowed("ERR syntax error"));
+
+/// The error for a word or a value that isn't a 64-bit integer.
+pub const NOT_AN_INTEGER: CommandError =
+    CommandError(Cow::Borrowed("ERR value is not an integer or out of range"));
+
+/// Returns the error for a command with too few or too many words.
+pub fn wrong_arity(command: &str) -> CommandError {
+    format!("ERR wrong number of arguments for '{command}' command").into()
+}
+
+/// Returns the error of Redis for a command that has failed.
+pub fn failed(command: &str, failure: Failure) -> CommandError {
+    match failure {
+        Failure::InvalidExpiry => format!("ERR invalid expire time in '{command}' command").into(),
+        Failure::TooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into(),
+        failure => format!("ERR {failure}").into(),
+    }
+}
+
+/// What the number of an option such as EX means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TimeUnit {
+    /// The length of the unit: 1000 for seconds, 1 for milliseconds.
+    pub unit_ms: i64,
+    /// Whether the number is a deadline instead of a TTL.
+    pub absolute: bool,
+}
+
+impl TimeUnit {
+    /// Returns the unit of the option EX, PX, EXAT or PXAT, and `None` for any other word.
+    pub fn of(word: &[u8]) -> Option<Self> {
+        let unit = |unit_ms, absolute| Some(Self { unit_ms, absolute });
+        match &word.to_ascii_uppercase()[..] {
+            b"EX" => unit(1000, false),
+            b"PX" => unit(1, false),
+            b"EXAT" => unit(1000, true),
+            b"PXAT" => unit(1, true),
+            _ => None,
+        }
+    }
+
+    /// Parses the number for `command`, which is EXPIRE or one of its relatives.
+    pub fn expiry(self, number: &[u8], command: &str) -> Result<Expiry, CommandError> {
+        let ms = parse_i64(number).ok_or(NOT_AN_INTEGER)?.checked_mul(self.unit_ms);
+        let ms = ms.ok_or_else(|| failed(command, Failure::InvalidExpiry))?;
+        Ok(match u64::try_from(ms) {
+            Ok(ms) if self.absolute => Expiry::AtMs(ms),
+            Ok(ms) => Expiry::AfterMs(ms),
+            // A negative time is in the past, so the key expires at once.
+            Err(_) => Expiry::AtMs(0),
+        })
+    }
+
+    /// Parses the number for `command`, which is SET or another command that takes only positive
+    /// times.
+    pub fn positive(self, number: &[u8], command: &str) -> Result<Expiry, CommandError> {
+        match self.expiry(number, command)? {
+            // A negative time is `AtMs(0)`.
+            Expiry::AtMs(0) | Expiry::AfterMs(0) => Err(failed(command, Failure::InvalidExpiry)),
+            expiry => Ok(expiry),
+        }
+    }
+}
