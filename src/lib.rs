@@ -49,7 +49,8 @@
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How does a node join, move or leave? | `group/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
-//! | What does a Redis command become? | `protocol/resp/table.rs` |
+//! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
+//! | How do I add a command? | [`request::operation`] |
 //!
 //! # Glossary
 //!

@@ -7,6 +7,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use raftcache::protocol::resp::RespCodec;
+use raftcache::protocol::{Codec, Decoded, Limits};
+
 /// A longer README hides the first commands from a new user.
 const README_LINES: usize = 150;
 
@@ -137,14 +140,15 @@ fn every_command_of_cachecli_is_in_the_manual() {
     assert!(missing.is_empty(), "cachecli.md lacks {missing:?}");
 }
 
-/// The commands in the table of the Redis protocol, such as `GET` and `CLIENT LIST`.
+/// The commands that COMMAND describes, such as `GET` and `CLIENT LIST`.
 fn redis_commands() -> Vec<String> {
-    let name = |line: &str| {
-        let (name, rest) = line.trim().strip_prefix('"')?.split_once("\" ")?;
-        let arity = rest.split(' ').next()?;
-        arity.parse::<i32>().is_ok().then(|| name.replace('|', " ").to_uppercase())
-    };
-    read("src/protocol/resp/table.rs").lines().filter_map(name).collect()
+    let decoded = RespCodec::new(Limits::default(), 1, 1).decode(&mut "COMMAND\r\n".into());
+    let Ok(Some(Decoded::EncodedReply(reply))) = decoded else { panic!("{decoded:?}") };
+    let reply = String::from_utf8_lossy(&reply).replace('|', " ").to_uppercase();
+    // Each description has ten fields, of which the first is the name.
+    let names = reply.split("*10\r\n$").skip(1).filter_map(|fields| fields.lines().nth(1));
+    let has_subcommands = |name: &str| reply.contains(&format!("\n{name} HELP\r"));
+    names.filter(|name| !has_subcommands(name)).map(str::to_owned).collect()
 }
 
 #[test]

@@ -11,6 +11,8 @@
 
 #[expect(dead_code, reason = "other tests use the rest")]
 mod cluster;
+#[path = "redis/declared.rs"]
+mod declared;
 #[path = "redis/scripts.rs"]
 mod scripts;
 #[path = "redis/stream.rs"]

@@ -62,7 +62,7 @@ const LAYERS: [(&str, &str); 12] = [
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name.
-const FOLDERS: [(&str, &str); 3] = [
+const FOLDERS: [(&str, &str); 5] = [
     (
         "group",
         "clock config pending snapshot_jobs messages turn usage eviction reads writes core \
@@ -71,6 +71,12 @@ const FOLDERS: [(&str, &str); 3] = [
     ),
     ("router", "peers queue forward_ids clients forward router"),
     ("frontend", "limits metrics pause sockets replies context pipeline connection"),
+    (
+        "protocol/resp",
+        "parse write pending_commands unknown lcs format scripts session call strings keys eval \
+         connection clients server info config slow table transaction",
+    ),
+    ("protocol/resp/scripts", "lua reply known"),
 ];
 
 fn root() -> PathBuf {

@@ -8,17 +8,23 @@
 //!                                                                 continue with its reply
 //! ```
 //!
+//! Each file imports only those before it in this table.
+//!
 //! | file | contents |
 //! |---|---|
 //! | `parse`, `write` | bytes to words, replies to bytes |
-//! | `table` | every command: name, number of words, keys, and the function that plans it |
-//! | `call` | one command and its connection, and the plans |
-//! | `strings`, `keys`, `session`, `clients`, `server`, `info`, `config`, `slow` | the commands |
-//! | `unknown` | the error for a command that isn't in the table |
-//! | `scripts` | `EVAL` and its relatives |
-//! | `transaction` | `MULTI` and `EXEC` |
 //! | `pending_commands` | the commands that have no reply yet, as `SLOWLOG` shows them |
-//! | `format`, `lcs` | the state machine's answers as replies |
+//! | `unknown` | the error for a command that isn't declared |
+//! | `lcs`, `format` | the state machine's answers as replies |
+//! | `scripts`, `session` | the known scripts; the state of a connection |
+//! | `call` | the macro `commands!`, one call of a command, and the plans |
+//! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
+//! | `server`, `info`, `config`, `slow` | commands about the node |
+//! | `table` | finds commands by name, and describes them for `COMMAND` |
+//! | `transaction` | queues commands, and writes the reply to `EXEC` |
+//!
+//! To add a command, declare it in `commands!` of its file. One with a new effect on keys is
+//! declared as an [operation](crate::request::operation) instead.
 //!
 //! The rest of this page is the reference for users.
 //!
@@ -27,6 +33,8 @@
 mod call;
 mod clients;
 mod config;
+mod connection;
+mod eval;
 mod format;
 mod info;
 mod keys;
@@ -51,17 +59,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
+use crate::request::syntax::CommandError;
 use crate::request::{Answer, Consistency, Expected, Guard, Reply, Request};
-use call::{Call, CommandError, Continuation, Plan, PlanResult};
-use format::Format;
+use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets};
 use pending_commands::{Length, PendingCommands};
+pub use session::REDIS_VERSION;
 use session::Session;
-use table::Spec;
 use write::Writer;
-
-/// The version of Redis that this node reports, and whose replies it gives.
-pub const REDIS_VERSION: &str = "7.2.4";
 
 /// An idle connection keeps the memory for at most this many pending replies.
 const MAX_IDLE_CAPACITY: usize = 64;
@@ -70,7 +75,6 @@ const MAX_IDLE_CAPACITY: usize = 64;
 const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
 
 /// A request that has no reply yet, and what to do with the reply.
-#[derive(Debug)]
 struct PendingReply {
     /// The name of the command, for error texts.
     name: &'static str,
@@ -92,7 +96,6 @@ pub struct RespCodec {
     /// Whether the last request needs its reply before the next command can be decoded.
     awaits_reply: bool,
     /// The last command. Most often the next one is the same, which saves a search.
-    /// Errors in its reply name it.
     last_spec: Option<&'static Spec>,
 }
 
@@ -113,16 +116,19 @@ impl RespCodec {
 
     /// Executes a command that needs no request, or returns its request.
     fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Decoded {
-        let spec = table::look_up(words, self.last_spec);
-        let planned = match spec.and_then(|spec| self.check_word_count(words).map(|()| spec)) {
-            Ok(spec) => self.plan(spec, words, node),
-            Err(error) => {
-                node.note_command("");
-                Err(self.reject_in_transaction(words, error))
+        let found = self.look_up(words);
+        let name = found.as_ref().map_or("", |spec| spec.declaration.name);
+        node.note_command(name);
+        let mut call = Call { words, session: &mut self.session, node, limits: &self.limits, name };
+        let plan = match found {
+            Ok(spec) if call.session.is_in_transaction() && spec.flags != flags::IMMEDIATE => {
+                transaction::queue(spec, &mut call).unwrap_or_else(error_reply)
             }
+            Ok(spec) => spec.plan(&mut call),
+            Err(error) => error_reply(transaction::reject(&mut call, error)),
         };
         let (wants_reply, resp3) = (self.session.wants_reply(), self.session.resp3);
-        let (request, continuation) = match planned.unwrap_or_else(CommandError::reply) {
+        let (request, continuation) = match plan {
             Plan::Reply(bytes) if wants_reply => return Decoded::EncodedReply(bytes),
             Plan::Reply(_) => return Decoded::NoReply,
             Plan::DelayedReply(after, bytes) => {
@@ -131,135 +137,40 @@ impl RespCodec {
             }
             Plan::Execute(commands, format) => {
                 let consistency = self.session.settings.consistency;
-                (table::batch_request(commands, consistency), Continuation::Write(format))
+                (batch_request(commands, consistency), Continuation::Write(format))
             }
-            Plan::Request(request, continuation) => (request, continuation),
+            Plan::Request(step) => step,
         };
         self.awaits_reply = match &continuation {
             Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
             Continuation::Write(_) | Continuation::Status(_) => false,
             _ => true,
         };
-        let name = self.last_spec.map_or("", |spec| spec.name);
         let shown_length = self.pending_commands.push(words);
         let pending = PendingReply { name, continuation, resp3, wants_reply, shown_length };
         self.pending.push_back(pending);
         Decoded::Request(request)
     }
 
-    /// Refuses a command with too many words before it is planned. Each word may become a command
-    /// of the state machine, which takes more memory than the word.
-    fn check_word_count(&self, words: &Words) -> Result<(), CommandError> {
+    /// Returns the command that these words call, if it exists and takes this number of words.
+    fn look_up(&mut self, words: &Words) -> Result<&'static Spec, CommandError> {
+        // Each word may become a command of the state machine, which takes more memory than it.
         let (count, most) = (words.count(), 2 * self.limits.batch_commands + 16);
-        if count <= most {
-            return Ok(());
+        let is_named = |spec: &Spec| words.get(0).eq_ignore_ascii_case(spec.name.as_bytes());
+        let spec = match self.last_spec {
+            Some(spec) if is_named(spec) && spec.fits(count) => spec,
+            _ => {
+                let spec = table::look_up(words)?;
+                let is_one_word =
+                    spec.subcommands.is_empty() && spec.name.len() == words.get(0).len();
+                self.last_spec = is_one_word.then_some(spec);
+                spec
+            }
+        };
+        if count > most {
+            return Err(format!("ERR {count} words exceed the limit of {most}").into());
         }
-        Err(format!("ERR {count} words exceed the limit of {most}").into())
-    }
-
-    fn plan(
-        &mut self,
-        spec: &'static Spec,
-        words: &Words,
-        node: &mut dyn NodeContext,
-    ) -> PlanResult {
-        self.last_spec = Some(spec);
-        node.note_command(spec.name);
-        let is_queued = self.session.is_in_transaction() && !spec.runs_immediately();
-        if is_queued && !spec.can_be_queued() {
-            self.fail_transaction();
-            return Err("ERR Command not allowed inside a transaction".into());
-        }
-        if is_queued && spec.runs_at_exec() {
-            return self.queue_for_exec(spec, words);
-        }
-        let planned = self.run(spec, words, node);
-        if is_queued { self.queue(spec, planned) } else { planned }
-    }
-
-    /// Calls the function that plans a command.
-    fn run(&mut self, spec: &Spec, words: &Words, node: &mut dyn NodeContext) -> PlanResult {
-        let (session, limits) = (&mut self.session, &self.limits);
-        let planned = (spec.run)(&mut Call { words, session, node, limits, name: spec.name });
-        if spec.may_change_description() {
-            self.session.publish_description(node);
-        }
-        planned
-    }
-
-    /// Writes the reply to the command `name` from the answers of the state machine, or returns the
-    /// next request that the command needs.
-    fn write_answers(
-        &mut self,
-        name: &str,
-        continuation: Continuation,
-        answers: &[Answer],
-        out: &mut Writer<'_>,
-        node: &mut dyn NodeContext,
-    ) -> Option<(Request, Continuation)> {
-        match (continuation, answers) {
-            (Continuation::Write(format), _) => format.write(name, &mut answers.iter(), out),
-            (
-                Continuation::Keys { mut found, bytes, pattern, db },
-                [answer @ Answer::Names { cursor, names }],
-            ) => {
-                found.extend_from_slice(names);
-                let bytes = bytes + answer.size_bytes();
-                if bytes > self.limits.reply_bytes {
-                    out.error("ERR too many keys for one reply, use SCAN");
-                } else if *cursor == 0 {
-                    format::write_names(&found, out);
-                } else {
-                    let step = keys::keys_step(db, *cursor, pattern.clone(), Consistency::Stale);
-                    return Some((step, Continuation::Keys { found, bytes, pattern, db }));
-                }
-            }
-            (
-                Continuation::RandomKey { random, db, wrapped },
-                [Answer::Names { cursor, names }],
-            ) => {
-                let is_at_end = *cursor == 0;
-                if names.is_empty() && !(is_at_end && wrapped) {
-                    let step = keys::random_step(db, *cursor, Consistency::Stale);
-                    let wrapped = wrapped || is_at_end;
-                    return Some((step, Continuation::RandomKey { random, db, wrapped }));
-                }
-                Format::RandomKey(random).write(name, &mut answers.iter(), out);
-            }
-            (Continuation::Info(info), _) => info.write(answers, out),
-            (Continuation::Wait(wait), [Answer::Integer(others), Answer::Integer(own)]) => {
-                return wait.write(*others, *own, out);
-            }
-            (Continuation::Usage { .. }, [Answer::Item(None)]) => out.null(),
-            (Continuation::Usage { key, frequency }, [Answer::Integer(_)]) => {
-                return Some((Request::Usage(key.clone()), Continuation::Usage { key, frequency }));
-            }
-            (
-                Continuation::Usage { frequency, .. },
-                [Answer::Integer(idle_s), Answer::Integer(uses)],
-            ) => {
-                // The node doesn't know when the key was used before it started.
-                let uptime_s = node.node_info().uptime_s.cast_signed();
-                out.integer(if frequency { *uses } else { (*idle_s).min(uptime_s) });
-            }
-            (Continuation::Watch(keys), _) => {
-                for (key, answer) in keys.into_iter().zip(answers) {
-                    let version = match answer {
-                        Answer::Item(Some(item)) => item.version,
-                        _ => 0,
-                    };
-                    self.session.watched.push(Guard { key, version });
-                }
-                out.ok();
-            }
-            (Continuation::Exec(mut exec), _) if exec.needs_status() => {
-                exec.answers = answers.to_vec();
-                return Some((Request::Status, Continuation::Exec(exec)));
-            }
-            (Continuation::Exec(exec), _) => self.write_exec(exec, answers, None, out, node),
-            _ => out.error(format::NO_VALID_REPLY),
-        }
-        None
+        Ok(spec)
     }
 
     /// Writes the reply to the command `name`, or returns the next request that it needs.
@@ -270,40 +181,60 @@ impl RespCodec {
         reply: &Reply,
         out: &mut Writer<'_>,
         node: &mut dyn NodeContext,
-    ) -> Option<(Request, Continuation)> {
+    ) -> Option<Step> {
+        let Self { session, limits, .. } = self;
         // The reply to WATCH doesn't contain the values, so their size doesn't matter.
         let is_watch = matches!(continuation, Continuation::Watch(_));
-        if !is_watch && reply.size_bytes() > self.limits.reply_bytes {
+        if !is_watch && reply.size_bytes() > limits.reply_bytes {
             if let Continuation::Exec(exec) = continuation {
-                self.apply_settings(exec.settings, node);
+                transaction::apply_settings(*exec, session, node);
             }
             out.error(REPLY_TOO_LARGE);
             return None;
         }
         match (continuation, reply) {
-            (continuation, Reply::Answers(answers)) => {
-                return self.write_answers(name, continuation, answers, out, node);
+            (Continuation::Write(format), Reply::Answers(answers)) => {
+                format.write(name, &mut answers.iter(), out)
+            }
+            (Continuation::Then(_, resume), Reply::Answers(answers)) => {
+                return resume(answers, out);
+            }
+            (Continuation::Watch(keys), Reply::Answers(answers)) => {
+                for (key, answer) in keys.into_iter().zip(answers) {
+                    let version =
+                        if let Answer::Item(Some(item)) = answer { item.version } else { 0 };
+                    session.watched.push(Guard { key, version });
+                }
+                out.ok();
             }
             (Continuation::Watch(keys), Reply::Error(..)) => {
                 // A client may pipeline WATCH and EXEC without looking at this error. With a
                 // version that no key has, EXEC returns nil.
                 let guard = |key| Guard { key, version: u64::MAX };
-                self.session.watched.extend(keys.into_iter().map(guard));
+                session.watched.extend(keys.into_iter().map(guard));
                 format::write_error(reply, out);
             }
+            (Continuation::Info(write, None), Reply::Status(status)) => {
+                let request = batch_request(info::count_keys(), Consistency::Stale);
+                return Some((request, Continuation::Info(write, Some(status.clone()))));
+            }
+            (Continuation::Info(write, Some(status)), Reply::Answers(counts)) => {
+                write(&status, counts, out)
+            }
             // The keys can't be counted now, but INFO can still report the node's status.
-            (Continuation::Info(info), Reply::Error(..)) if info.status.is_some() => {
-                info.write(&[], out);
-            }
-            (Continuation::Info(info), Reply::Status(status)) => {
-                let request = table::batch_request(info::count_keys(), Consistency::Stale);
-                return Some((request, Continuation::Info(info.with_status(status))));
-            }
+            (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
             (Continuation::Status(write), Reply::Status(status)) => write(status, out),
             (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
+            (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
+                exec.answers.clone_from(answers);
+                return Some((Request::Status, Continuation::Exec(exec)));
+            }
+            (Continuation::Exec(exec), Reply::Answers(answers)) => {
+                transaction::write_exec(*exec, answers, None, session, node, limits, out);
+            }
             (Continuation::Exec(mut exec), Reply::Status(status)) => {
                 let answers = std::mem::take(&mut exec.answers);
-                self.write_exec(exec, &answers, Some(status), out, node);
+                transaction::write_exec(*exec, &answers, Some(status), session, node, limits, out);
             }
             _ => format::write_error(reply, out),
         }
@@ -379,7 +310,7 @@ impl Codec for RespCodec {
         let watched = self.session.watched.iter();
         let watched: usize = watched.map(|guard| size_of_val(guard) + guard.key.name.len()).sum();
         let gathered = match self.pending.back().map(|pending| &pending.continuation) {
-            Some(Continuation::Keys { bytes, .. }) => *bytes,
+            Some(Continuation::Then(bytes, _)) => *bytes,
             _ => 0,
         };
         queued + watched + gathered + self.pending_commands.size_bytes()

@@ -44,6 +44,7 @@ use std::time::Duration;
 
 pub use answer::{Answer, Failure, Item, Ttl};
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
+pub use declaration::{Access, Category, Declaration};
 pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 pub use expected::Expected;
 pub use operation::Operation;

@@ -18,7 +18,10 @@
 //!     declaration: Declaration {
 //!         name: "reverse",
 //!         arity: 2,
-//!         categories: &[Category::Write, Category::String],
+//!         categories: &[
+//!             Category::Write,
+//!             Category::String,
+//!         ],
 //!         keys: &[Access::MODIFY.at(1)],
 //!         summary: "Reverses the bytes of a value.",
 //!     },

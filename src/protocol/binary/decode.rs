@@ -228,9 +228,13 @@ impl Fields<'_> {
             op::MSET => self.list(MIN_PAIR_BYTES, Self::pair)?,
             op::BATCH => {
                 guards = self.list(MIN_GUARD_BYTES, Self::guard)?;
+                let mut parts = 0;
                 self.list(MIN_COMMAND_BYTES, |fields| {
                     let opcode = fields.reader.u8()?;
-                    fields.command(opcode)
+                    let command = fields.command(opcode)?;
+                    // Each operation has a list of keys, and the limit is on all of them together.
+                    parts += command.parts();
+                    Limits::check("count", parts, fields.limits.batch_commands).map(|()| command)
                 })?
             }
             _ => vec![self.command(opcode)?],

@@ -320,6 +320,44 @@ fn golden_replies_are_encoded_and_decoded() {
 }
 
 /// The code of y3cache sends 04 for JOIN, though its description says 03.
+/// `INCREX k LBOUND 0 UBOUND 9`, as `binary.md` draws it.
+const INCREX: &str = "0f 45000000 00 0000 01000000 00010000006b 34000000 00
+    01000000000000000000000000000000 00000000000000000000000000000000
+    09000000000000000000000000000000 00 01 00";
+
+#[test]
+fn an_operation_is_sent_alone_in_a_batch_and_stamped() {
+    let words = ["INCREX", "k", "LBOUND", "0", "UBOUND", "9"].map(Bytes::from);
+    let increx = Command::Operation(operation::Operation::parse(0, &words).unwrap());
+    assert_eq!(hex(&encode("operation", &Request::run(increx.clone())).0), hex(&unhex(INCREX)));
+    let stamp = Some(SessionStamp { session: 1, sequence: 2 });
+    for (count, session) in [(1, None), (2, None), (1, stamp), (2, stamp)] {
+        let batch = Batch::all(vec![increx.clone(); count]);
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session };
+        let (mut codec, mut bytes, limits) =
+            (BinaryCodec::default(), BytesMut::new(), Limits::default());
+        let awaited = encode_request(&request, &limits, &mut bytes).unwrap();
+        assert_eq!(codec.decode(&mut bytes), Ok(Some(Decoded::Request(request))));
+        let reply = Reply::Answers(vec![Answer::Value(crate::request::Value::Integer(1)); count]);
+        codec.encode(&reply, &mut bytes);
+        assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
+    }
+}
+
+#[test]
+fn an_invalid_operation_is_refused_and_the_connection_goes_on() {
+    // The offsets are those of the type, the number, the database, the kind and the lower bound.
+    for at in [6, 7, 12, 22, 39] {
+        let (mut codec, mut input) =
+            (BinaryCodec::default(), BytesMut::from(&unhex(INCREX).repeat(2)[..]));
+        input[at] = 0xff;
+        let refused = codec.decode(&mut input).unwrap().unwrap();
+        assert!(matches!(refused, Decoded::Reply(Reply::Error(ErrorKind::Invalid, _))), "{at}");
+        assert!(matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(_)))));
+        assert_eq!(codec.reply_formats.len(), 2);
+    }
+}
+
 #[test]
 fn join_has_two_opcodes() {
     let mut line = golden("request").into_iter().find(|line| line.name == "classic-join").unwrap();

@@ -1,51 +1,98 @@
-//! A command and its connection, and the plan that executes the command.
+//! The declaration of a command, one call of it, and the plan that executes the call.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::format::Format;
-use super::info::Info;
+use super::format::{Format, NO_VALID_REPLY};
 use super::parse::Words;
-use super::server::Wait;
-use super::session::Session;
-use super::transaction::Exec;
+use super::session::{Exec, Session};
 use super::write::{Writer, encode_reply};
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
-use crate::request::{Command, DATABASES, Key, Request, Status};
+use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
+use crate::request::{
+    Answer, Batch, Command, Consistency, DATABASES, Declaration, Key, Request, Status,
+};
 
-/// Why a command isn't executed: the text of its error reply, which begins with a code word.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct CommandError(pub(super) Cow<'static, str>);
+/// Declares the commands of a file as `COMMANDS`. Each has a summary, a name, an arity, [`flags`],
+/// ACL categories, keys, and the function that plans it; see [`Declaration`].
+macro_rules! commands {
+    ($(group $group:literal $(
+        #[doc = $summary:literal]
+        $name:literal $arity:literal $flags:ident [$($category:ident)*]
+        $([$($access:ident $(.$method:ident $arguments:tt)+),+])? => $run:expr;
+    )+)+) => {
+        pub(super) static COMMANDS: &[super::call::Spec] = &[$($(super::call::Spec {
+            declaration: $crate::request::Declaration {
+                name: $name,
+                arity: $arity,
+                categories: &[$($crate::request::Category::$category),*],
+                keys: &[$($($crate::request::Access::$access$(.$method$arguments)+),+)?],
+                summary: $summary.trim_ascii_start(),
+            },
+            flags: super::call::flags::$flags,
+            group: $group,
+            run: $run,
+            subcommands: &[],
+        },)+)+];
+    };
+}
+pub(super) use commands;
 
-impl CommandError {
-    /// Returns a plan whose reply is this error.
-    pub(super) fn reply(self) -> Plan {
-        Plan::Reply(encode_reply(false, |out| out.error(&self.0)))
+/// The flags of COMMAND that don't follow from the categories and the keys.
+pub(super) mod flags {
+    pub const PLAIN: &str = "";
+    /// The command is refused when memory is full.
+    pub const GROWS: &str = "denyoom";
+    pub const LOCAL: &str = "loading stale";
+    /// The command is refused in a transaction.
+    pub const NO_MULTI: &str = "loading stale no_multi";
+    /// The command is about the node. In a transaction, it runs when the reply to EXEC is written.
+    pub const NODE: &str = "noscript loading stale";
+    /// In a transaction, the command runs at once instead of being queued.
+    pub const IMMEDIATE: &str = "loading stale skip_queue";
+    pub const SCRIPT: &str = "noscript stale skip_monitor no_mandatory_keys";
+    pub const READ_SCRIPT: &str = "readonly noscript stale skip_monitor no_mandatory_keys";
+    pub const ABOUT_SCRIPTS: &str = "noscript";
+    pub const LOAD_SCRIPT: &str = "noscript stale";
+}
+
+/// A command or a subcommand, with its code.
+#[derive(Clone, Copy)]
+pub(super) struct Spec {
+    pub(super) declaration: Declaration,
+    pub(super) flags: &'static str,
+    /// The command's group in the documentation of Redis.
+    pub(super) group: &'static str,
+    pub(super) run: fn(&mut Call<'_>) -> PlanResult,
+    pub(super) subcommands: &'static [Spec],
+}
+
+impl std::ops::Deref for Spec {
+    type Target = Declaration;
+
+    fn deref(&self) -> &Declaration {
+        &self.declaration
     }
 }
 
-impl From<&'static str> for CommandError {
-    fn from(text: &'static str) -> Self {
-        Self(text.into())
+impl Spec {
+    /// Plans a call of this command.
+    #[inline]
+    pub(super) fn plan(&self, call: &mut Call<'_>) -> Plan {
+        let plan = (self.run)(call).unwrap_or_else(error_reply);
+        // These commands can change what CLIENT LIST shows of the connection.
+        if matches!(self.group, "connection" | "transactions") {
+            call.session.publish_description(call.node);
+        }
+        plan
     }
 }
-
-impl From<String> for CommandError {
-    fn from(text: String) -> Self {
-        Self(text.into())
-    }
-}
-
-pub(super) const SYNTAX: CommandError = CommandError(Cow::Borrowed("ERR syntax error"));
-pub(super) const NOT_AN_INTEGER: CommandError =
-    CommandError(Cow::Borrowed("ERR value is not an integer or out of range"));
 
 /// How the node executes a command and makes its reply.
-#[derive(Debug)]
 pub(super) enum Plan {
     /// The command is done, and this is its encoded reply.
     Reply(Bytes),
@@ -54,53 +101,32 @@ pub(super) enum Plan {
     /// The state machine executes these commands, and the format makes a reply of their answers.
     Execute(Vec<Command>, Format),
     /// The command needs another kind of request, or several requests.
-    Request(Request, Continuation),
+    Request(Step),
 }
 
 /// What to do with the reply to a request.
-#[derive(Debug)]
 pub(super) enum Continuation {
     /// The format makes the command's reply of the state machine's answers.
     Write(Format),
-    /// KEYS scans the database in several steps.
-    Keys {
-        /// The keys found so far.
-        found: Vec<Bytes>,
-        /// The memory that these keys take.
-        bytes: usize,
-        /// The pattern of the command.
-        pattern: Bytes,
-        /// The database to scan.
-        db: u8,
-    },
-    /// RANDOMKEY looks for keys after a random cursor, and then from the beginning.
-    RandomKey {
-        /// Decides which of the found keys is returned.
-        random: u64,
-        /// The database to search.
-        db: u8,
-        /// Whether the search has started again from the beginning.
-        wrapped: bool,
-    },
+    /// The function continues a command of several requests. It holds this many bytes meanwhile.
+    Then(usize, Box<Resume>),
     /// WATCH stores the versions of these keys.
     Watch(Vec<Key>),
     /// EXEC writes the replies of all commands.
-    Exec(Exec),
+    Exec(Box<Exec>),
     /// INFO needs the node's status, and then the number of keys.
-    Info(Info),
-    /// WAIT and WAITAOF ask again until enough disks have the writes, or time is up.
-    Wait(Wait),
-    /// OBJECT IDLETIME and FREQ. The first request only makes sure that the earlier commands of the
-    /// connection have been executed. The second returns the key's usage.
-    Usage {
-        /// The key of the command.
-        key: Key,
-        /// Whether to return the frequency instead of the idle time.
-        frequency: bool,
-    },
+    Info(Box<WriteInfo>, Option<Box<Status>>),
     /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
     Status(fn(&Status, &mut Writer<'_>)),
 }
+
+/// A request, and what to do with its reply.
+pub(super) type Step = (Request, Continuation);
+
+/// Writes the reply of a command from the answers to its last request, or returns the next step.
+type Resume = dyn FnOnce(&[Answer], &mut Writer<'_>) -> Option<Step> + Send;
+
+type WriteInfo = dyn Fn(&Status, &[Answer], &mut Writer<'_>) + Send;
 
 pub(super) type PlanResult = Result<Plan, CommandError>;
 
@@ -173,8 +199,8 @@ impl Call<'_> {
     }
 
     /// Returns a plan whose reply is written by `write`.
-    pub(super) fn reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> Plan {
-        Plan::Reply(encode_reply(self.session.resp3, write))
+    pub(super) fn reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> PlanResult {
+        Ok(Plan::Reply(encode_reply(self.session.resp3, write)))
     }
 
     pub(super) fn ok(&self) -> PlanResult {
@@ -185,4 +211,19 @@ impl Call<'_> {
 /// Returns the plan of a command that is a single command of the state machine.
 pub(super) fn execute(command: Command, format: Format) -> PlanResult {
     Ok(Plan::Execute(vec![command], format))
+}
+
+pub(super) fn error_reply(error: CommandError) -> Plan {
+    Plan::Reply(encode_reply(false, |out| out.error(&error.0)))
+}
+
+/// Ends a command whose answers don't match its request.
+pub(super) fn mismatch(out: &mut Writer<'_>) -> Option<Step> {
+    out.error(NO_VALID_REPLY);
+    None
+}
+
+/// Returns a request that executes these commands as a batch, without guards.
+pub(super) fn batch_request(commands: Vec<Command>, consistency: Consistency) -> Request {
+    Request::Run { batch: Batch::all(commands), consistency, session: None }
 }

@@ -3,11 +3,42 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::call::{Call, CommandError, PlanResult, SYNTAX};
+use super::call::{Call, PlanResult, commands};
 use crate::encoding::parse_i64;
 use crate::protocol::node_context::{ClientInfo, Pause};
+use crate::request::syntax::{CommandError, SYNTAX};
 
-pub(super) fn client_list(call: &mut Call<'_>) -> PlanResult {
+commands! {
+    group "connection"
+    /// Describes this connection.
+    "client|info" 2 LOCAL [Connection] => |call| {
+        let own = call.node.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
+        call.reply(|out| out.verbatim(&own))
+    };
+    /// Describes all connections of the node.
+    "client|list" -2 LOCAL [Admin Connection] => client_list;
+    /// Closes connections.
+    "client|kill" -3 NODE [Admin Connection] => client_kill;
+    /// Delays the commands of the node's clients.
+    "client|pause" -3 NODE [Admin Connection] => |call| {
+        let writes_only = match call.count() {
+            3 => false,
+            4 if call.is(3, "WRITE") || call.is(3, "ALL") => call.is(3, "WRITE"),
+            4 => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL".into()),
+            _ => return Err(call.invalid_subcommand()),
+        };
+        let length = parse_timeout(call, 2)?;
+        call.node.pause(Some(Pause { length, writes_only }));
+        call.ok()
+    };
+    /// Ends CLIENT PAUSE.
+    "client|unpause" 2 NODE [Admin Connection] => |call| {
+        call.node.pause(None);
+        call.ok()
+    };
+}
+
+fn client_list(call: &mut Call<'_>) -> PlanResult {
     let mut clients = call.node.clients();
     if call.count() == 4 && call.is(2, "TYPE") {
         let is_normal_type = is_normal_type(call, 3)?;
@@ -20,12 +51,7 @@ pub(super) fn client_list(call: &mut Call<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
     let text: String = clients.iter().map(|client| client_line(client) + "\n").collect();
-    Ok(call.reply(|out| out.verbatim(&text)))
-}
-
-pub(super) fn client_info(call: &mut Call<'_>) -> PlanResult {
-    let own = call.node.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
-    Ok(call.reply(|out| out.verbatim(&own)))
+    call.reply(|out| out.verbatim(&text))
 }
 
 fn client_line(client: &ClientInfo) -> String {
@@ -44,8 +70,8 @@ fn client_line(client: &ClientInfo) -> String {
     )
 }
 
-/// Whether word `i` is `normal`, the type of all clients. Returns an error if Redis doesn't know the
-/// type.
+/// Whether word `i` is `normal`, the type of all clients. Returns an error if Redis doesn't know
+/// the type.
 fn is_normal_type(call: &Call<'_>, i: usize) -> Result<bool, CommandError> {
     match &call.get(i).to_ascii_lowercase()[..] {
         b"normal" => Ok(true),
@@ -55,7 +81,7 @@ fn is_normal_type(call: &Call<'_>, i: usize) -> Result<bool, CommandError> {
 }
 
 /// CLIENT KILL disconnects the clients that match all of its options.
-pub(super) fn client_kill(call: &mut Call<'_>) -> PlanResult {
+fn client_kill(call: &mut Call<'_>) -> PlanResult {
     call.check_word_limit()?;
     let mut clients = call.node.clients();
     if call.count() == 3 {
@@ -93,7 +119,7 @@ pub(super) fn client_kill(call: &mut Call<'_>) -> PlanResult {
     }
     clients.retain(|client| !skips_self || client.id != call.session.id);
     disconnect(call, &clients);
-    Ok(call.reply(|out| out.integer(clients.len() as i64)))
+    call.reply(|out| out.integer(clients.len() as i64))
 }
 
 /// Disconnects these clients. The client that sent the command gets its reply first.
@@ -107,26 +133,9 @@ fn disconnect(call: &mut Call<'_>, clients: &[ClientInfo]) {
     }
 }
 
-pub(super) fn client_pause(call: &mut Call<'_>) -> PlanResult {
-    let writes_only = match call.count() {
-        3 => false,
-        4 if call.is(3, "WRITE") || call.is(3, "ALL") => call.is(3, "WRITE"),
-        4 => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL".into()),
-        _ => return Err(call.invalid_subcommand()),
-    };
-    let length = parse_timeout(call, 2)?;
-    call.node.pause(Some(Pause { length, writes_only }));
-    call.ok()
-}
-
 /// Parses word `i` as a timeout in milliseconds.
 pub(super) fn parse_timeout(call: &Call<'_>, i: usize) -> Result<Duration, CommandError> {
     let ms = parse_i64(call.get(i)).ok_or("ERR timeout is not an integer or out of range")?;
     let ms = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;
     Ok(Duration::from_millis(ms))
-}
-
-pub(super) fn client_unpause(call: &mut Call<'_>) -> PlanResult {
-    call.node.pause(None);
-    call.ok()
 }

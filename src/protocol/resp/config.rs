@@ -5,13 +5,30 @@
 
 use std::time::Duration;
 
-use super::call::{Call, CommandError, PlanResult, SYNTAX};
+use super::call::{Call, PlanResult, commands};
 use crate::encoding::parse_i64;
 use crate::protocol::slow_log::LatencySettings;
+use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
     DATABASES, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES, glob::Pattern,
 };
 use crate::units;
+
+commands! {
+    group "server"
+    /// Returns settings of the node.
+    "config|get" -3 NODE [Admin] => config_get;
+    /// Resets the counters of INFO.
+    "config|resetstat" 2 NODE [Admin] => |call| {
+        call.node.reset_counts();
+        call.ok()
+    };
+    /// Fails, because there is no configuration file.
+    "config|rewrite" 2 LOCAL [Admin] =>
+        |_| Err("ERR The server is running without a config file".into());
+    /// Changes the memory limit and the settings of SLOWLOG and LATENCY.
+    "config|set" -4 NODE [Admin] => config_set;
+}
 
 /// Settings that have no effect here, and their defaults. Tools set them, and expect to read the
 /// values that they have set.
@@ -58,7 +75,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     effective.into_iter().chain(ignored).collect()
 }
 
-pub(super) fn config_get(call: &mut Call<'_>) -> PlanResult {
+fn config_get(call: &mut Call<'_>) -> PlanResult {
     call.check_word_limit()?;
     if (2..call.count()).any(|i| call.get(i).len() > MAX_SETTING_BYTES) {
         return Err(SYNTAX);
@@ -79,16 +96,16 @@ pub(super) fn config_get(call: &mut Call<'_>) -> PlanResult {
         .into_iter()
         .filter_map(|(name, value)| Some((name_to_report(name)?, value)))
         .collect();
-    Ok(call.reply(|out| {
+    call.reply(|out| {
         out.map(found.len());
         for (name, value) in &found {
             out.bulk(name);
             out.bulk(value.as_bytes());
         }
-    }))
+    })
 }
 
-pub(super) fn config_set(call: &mut Call<'_>) -> PlanResult {
+fn config_set(call: &mut Call<'_>) -> PlanResult {
     call.check_word_limit()?;
     if call.count() % 2 == 1 {
         return Err(SYNTAX);
@@ -197,13 +214,4 @@ fn check_unchanged(
 
 fn set_failed(name: &str, why: &str) -> CommandError {
     format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}").into()
-}
-
-pub(super) fn config_resetstat(call: &mut Call<'_>) -> PlanResult {
-    call.node.reset_counts();
-    call.ok()
-}
-
-pub(super) fn config_rewrite(_call: &mut Call<'_>) -> PlanResult {
-    Err("ERR The server is running without a config file".into())
 }

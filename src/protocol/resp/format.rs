@@ -1,18 +1,15 @@
 //! Formats that turn the answers of the state machine into replies.
 
+use std::slice::Iter;
+
 use bytes::Bytes;
 
-use super::call::CommandError;
 use super::lcs::Lcs;
-use super::parse::Words;
-use super::scripts::ScriptReply;
-use super::table::Spec;
 use super::write::Writer;
-use crate::encoding::{digest, parse_i64};
+use crate::request::syntax::failed;
 use crate::request::{Answer, ErrorKind, Failure, Reply, Ttl};
 
 /// How the answers to a command become its reply.
-#[derive(Debug)]
 pub(super) enum Format {
     /// The reply is known already and needs no answer.
     Encoded(Bytes),
@@ -26,29 +23,17 @@ pub(super) enum Format {
     Integer,
     /// The sum of this many integers.
     Sum(usize),
-    /// A value, or nil.
+    /// A value or nil, or the reply of an operation.
     Bulk,
     /// The value before a write. If the write fails, the reply is its error.
     OldValue,
     /// The same for GETEX. If the key doesn't exist, the reply is nil, even if the TTL is invalid.
     OldValueIfPresent,
-    /// This error if the key exists, else nil.
-    ErrorIfPresent(CommandError),
     /// An array of this many values.
     Bulks(usize),
-    /// The length of a value, or 0.
-    Length,
     /// The part of a value between two positions. Both are included, and negative ones count from
     /// the end.
     Range(i64, i64),
-    /// The type of a value: `string` or `none`.
-    Type,
-    /// The encoding that Redis would use for a value.
-    Encoding,
-    /// The number of references to a value: 1 if the key exists, else nil.
-    RefCount,
-    /// The memory that a key takes. Its name has this many bytes.
-    Memory(usize),
     /// A remaining time or a deadline.
     Time {
         /// The unit of the reply, in milliseconds.
@@ -60,39 +45,35 @@ pub(super) enum Format {
     ConditionHeld,
     /// The answer to the only command of a `When`, or 0 if its tests failed.
     NestedInteger,
-    /// The digest of a value, as DIGEST returns it.
-    Digest,
-    /// The reply to SCAN.
-    Scan {
-        /// Whether the option TYPE matches strings. If not, no key is returned.
-        type_matches: bool,
-    },
-    /// The reply to KEYS in a transaction.
-    Keys,
-    /// The reply to RANDOMKEY in a transaction. The number decides which key is returned.
-    RandomKey(u64),
     /// The reply to LCS.
     Lcs(Lcs),
-    /// The reply of a script.
-    Script(ScriptReply),
-    /// The command runs when the reply to EXEC is written, because it is about the node.
-    RunAtExec {
-        /// The command.
-        spec: &'static Spec,
-        /// Its words.
-        words: Words,
-        /// The number of answers that the command uses.
-        answers: usize,
-    },
+    /// This function writes the reply.
+    Custom(Box<WriteReply>),
 }
 
+/// Writes a reply, and takes as many answers as it needs.
+type WriteReply = dyn Fn(&mut Iter<'_, Answer>, &mut Writer<'_>) + Send;
+
 impl Format {
+    /// Returns the format in which `write` makes the reply of one answer.
+    pub(super) fn of(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
+        Self::Custom(Box::new(move |answers, out| answers.take(1).for_each(|it| write(it, out))))
+    }
+
+    /// Returns the format in which `write` makes the reply of a value. Without a value it is nil.
+    pub(super) fn of_value(write: impl Fn(&[u8], &mut Writer<'_>) + Send + 'static) -> Self {
+        Self::of(move |answer, out| match answer {
+            Answer::Item(Some(item)) => write(&item.value, out),
+            _ => out.null(),
+        })
+    }
+
     /// Writes the reply to `command`. Takes as many of `answers` as it needs, and panics if there
     /// are too few.
-    pub(super) fn write<'a>(
+    pub(super) fn write(
         &self,
         command: &str,
-        answers: &mut impl Iterator<Item = &'a Answer>,
+        answers: &mut Iter<'_, Answer>,
         out: &mut Writer<'_>,
     ) {
         let mut next = || answers.next().expect("each command has an answer");
@@ -125,7 +106,7 @@ impl Format {
                 Answer::Nested(Some(answers)) => answers.first().unwrap_or(&Answer::Done),
                 answer => answer,
             },
-            Self::Script(reply) => return reply.write(next, out),
+            Self::Custom(write) => return write(answers, out),
             Self::Lcs(lcs) => return lcs.write(value(next()), value(next()), out),
             _ => next(),
         };
@@ -136,51 +117,22 @@ impl Format {
     fn write_one(&self, command: &str, answer: &Answer, out: &mut Writer<'_>) {
         match (self, answer) {
             (Self::Copied, Answer::Failed(Failure::NoSuchKey)) => out.integer(0),
-            (_, Answer::Failed(failure)) => out.error(&failure_text(command, *failure)),
+            (_, Answer::Failed(failure)) => out.error(&failed(command, *failure).0),
             (Self::Ok, Answer::NotStored { .. }) => out.null(),
             (Self::Ok | Self::AllOk(_), _) => out.ok(),
             (Self::Stored, _) => out.integer(matches!(answer, Answer::Stored { .. }).into()),
             (Self::Integer | Self::Copied | Self::ConditionHeld | Self::NestedInteger, _) => {
                 out.integer(integer(answer));
             }
-            (Self::Length, _) => out.integer(value(answer).len() as i64),
             (Self::Range(from, to), _) => out.bulk(part(value(answer), *from, *to)),
-            (Self::Type, _) => out.simple(if integer(answer) == 1 { "string" } else { "none" }),
             (Self::Time { unit_ms }, _) => out.integer(time(answer, *unit_ms)),
-            (Self::Scan { type_matches }, Answer::Names { cursor, names }) => {
-                out.array(2);
-                out.bulk(cursor.to_string());
-                write_names(if *type_matches { &names[..] } else { &[] }, out);
-            }
-            (Self::Keys, Answer::Names { cursor: 0, names }) => write_names(names, out),
-            // A transaction can't continue a scan that isn't complete.
-            (Self::Keys, _) => out.error("ERR too many keys for KEYS in a transaction, use SCAN"),
-            (Self::RandomKey(random), Answer::Names { names, .. }) if !names.is_empty() => {
-                out.bulk(&names[(random % names.len() as u64) as usize]);
-            }
-            (_, Answer::Item(Some(item))) => self.write_present(&item.value, out),
-            _ => out.null(),
-        }
-    }
-
-    /// Writes the reply for a key that exists. For an absent one it is nil.
-    fn write_present(&self, value: &[u8], out: &mut Writer<'_>) {
-        match self {
-            Self::Digest => out.bulk(format!("{:016x}", digest(value))),
-            Self::Encoding => out.bulk(encoding_of(value)),
-            Self::ErrorIfPresent(error) => out.error(&error.0),
-            Self::RefCount => out.integer(1),
-            Self::Memory(name_bytes) => out.integer((value.len() + name_bytes + ITEM_BYTES) as i64),
-            _ => out.bulk(value),
+            _ => write_item(answer, out),
         }
     }
 }
 
-/// Memory that the state machine counts for a key in addition to its name and value, in bytes.
-const ITEM_BYTES: usize = 72;
-
 /// Returns the value of a key, or an empty one if the key doesn't exist.
-fn value(answer: &Answer) -> &[u8] {
+pub(super) fn value(answer: &Answer) -> &[u8] {
     match answer {
         Answer::Item(Some(item)) => &item.value,
         _ => &[],
@@ -197,6 +149,7 @@ pub(super) fn integer(answer: &Answer) -> i64 {
 pub(super) fn write_item(answer: &Answer, out: &mut Writer<'_>) {
     match answer {
         Answer::Item(Some(item)) => out.bulk(&item.value),
+        Answer::Value(value) => out.value(value),
         _ => out.null(),
     }
 }
@@ -224,35 +177,6 @@ fn part(value: &[u8], from: i64, to: i64) -> &[u8] {
     // In Redis, an end before the first byte means the first byte.
     let (from, to) = (at(from).max(0), at(to).max(0).min(length - 1));
     if from > to { &[] } else { &value[from as usize..=to as usize] }
-}
-
-/// Returns the encoding that Redis uses for a string that was just set. Redis changes it to `raw`
-/// when a command alters the string, which isn't tracked here.
-fn encoding_of(value: &[u8]) -> &'static str {
-    const EMBEDDED_BYTES: usize = 44;
-    if parse_i64(value).is_some() {
-        "int"
-    } else if value.len() <= EMBEDDED_BYTES {
-        "embstr"
-    } else {
-        "raw"
-    }
-}
-
-pub(super) fn write_names(names: &[Bytes], out: &mut Writer<'_>) {
-    out.array(names.len());
-    out.bulks(names);
-}
-
-/// Returns the error text of Redis for a command that had no effect.
-pub(super) fn failure_text(command: &str, failure: Failure) -> String {
-    match failure {
-        Failure::InvalidExpiry => format!("ERR invalid expire time in '{command}' command"),
-        Failure::TooLong => {
-            "ERR string exceeds maximum allowed size (proto-max-bulk-len)".to_owned()
-        }
-        failure => format!("ERR {failure}"),
-    }
 }
 
 /// The error for a reply that doesn't match its request. That would be a bug, but without an answer

@@ -2,21 +2,25 @@
 
 use std::fmt::Write as _;
 
-use super::REDIS_VERSION;
-use super::call::{Call, Continuation, Plan, PlanResult, SYNTAX};
+use super::call::{Call, Continuation, Plan, PlanResult, commands};
 use super::format::integer;
+use super::session::REDIS_VERSION;
 use super::write::Writer;
 use crate::protocol::node_context::NodeInfo;
+use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, Command, DATABASES, Request, Status};
 
+commands! {
+    group "server"
+    /// Describes the node.
+    "info" -1 NODE [Dangerous] => info;
+}
+
 /// The sections that a client has asked for, and what is known of the node so far.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Info {
+struct Info {
     /// Names in lower case. Empty means all sections.
     sections: Vec<String>,
     node_info: NodeInfo,
-    /// The state of the node. Without it there is nothing to write.
-    pub(super) status: Option<Box<Status>>,
 }
 
 /// All sections: those of Redis that apply to this node, and `raftcache`.
@@ -35,7 +39,7 @@ const SECTIONS: [&str; 9] = [
 /// The maximum number of words of INFO.
 const MAX_SECTIONS: usize = 64;
 
-pub(super) fn info(call: &mut Call<'_>) -> PlanResult {
+fn info(call: &mut Call<'_>) -> PlanResult {
     if call.count() > MAX_SECTIONS {
         return Err(SYNTAX);
     }
@@ -43,9 +47,9 @@ pub(super) fn info(call: &mut Call<'_>) -> PlanResult {
     if sections.iter().any(|name| matches!(&name[..], "all" | "everything" | "default")) {
         sections.clear();
     }
-    let node_info = call.node.node_info();
-    let info = Info { sections, node_info, status: None };
-    Ok(Plan::Request(Request::Status, Continuation::Info(info)))
+    let info = Info { sections, node_info: call.node.node_info() };
+    let write = move |status: &_, counts: &_, out: &mut Writer<'_>| info.write(status, counts, out);
+    Ok(Plan::Request((Request::Status, Continuation::Info(Box::new(write), None))))
 }
 
 /// Returns commands that count the keys of each database, and those with a TTL.
@@ -55,14 +59,7 @@ pub(super) fn count_keys() -> Vec<Command> {
 }
 
 impl Info {
-    /// Adds the reply to [`Request::Status`].
-    pub(super) fn with_status(mut self, status: &Status) -> Self {
-        self.status = Some(Box::new(status.clone()));
-        self
-    }
-
-    pub(super) fn write(&self, counts: &[Answer], out: &mut Writer<'_>) {
-        let Some(status) = &self.status else { return out.null() };
+    fn write(&self, status: &Status, counts: &[Answer], out: &mut Writer<'_>) {
         let mut text = String::new();
         for section in SECTIONS {
             let is_wanted = self.sections.iter().any(|name| name == section);

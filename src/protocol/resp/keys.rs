@@ -2,11 +2,127 @@
 
 use bytes::Bytes;
 
-use super::call::{Call, CommandError, Continuation, Plan, PlanResult, SYNTAX, execute};
-use super::format::Format;
-use super::strings::TimeUnit;
-use super::table::batch_request;
-use crate::request::{Command, Consistency, EvictionOrder, Expiry, Key, Only, Request};
+use super::call::{
+    Call, Continuation, Plan, PlanResult, Step, batch_request, commands, execute, mismatch,
+};
+use super::format::{Format, integer};
+use super::strings::get;
+use super::write::Writer;
+use crate::encoding::parse_i64;
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit};
+use crate::request::{Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request};
+
+commands! {
+    group "generic"
+    /// Copies a key.
+    "copy" -3 GROWS [Keyspace Write] [READ.at(1), REPLACE.at(2)] => copy;
+    /// Deletes keys.
+    "del" -2 PLAIN [Keyspace Write] [DELETE.rest(1, 1)] => |call| sum(call, Command::Delete);
+    /// Counts how many of the keys exist.
+    "exists" -2 PLAIN [Keyspace Read Fast] [INSPECT.rest(1, 1)] =>
+        |call| sum(call, Command::Exists);
+    /// Sets a TTL in seconds.
+    "expire" -3 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, false);
+    /// Sets a deadline in seconds since 1970.
+    "expireat" -3 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
+    /// Returns the deadline in seconds since 1970.
+    "expiretime" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] =>
+        |call| time(call, Command::Deadline, 1000);
+    /// Returns the keys that match a pattern.
+    "keys" 2 PLAIN [Keyspace Read Dangerous] => |call| {
+        let (db, pattern) = (call.session.settings.db, Some(call.bytes(1)));
+        if call.session.is_in_transaction() {
+            let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
+            let format = Format::of(|answer, out| match answer {
+                Answer::Names { cursor: 0, names } => out.list(names),
+                _ => out.error("ERR too many keys for KEYS in a transaction, use SCAN"),
+            });
+            return execute(scan, format);
+        }
+        let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
+        Ok(Plan::Request(search.step(0, 0, call.session.settings.consistency)))
+    };
+    /// Moves a key to another database.
+    "move" 3 PLAIN [Keyspace Write Fast] [MODIFY.at(1)] => |call| {
+        let from = call.key(1);
+        let to = Key { db: call.db(2)?, name: from.name.clone() };
+        if from == to {
+            return Err(SAME_OBJECT.into());
+        }
+        execute(Command::Rename { from, to, replace: false }, Format::Copied)
+    };
+    /// Returns the encoding that Redis would use for a value.
+    "object|encoding" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
+        |call| get(call, 2, Format::of_value(|value, out| out.bulk(encoding_of(value))));
+    /// Says how often a key is used, if the node has an LFU policy.
+    "object|freq" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => object_freq;
+    /// Says how long a key hasn't been used, if the node has an LRU policy.
+    "object|idletime" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => object_idletime;
+    /// Returns 1 if the key exists.
+    "object|refcount" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
+        |call| get(call, 2, Format::of_value(|_, out| out.integer(1)));
+    /// Removes a key's TTL.
+    "persist" 2 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| {
+        execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, Format::Integer)
+    };
+    /// Sets a TTL in milliseconds.
+    "pexpire" -3 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, false);
+    /// Sets a deadline in milliseconds since 1970.
+    "pexpireat" -3 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
+    /// Returns the deadline in milliseconds since 1970.
+    "pexpiretime" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] =>
+        |call| time(call, Command::Deadline, 1);
+    /// Returns the remaining time in milliseconds.
+    "pttl" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
+    /// Returns a random key.
+    "randomkey" 1 PLAIN [Keyspace Read] => |call| {
+        let (db, random) = (call.session.settings.db, call.session.random());
+        if call.session.is_in_transaction() {
+            let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
+            return execute(scan, Format::of(move |answer, out| write_random(answer, random, out)));
+        }
+        let consistency = call.session.settings.consistency;
+        // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
+        Ok(Plan::Request(random_step(db, random >> 18, random, false, consistency)))
+    };
+    /// Renames a key.
+    "rename" 3 PLAIN [Keyspace Write] [TAKE.at(1), REPLACE.at(2)] => |call| {
+        let (from, to) = (call.key(1), call.key(2));
+        execute(Command::Rename { from, to, replace: true }, Format::Ok)
+    };
+    /// Renames a key if the new name doesn't exist.
+    "renamenx" 3 PLAIN [Keyspace Write Fast] [TAKE.at(1), CREATE.at(2)] => |call| {
+        let (from, to) = (call.key(1), call.key(2));
+        execute(Command::Rename { from, to, replace: false }, Format::Integer)
+    };
+    /// Returns the keys of a database in several steps.
+    "scan" -2 PLAIN [Keyspace Read] => scan;
+    /// Counts how many of the keys exist.
+    "touch" -2 PLAIN [Keyspace Read Fast] [INSPECT.rest(1, 1)] => |call| sum(call, Command::Exists);
+    /// Returns the remaining time in seconds.
+    "ttl" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
+    /// Returns the type of a value.
+    "type" 2 PLAIN [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
+        let name = |answer: &Answer| if integer(answer) == 1 { "string" } else { "none" };
+        let format = Format::of(move |answer, out| out.simple(name(answer)));
+        execute(Command::Exists(call.key(1)), format)
+    };
+    /// Deletes keys.
+    "unlink" -2 PLAIN [Keyspace Write Fast] [DELETE.rest(1, 1)] =>
+        |call| sum(call, Command::Delete);
+
+    group "server"
+    /// Counts the keys of a database.
+    "dbsize" 1 PLAIN [Keyspace Read Fast] =>
+        |call| execute(Command::Count { db: call.session.settings.db }, Format::Integer);
+    /// Deletes all keys.
+    "flushall" -1 PLAIN [Keyspace Write Dangerous] => |call| flush(call, None);
+    /// Deletes all keys of a database.
+    "flushdb" -1 PLAIN [Keyspace Write Dangerous] =>
+        |call| flush(call, Some(call.session.settings.db));
+    /// Returns the memory that a key takes.
+    "memory|usage" -3 PLAIN [Read] [INSPECT.at(2)] => memory_usage;
+}
 
 /// About how many keys KEYS examines per request.
 const KEYS_PER_STEP: u32 = 4096;
@@ -20,25 +136,20 @@ const RANDOMKEY_CHOICES: u32 = 64;
 /// The maximum number of keys that one SCAN examines.
 const MAX_SCAN_COUNT: i64 = 100_000;
 
+/// Memory that the state machine counts for a key in addition to its name and value, in bytes.
+const ITEM_BYTES: usize = 72;
+
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 
 /// Executes `command` for each key, and replies with the sum of the answers.
-pub(super) fn sum(call: &Call<'_>, command: fn(Key) -> Command) -> PlanResult {
+fn sum(call: &Call<'_>, command: fn(Key) -> Command) -> PlanResult {
     let commands = (1..call.count()).map(|i| command(call.key(i))).collect();
     Ok(Plan::Execute(commands, Format::Sum(call.count() - 1)))
 }
 
-pub(super) fn type_of(call: &mut Call<'_>) -> PlanResult {
-    execute(Command::Exists(call.key(1)), Format::Type)
-}
-
 /// Replies with the remaining time or the deadline of a key, whichever `command` reads.
-pub(super) fn time(call: &Call<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {
+fn time(call: &Call<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {
     execute(command(call.key(1)), Format::Time { unit_ms })
-}
-
-pub(super) fn persist(call: &mut Call<'_>) -> PlanResult {
-    execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, Format::Integer)
 }
 
 /// Parses the condition of an EXPIRE command.
@@ -72,7 +183,7 @@ fn only(call: &Call<'_>) -> Result<Option<Only>, CommandError> {
 }
 
 /// EXPIRE and PEXPIRE, and if the time is `absolute`, EXPIREAT and PEXPIREAT.
-pub(super) fn expire(call: &Call<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
+fn expire(call: &Call<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
     let only = only(call)?;
     let expiry = TimeUnit { unit_ms, absolute }.expiry(call.get(2), call.name)?;
     let key = call.key(1);
@@ -83,17 +194,7 @@ pub(super) fn expire(call: &Call<'_>, unit_ms: i64, absolute: bool) -> PlanResul
     execute(command, Format::Integer)
 }
 
-pub(super) fn rename(call: &mut Call<'_>) -> PlanResult {
-    let (from, to) = (call.key(1), call.key(2));
-    execute(Command::Rename { from, to, replace: true }, Format::Ok)
-}
-
-pub(super) fn renamenx(call: &mut Call<'_>) -> PlanResult {
-    let (from, to) = (call.key(1), call.key(2));
-    execute(Command::Rename { from, to, replace: false }, Format::Integer)
-}
-
-pub(super) fn copy(call: &mut Call<'_>) -> PlanResult {
+fn copy(call: &mut Call<'_>) -> PlanResult {
     let (from, mut to) = (call.key(1), call.key(2));
     let (mut replace, mut i) = (false, 3);
     while i < call.count() {
@@ -113,21 +214,8 @@ pub(super) fn copy(call: &mut Call<'_>) -> PlanResult {
     execute(Command::Copy { from, to, replace }, Format::Copied)
 }
 
-pub(super) fn move_key(call: &mut Call<'_>) -> PlanResult {
-    let from = call.key(1);
-    let to = Key { db: call.db(2)?, name: from.name.clone() };
-    if from == to {
-        return Err(SAME_OBJECT.into());
-    }
-    execute(Command::Rename { from, to, replace: false }, Format::Copied)
-}
-
-pub(super) fn dbsize(call: &mut Call<'_>) -> PlanResult {
-    execute(Command::Count { db: call.session.settings.db }, Format::Integer)
-}
-
 /// ASYNC and SYNC mean the same here: the state machine frees the memory in small steps.
-pub(super) fn flush(call: &Call<'_>, db: Option<u8>) -> PlanResult {
+fn flush(call: &Call<'_>, db: Option<u8>) -> PlanResult {
     let is_known =
         call.count() == 1 || (call.count() == 2 && (call.is(1, "ASYNC") || call.is(1, "SYNC")));
     if is_known { execute(Command::Clear { db }, Format::Ok) } else { Err(SYNTAX) }
@@ -143,7 +231,7 @@ fn cursor(text: &[u8]) -> Option<u64> {
     }
 }
 
-pub(super) fn scan(call: &mut Call<'_>) -> PlanResult {
+fn scan(call: &mut Call<'_>) -> PlanResult {
     let cursor = cursor(call.get(1)).ok_or("ERR invalid cursor")?;
     let (mut count, mut pattern, mut type_matches) = (10, None, true);
     for i in (2..call.count()).step_by(2) {
@@ -165,45 +253,84 @@ pub(super) fn scan(call: &mut Call<'_>) -> PlanResult {
     }
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.session.settings.db;
-    execute(Command::Scan { db, cursor, count, pattern }, Format::Scan { type_matches })
+    let format = Format::of(move |answer, out| {
+        let Answer::Names { cursor, names } = answer else { return out.null() };
+        out.array(2);
+        out.bulk(cursor.to_string());
+        out.list(if type_matches { &names[..] } else { &[] });
+    });
+    execute(Command::Scan { db, cursor, count, pattern }, format)
 }
 
-pub(super) fn keys(call: &mut Call<'_>) -> PlanResult {
-    let (db, pattern) = (call.session.settings.db, call.bytes(1));
-    if call.session.is_in_transaction() {
-        let pattern = Some(pattern);
-        let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
-        return execute(scan, Format::Keys);
+/// The state of KEYS, which scans a database in several steps.
+struct Search {
+    db: u8,
+    pattern: Option<Bytes>,
+    found: Vec<Bytes>,
+    max_bytes: usize,
+}
+
+impl Search {
+    /// Returns the next step. The keys found so far take `bytes`. After the first step this node is
+    /// recent enough, so stale reads are enough for the others.
+    fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> Step {
+        let (db, pattern) = (self.db, self.pattern.clone());
+        let scan = Command::Scan { db, cursor, count: KEYS_PER_STEP, pattern };
+        let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+            let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
+            self.found.extend_from_slice(names);
+            match bytes + answer.size_bytes() {
+                sum if sum > self.max_bytes => {
+                    out.error("ERR too many keys for one reply, use SCAN")
+                }
+                _ if *cursor == 0 => out.list(&self.found),
+                sum => return Some(self.step(*cursor, sum, Consistency::Stale)),
+            }
+            None
+        };
+        (batch_request(vec![scan], consistency), Continuation::Then(bytes, Box::new(resume)))
     }
-    let step = keys_step(db, 0, pattern.clone(), call.session.settings.consistency);
-    Ok(Plan::Request(step, Continuation::Keys { found: Vec::new(), bytes: 0, pattern, db }))
 }
 
-/// Returns the next request of KEYS. The first one has the consistency that the connection asks
-/// for. After it this node is recent enough, so stale reads are enough for the others.
-pub(super) fn keys_step(db: u8, cursor: u64, pattern: Bytes, consistency: Consistency) -> Request {
-    let scan = Command::Scan { db, cursor, count: KEYS_PER_STEP, pattern: Some(pattern) };
-    batch_request(vec![scan], consistency)
-}
-
-pub(super) fn randomkey(call: &mut Call<'_>) -> PlanResult {
-    let (db, random) = (call.session.settings.db, call.session.random());
-    if call.session.is_in_transaction() {
-        let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
-        return execute(scan, Format::RandomKey(random));
-    }
-    // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
-    let step = random_step(db, random >> 18, call.session.settings.consistency);
-    Ok(Plan::Request(step, Continuation::RandomKey { random, db, wrapped: false }))
-}
-
-pub(super) fn random_step(db: u8, cursor: u64, consistency: Consistency) -> Request {
+/// Looks for keys after the cursor. Without any, it starts again at 0, unless it has `wrapped`.
+fn random_step(db: u8, cursor: u64, random: u64, wrapped: bool, consistency: Consistency) -> Step {
     let scan = Command::Scan { db, cursor, count: RANDOMKEY_CHOICES, pattern: None };
-    batch_request(vec![scan], consistency)
+    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+        let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
+        if names.is_empty() && !(*cursor == 0 && wrapped) {
+            let wrapped = wrapped || *cursor == 0;
+            return Some(random_step(db, *cursor, random, wrapped, Consistency::Stale));
+        }
+        write_random(answer, random, out);
+        None
+    };
+    (batch_request(vec![scan], consistency), Continuation::Then(0, Box::new(resume)))
+}
+
+fn write_random(answer: &Answer, random: u64, out: &mut Writer<'_>) {
+    match answer {
+        Answer::Names { names, .. } if !names.is_empty() => {
+            out.bulk(&names[(random % names.len() as u64) as usize]);
+        }
+        _ => out.null(),
+    }
+}
+
+/// Returns the encoding that Redis uses for a string that was just set. Redis changes it to `raw`
+/// when a command alters the string, which isn't tracked here.
+fn encoding_of(value: &[u8]) -> &'static str {
+    const EMBEDDED_BYTES: usize = 44;
+    if parse_i64(value).is_some() {
+        "int"
+    } else if value.len() <= EMBEDDED_BYTES {
+        "embstr"
+    } else {
+        "raw"
+    }
 }
 
 /// OBJECT FREQ is an error unless this node has an LFU policy, as in Redis.
-pub(super) fn object_freq(call: &mut Call<'_>) -> PlanResult {
+fn object_freq(call: &mut Call<'_>) -> PlanResult {
     if call.node.node_info().memory.eviction.order() != Some(EvictionOrder::Lfu) {
         return Err("ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
                     Please note that when switching between policies at runtime LRU and LFU data \
@@ -214,7 +341,7 @@ pub(super) fn object_freq(call: &mut Call<'_>) -> PlanResult {
 }
 
 /// OBJECT IDLETIME is an error unless this node has an LRU policy.
-pub(super) fn object_idletime(call: &mut Call<'_>) -> PlanResult {
+fn object_idletime(call: &mut Call<'_>) -> PlanResult {
     match call.node.node_info().memory.eviction.order() {
         Some(EvictionOrder::Lru) => usage(call, false),
         Some(EvictionOrder::Lfu) => {
@@ -228,20 +355,26 @@ pub(super) fn object_idletime(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn usage(call: &Call<'_>, frequency: bool) -> PlanResult {
-    let key = call.key(2);
-    // This request waits for the connection's earlier commands, and doesn't count as a use of the
-    // key.
-    let first =
-        batch_request(vec![Command::Count { db: key.db }], call.session.settings.consistency);
-    Ok(Plan::Request(first, Continuation::Usage { key, frequency }))
+    let (key, consistency) = (call.key(2), call.session.settings.consistency);
+    // The node doesn't know when the key was used before it started.
+    let uptime_s = call.node.node_info().uptime_s.cast_signed();
+    let format = Format::Custom(Box::new(move |answers, out| match answers.as_slice() {
+        [_, Answer::Integer(uses)] if frequency => out.integer(*uses),
+        [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
+        _ => out.null(),
+    }));
+    // The first request waits for the connection's earlier commands, and doesn't use the key.
+    let first = batch_request(vec![Command::Count { db: key.db }], consistency);
+    let second = (Request::Usage(key), Continuation::Write(format));
+    Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))))
 }
 
-pub(super) fn memory_usage(call: &mut Call<'_>) -> PlanResult {
+fn memory_usage(call: &mut Call<'_>) -> PlanResult {
     let is_known =
         call.count() == 3 || (call.count() == 5 && call.is(3, "SAMPLES") && call.integer(4)? >= 0);
     if !is_known {
         return Err(SYNTAX);
     }
-    let name_bytes = call.get(2).len();
-    execute(Command::Get(call.key(2)), Format::Memory(name_bytes))
+    let bytes = call.get(2).len() + ITEM_BYTES;
+    get(call, 2, Format::of_value(move |value, out| out.integer((value.len() + bytes) as i64)))
 }

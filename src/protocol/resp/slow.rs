@@ -6,28 +6,80 @@
 
 use std::time::Duration;
 
-use super::call::{Call, CommandError, Plan, PlanResult};
+use super::call::{Call, Plan, PlanResult, commands};
 use super::pending_commands::shown_words;
 use crate::encoding::parse_i64;
 use crate::protocol::slow_log::{LatencyEvent, SlowRequest};
 
+commands! {
+    group "server"
+    /// Writes a line to the node's log.
+    "debug|log" 3 NODE [Admin] => |call| {
+        let shown = &call.get(2)[..call.get(2).len().min(MAX_LOGGED_BYTES)];
+        log::warn!("DEBUG LOG: {}", shown.escape_ascii());
+        call.ok()
+    };
+    /// Has no effect, because expired keys are never visible.
+    "debug|set-active-expire" 3 LOCAL [Admin] => |call| {
+        call.integer(2)?;
+        call.ok()
+    };
+    /// Delays this connection for some seconds.
+    "debug|sleep" 3 NO_MULTI [Admin] => |call| {
+        // Delays only this connection. Redis stops the whole server.
+        let text = std::str::from_utf8(call.get(2)).unwrap_or_default();
+        let seconds = text.parse().ok().filter(|seconds| (0.0..=MAX_SLEEP_S).contains(seconds));
+        let wrong = || format!("ERR DEBUG SLEEP takes 0 to {MAX_SLEEP_S} seconds");
+        let length = Duration::from_secs_f64(seconds.ok_or_else(wrong)?);
+        Ok(Plan::DelayedReply(length, bytes::Bytes::from_static(b"+OK\r\n")))
+    };
+    /// Explains the recorded latency events.
+    "latency|doctor" 2 NODE [Admin] => latency_doctor;
+    /// Returns the recorded times of an event.
+    "latency|history" 3 NODE [Admin] => latency_history;
+    /// Returns the latest time of each event.
+    "latency|latest" 2 NODE [Admin] => latency_latest;
+    /// Deletes the recorded times.
+    "latency|reset" -2 NODE [Admin] => |call| {
+        let mut events = std::mem::take(&mut call.node.slow_log_mut().events);
+        let is_named = |event| call.count() == 2 || (2..call.count()).any(|i| call.is(i, event));
+        let before = events.len();
+        events.retain(|event, _| !is_named(event));
+        let forgotten = before - events.len();
+        call.node.slow_log_mut().events = events;
+        call.reply(|out| out.integer(forgotten as i64))
+    };
+    /// Returns the latest slow requests.
+    "slowlog|get" -2 NODE [Admin] => slowlog_get;
+    /// Counts the recorded slow requests.
+    "slowlog|len" 2 NODE [Admin] => |call| {
+        let count = call.node.slow_log().requests.len();
+        call.reply(|out| out.integer(count as i64))
+    };
+    /// Deletes the recorded slow requests.
+    "slowlog|reset" 2 NODE [Admin] => |call| {
+        call.node.slow_log_mut().requests.clear();
+        call.ok()
+    };
+}
+
 /// The number of requests that SLOWLOG GET returns by default.
 const DEFAULT_COUNT: usize = 10;
 
-pub(super) fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
+fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
     let shown = match call.count() {
         2 => DEFAULT_COUNT,
         3 => match parse_i64(call.get(2)) {
             Some(-1) => usize::MAX,
             count => count
                 .and_then(|count| usize::try_from(count).ok())
-                .ok_or(CommandError::from("ERR count should be greater than or equal to -1"))?,
+                .ok_or("ERR count should be greater than or equal to -1")?,
         },
         _ => return Err(call.invalid_subcommand()),
     };
     let slow_log = call.node.slow_log();
     let requests = &slow_log.requests;
-    Ok(call.reply(|out| {
+    call.reply(|out| {
         out.array(requests.len().min(shown));
         for SlowRequest { id, at_s, took, protocol, asked, address, name } in
             requests.iter().take(shown)
@@ -40,28 +92,17 @@ pub(super) fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
             out.integer(id.cast_signed());
             out.integer(at_s.cast_signed());
             out.integer(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
-            out.array(words.len());
-            words.iter().for_each(|word| out.bulk(word));
+            out.list(&words);
             out.bulk(address.to_string().as_bytes());
             out.bulk(name.as_bytes());
         }
-    }))
+    })
 }
 
-pub(super) fn slowlog_len(call: &mut Call<'_>) -> PlanResult {
-    let count = call.node.slow_log().requests.len();
-    Ok(call.reply(|out| out.integer(count as i64)))
-}
-
-pub(super) fn slowlog_reset(call: &mut Call<'_>) -> PlanResult {
-    call.node.slow_log_mut().requests.clear();
-    call.ok()
-}
-
-pub(super) fn latency_latest(call: &mut Call<'_>) -> PlanResult {
+fn latency_latest(call: &mut Call<'_>) -> PlanResult {
     let slow_log = call.node.slow_log();
     let events = &slow_log.events;
-    Ok(call.reply(|out| {
+    call.reply(|out| {
         out.array(events.len());
         for (event, LatencyEvent { samples, longest_ms }) in events {
             let (at_s, ms) = samples.back().copied().unwrap_or_default();
@@ -71,35 +112,25 @@ pub(super) fn latency_latest(call: &mut Call<'_>) -> PlanResult {
                 out.integer(number.cast_signed());
             }
         }
-    }))
+    })
 }
 
-pub(super) fn latency_history(call: &mut Call<'_>) -> PlanResult {
+fn latency_history(call: &mut Call<'_>) -> PlanResult {
     let slow_log = call.node.slow_log();
     let events = &slow_log.events;
     let of_event = events.iter().filter(|(event, _)| call.is(2, event));
     let samples: Vec<_> = of_event.flat_map(|(_, event)| &event.samples).collect();
-    Ok(call.reply(|out| {
+    call.reply(|out| {
         out.array(samples.len());
         for (at_s, ms) in samples {
             out.array(2);
             out.integer(at_s.cast_signed());
             out.integer(ms.cast_signed());
         }
-    }))
+    })
 }
 
-pub(super) fn latency_reset(call: &mut Call<'_>) -> PlanResult {
-    let mut events = std::mem::take(&mut call.node.slow_log_mut().events);
-    let is_named = |event| call.count() == 2 || (2..call.count()).any(|i| call.is(i, event));
-    let before = events.len();
-    events.retain(|event, _| !is_named(event));
-    let forgotten = before - events.len();
-    call.node.slow_log_mut().events = events;
-    Ok(call.reply(|out| out.integer(forgotten as i64)))
-}
-
-pub(super) fn latency_doctor(call: &mut Call<'_>) -> PlanResult {
+fn latency_doctor(call: &mut Call<'_>) -> PlanResult {
     let slow_log = call.node.slow_log();
     let threshold = slow_log.settings.latency_threshold;
     let mut text = match (threshold.is_zero(), slow_log.events.is_empty()) {
@@ -118,20 +149,23 @@ pub(super) fn latency_doctor(call: &mut Call<'_>) -> PlanResult {
             advice(event)
         );
     }
-    Ok(call.reply(|out| out.verbatim(&text)))
+    call.reply(|out| out.verbatim(&text))
 }
 
 /// Explains an event, and where to look for the cause.
 fn advice(event: &str) -> &'static str {
     match event {
         "commit" => {
-            "This is the time from a write's log entry to its execution. Check the disks and the network."
+            "This is the time from a write's log entry to its execution. Check the disks and the \
+             network."
         }
         "event-loop" => {
-            "The node handled nothing else in this time. Check for large values and a lack of CPU time."
+            "The node handled nothing else in this time. Check for large values and a lack of \
+             CPU time."
         }
         _ => {
-            "This is the time from a request's arrival to its reply. SLOWLOG GET shows the requests."
+            "This is the time from a request's arrival to its reply. SLOWLOG GET shows the \
+             requests."
         }
     }
 }
@@ -139,26 +173,5 @@ fn advice(event: &str) -> &'static str {
 /// The maximum delay of DEBUG SLEEP, in seconds.
 const MAX_SLEEP_S: f64 = 3600.0;
 
-/// Delays only this connection. Redis stops the whole server.
-pub(super) fn debug_sleep(call: &mut Call<'_>) -> PlanResult {
-    let text = std::str::from_utf8(call.get(2)).unwrap_or_default();
-    let seconds = text.parse().ok().filter(|seconds| (0.0..=MAX_SLEEP_S).contains(seconds));
-    let wrong = || format!("ERR DEBUG SLEEP takes 0 to {MAX_SLEEP_S} seconds");
-    let length = Duration::from_secs_f64(seconds.ok_or_else(wrong)?);
-    Ok(Plan::DelayedReply(length, bytes::Bytes::from_static(b"+OK\r\n")))
-}
-
-/// Has no effect, because clients never see a key after its deadline, whether it is removed or not.
-pub(super) fn debug_set_active_expire(call: &mut Call<'_>) -> PlanResult {
-    call.integer(2)?;
-    call.ok()
-}
-
 /// The longest text that a client can write to the node's log.
 const MAX_LOGGED_BYTES: usize = 1 << 10;
-
-pub(super) fn debug_log(call: &mut Call<'_>) -> PlanResult {
-    let shown = &call.get(2)[..call.get(2).len().min(MAX_LOGGED_BYTES)];
-    log::warn!("DEBUG LOG: {}", shown.escape_ascii());
-    call.ok()
-}

@@ -2,26 +2,129 @@
 
 use bytes::Bytes;
 
-use super::call::{Call, CommandError, NOT_AN_INTEGER, Plan, PlanResult, SYNTAX, execute};
-use super::format::{Format, failure_text};
+use super::call::{Call, Plan, PlanResult, commands, execute};
+use super::format::{Format, value};
 use super::lcs::Lcs;
-use super::table::wrong_arity;
-use crate::encoding::parse_i64;
-use crate::request::{Command, Condition, Expiry, Failure, Key, Test};
+use crate::encoding::{digest, parse_i64};
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
+use crate::request::{Access, Command, Condition, Expiry, Failure, Key, Test};
+
+commands! {
+    group "string"
+    /// Appends to a string.
+    "append" 3 GROWS [Write String Fast] [EXTEND.at(1)] =>
+        |call| execute(Command::Append { key: call.key(1), value: call.bytes(2) }, Format::Integer);
+    /// Subtracts 1 from an integer.
+    "decr" 2 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, -1);
+    /// Subtracts a number from an integer.
+    "decrby" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
+        match call.integer(2)?.checked_neg() {
+            Some(by) => increment(call, by),
+            None => Err("ERR decrement would overflow".into()),
+        }
+    };
+    /// Deletes a key if its value matches a condition.
+    "delex" -2 PLAIN [Write String Fast] [DELETE_IF.at(1).without(COMPARISONS, Access::DELETE)] =>
+        delex;
+    /// Deletes a key if its value equals the given one.
+    "delifeq" 3 PLAIN [Write String Fast] [DELETE_IF.at(1)] => |call| {
+        // DELIFEQ is Valkey's form of `DELEX key IFEQ value`.
+        delete_if(call, Condition::IfValue(call.bytes(2)))
+    };
+    /// Returns a digest of a value, for comparisons.
+    "digest" 2 PLAIN [Read String Fast] [READ.at(1)] => |call| {
+        get(call, 1, Format::of_value(|value, out| out.bulk(format!("{:016x}", digest(value)))))
+    };
+    /// Returns a value.
+    "get" 2 PLAIN [Read String Fast] [READ.at(1)] => |call| get(call, 1, Format::Bulk);
+    /// Returns a value and deletes the key.
+    "getdel" 2 PLAIN [Write String Fast] [TAKE.at(1)] => |call| {
+        let commands = vec![Command::Get(call.key(1)), Command::Delete(call.key(1))];
+        Ok(Plan::Execute(commands, Format::OldValue))
+    };
+    /// Returns a value and changes the key's TTL.
+    "getex" -2 PLAIN [Write String Fast] [MODIFY.at(1)] => |call| {
+        let options = Options::of(call, 2, false)?;
+        let expiry = match options.parse_expiry(call) {
+            Ok(None) => return get(call, 1, Format::Bulk),
+            Ok(Some(expiry)) => expiry,
+            // Redis checks the time only if the key exists.
+            Err(error) => return get(call, 1, Format::of_value(move |_, out| out.error(&error.0))),
+        };
+        let expire = Command::Expire { key: call.key(1), expiry };
+        Ok(Plan::Execute(vec![Command::Get(call.key(1)), expire], Format::OldValueIfPresent))
+    };
+    /// Returns a part of a string.
+    "getrange" 4 PLAIN [Read String] [READ.at(1)] => getrange;
+    /// Sets a value and returns the old one.
+    "getset" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
+        let set = Command::set(call.key(1), call.bytes(2));
+        Ok(Plan::Execute(vec![Command::Get(call.key(1)), set], Format::OldValue))
+    };
+    /// Adds 1 to an integer.
+    "incr" 2 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, 1);
+    /// Adds a number to an integer.
+    "incrby" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, call.integer(2)?);
+    /// Adds a decimal number to a number.
+    "incrbyfloat" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
+        execute(Command::IncrementFloat { key: call.key(1), by: call.bytes(2) }, Format::Bulk)
+    };
+    /// Finds the longest common subsequence of two strings.
+    "lcs" -3 PLAIN [Read String] [READ.several(1, 2)] => lcs;
+    /// Returns several values.
+    "mget" -2 PLAIN [Read String Fast] [READ.rest(1, 1)] => |call| {
+        let commands = (1..call.count()).map(|i| Command::Get(call.key(i))).collect();
+        Ok(Plan::Execute(commands, Format::Bulks(call.count() - 1)))
+    };
+    /// Sets several keys at once.
+    "mset" -3 GROWS [Write String] [REPLACE.rest(1, 2)] => |call| {
+        let set_commands = set_commands(call)?;
+        let format = Format::AllOk(set_commands.len());
+        Ok(Plan::Execute(set_commands, format))
+    };
+    /// Sets several keys at once, with the same TTL.
+    "msetex" -4 GROWS [Write String] [REPLACE.counted(1, 2)] => msetex;
+    /// Sets several keys at once if none of them exists.
+    "msetnx" -3 GROWS [Write String] [CREATE.rest(1, 2)] => |call| {
+        let then = set_commands(call)?;
+        let absent = |i| Test { key: call.key(i), condition: Condition::IfAbsent };
+        let tests = (1..call.count()).step_by(2).map(absent).collect();
+        execute(Command::When { tests, then }, Format::ConditionHeld)
+    };
+    /// Sets a value with a TTL in milliseconds.
+    "psetex" 4 GROWS [Write String] [REPLACE.at(1)] => |call| setex(call, 1);
+    /// Sets a value.
+    "set" -3 GROWS [Write String] [MODIFY.at(1).without(&["GET"], Access::REPLACE)] => set;
+    /// Sets a value with a TTL in seconds.
+    "setex" 4 GROWS [Write String] [REPLACE.at(1)] => |call| setex(call, 1000);
+    /// Sets a value if the key doesn't exist.
+    "setnx" 3 GROWS [Write String Fast] [CREATE.at(1)] => |call| {
+        let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, Condition::IfAbsent);
+        execute(set, Format::Stored)
+    };
+    /// Overwrites a part of a string.
+    "setrange" 4 GROWS [Write String] [UPDATE.at(1)] => setrange;
+    /// Returns the length of a string.
+    "strlen" 2 PLAIN [Read String Fast] [INSPECT.at(1)] => strlen;
+    /// Returns a part of a string.
+    "substr" 4 PLAIN [Read String] [READ.at(1)] => getrange;
+}
+
+/// The options with which DELEX looks at the value.
+const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 
 /// Reads the key in word `i`. The format makes the reply of its value.
 pub(super) fn get(call: &Call<'_>, i: usize, format: Format) -> PlanResult {
     execute(Command::Get(call.key(i)), format)
 }
 
-pub(super) fn getrange(call: &mut Call<'_>) -> PlanResult {
+fn getrange(call: &mut Call<'_>) -> PlanResult {
     let (from, to) = (call.integer(2)?, call.integer(3)?);
     get(call, 1, Format::Range(from, to))
 }
 
-pub(super) fn mget(call: &mut Call<'_>) -> PlanResult {
-    let commands = (1..call.count()).map(|i| Command::Get(call.key(i))).collect();
-    Ok(Plan::Execute(commands, Format::Bulks(call.count() - 1)))
+fn strlen(call: &mut Call<'_>) -> PlanResult {
+    get(call, 1, Format::of(|answer, out| out.integer(value(answer).len() as i64)))
 }
 
 fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
@@ -36,52 +139,6 @@ struct Options {
     time: Option<(TimeUnit, usize)>,
     condition: Option<Condition>,
     get: bool,
-}
-
-/// What the number of an option such as EX means.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct TimeUnit {
-    /// The length of the unit: 1000 for seconds, 1 for milliseconds.
-    pub(super) unit_ms: i64,
-    /// Whether the number is a deadline instead of a TTL.
-    pub(super) absolute: bool,
-}
-
-impl TimeUnit {
-    pub(super) fn of(word: &[u8]) -> Option<Self> {
-        let unit = |unit_ms, absolute| Some(Self { unit_ms, absolute });
-        match &word.to_ascii_uppercase()[..] {
-            b"EX" => unit(1000, false),
-            b"PX" => unit(1, false),
-            b"EXAT" => unit(1000, true),
-            b"PXAT" => unit(1, true),
-            _ => None,
-        }
-    }
-
-    /// Parses the number for `command`, which is EXPIRE or one of its relatives.
-    pub(super) fn expiry(self, number: &[u8], command: &str) -> Result<Expiry, CommandError> {
-        let ms = parse_i64(number).ok_or(NOT_AN_INTEGER)?.checked_mul(self.unit_ms);
-        let ms = ms.ok_or_else(|| failure_text(command, Failure::InvalidExpiry))?;
-        Ok(match u64::try_from(ms) {
-            Ok(ms) if self.absolute => Expiry::AtMs(ms),
-            Ok(ms) => Expiry::AfterMs(ms),
-            // A negative time is in the past, so the key expires at once.
-            Err(_) => Expiry::AtMs(0),
-        })
-    }
-
-    /// Parses the number for `command`, which is SET or another command that takes only positive
-    /// times.
-    pub(super) fn positive(self, number: &[u8], command: &str) -> Result<Expiry, CommandError> {
-        match self.expiry(number, command)? {
-            // A negative time is `AtMs(0)`.
-            Expiry::AtMs(0) | Expiry::AfterMs(0) => {
-                Err(failure_text(command, Failure::InvalidExpiry).into())
-            }
-            expiry => Ok(expiry),
-        }
-    }
 }
 
 impl Options {
@@ -161,7 +218,7 @@ fn delete_if(call: &Call<'_>, condition: Condition) -> PlanResult {
     execute(Command::When { tests, then: vec![Command::Delete(key)] }, Format::NestedInteger)
 }
 
-pub(super) fn delex(call: &mut Call<'_>) -> PlanResult {
+fn delex(call: &mut Call<'_>) -> PlanResult {
     match call.count() {
         2 => execute(Command::Delete(call.key(1)), Format::Integer),
         4 => match compare(call, 2)? {
@@ -172,13 +229,8 @@ pub(super) fn delex(call: &mut Call<'_>) -> PlanResult {
     }
 }
 
-/// DELIFEQ is Valkey's form of `DELEX key IFEQ value`.
-pub(super) fn delifeq(call: &mut Call<'_>) -> PlanResult {
-    delete_if(call, Condition::IfValue(call.bytes(2)))
-}
-
 /// MSETEX sets all keys or none, with the same TTL.
-pub(super) fn msetex(call: &mut Call<'_>) -> PlanResult {
+fn msetex(call: &mut Call<'_>) -> PlanResult {
     let count = parse_i64(call.get(1)).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|&count| count > 0).ok_or("ERR invalid numkeys value")?;
     if count > (call.count() - 2) / 2 {
@@ -199,7 +251,7 @@ pub(super) fn msetex(call: &mut Call<'_>) -> PlanResult {
     execute(Command::When { tests, then: keys.map(set).collect() }, Format::ConditionHeld)
 }
 
-pub(super) fn set(call: &mut Call<'_>) -> PlanResult {
+fn set(call: &mut Call<'_>) -> PlanResult {
     let (key, value) = (call.key(1), call.bytes(2));
     if call.count() == 3 {
         return execute(Command::set(key, value), Format::Ok);
@@ -214,101 +266,42 @@ pub(super) fn set(call: &mut Call<'_>) -> PlanResult {
     execute(set, Format::Ok)
 }
 
-pub(super) fn setnx(call: &mut Call<'_>) -> PlanResult {
-    let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, Condition::IfAbsent);
-    execute(set, Format::Stored)
-}
-
 /// SETEX and PSETEX, whose TTL is in units of this many milliseconds.
-pub(super) fn setex(call: &mut Call<'_>, unit_ms: i64) -> PlanResult {
+fn setex(call: &mut Call<'_>, unit_ms: i64) -> PlanResult {
     let expiry = TimeUnit { unit_ms, absolute: false }.positive(call.get(2), call.name)?;
     execute(conditional_set(call.key(1), call.bytes(3), expiry, Condition::Always), Format::Ok)
-}
-
-pub(super) fn getset(call: &mut Call<'_>) -> PlanResult {
-    let set = Command::set(call.key(1), call.bytes(2));
-    Ok(Plan::Execute(vec![Command::Get(call.key(1)), set], Format::OldValue))
-}
-
-pub(super) fn getdel(call: &mut Call<'_>) -> PlanResult {
-    let commands = vec![Command::Get(call.key(1)), Command::Delete(call.key(1))];
-    Ok(Plan::Execute(commands, Format::OldValue))
-}
-
-pub(super) fn getex(call: &mut Call<'_>) -> PlanResult {
-    let options = Options::of(call, 2, false)?;
-    let expiry = match options.parse_expiry(call) {
-        Ok(None) => return get(call, 1, Format::Bulk),
-        Ok(Some(expiry)) => expiry,
-        // Redis checks the time only if the key exists.
-        Err(error) => return get(call, 1, Format::ErrorIfPresent(error)),
-    };
-    let expire = Command::Expire { key: call.key(1), expiry };
-    Ok(Plan::Execute(vec![Command::Get(call.key(1)), expire], Format::OldValueIfPresent))
 }
 
 /// Parses pairs of a key and a value.
 fn set_commands(call: &Call<'_>) -> Result<Vec<Command>, CommandError> {
     if call.count().is_multiple_of(2) {
-        return Err(format!("ERR wrong number of arguments for '{}' command", call.name).into());
+        return Err(wrong_arity(call.name));
     }
     Ok((1..call.count()).step_by(2).map(|i| Command::set(call.key(i), call.bytes(i + 1))).collect())
 }
 
-pub(super) fn mset(call: &mut Call<'_>) -> PlanResult {
-    let set_commands = set_commands(call)?;
-    let format = Format::AllOk(set_commands.len());
-    Ok(Plan::Execute(set_commands, format))
-}
-
-pub(super) fn msetnx(call: &mut Call<'_>) -> PlanResult {
-    let then = set_commands(call)?;
-    let absent = |i| Test { key: call.key(i), condition: Condition::IfAbsent };
-    let tests = (1..call.count()).step_by(2).map(absent).collect();
-    execute(Command::When { tests, then }, Format::ConditionHeld)
-}
-
-pub(super) fn append(call: &mut Call<'_>) -> PlanResult {
-    execute(Command::Append { key: call.key(1), value: call.bytes(2) }, Format::Integer)
-}
-
-pub(super) fn setrange(call: &mut Call<'_>) -> PlanResult {
+fn setrange(call: &mut Call<'_>) -> PlanResult {
     let offset = call.integer(2)?;
     if offset < 0 {
         return Err("ERR offset is out of range".into());
     }
     let value = call.bytes(3);
     if value.is_empty() {
-        return get(call, 1, Format::Length);
+        return strlen(call);
     }
     match u32::try_from(offset) {
         Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
             execute(Command::SetRange { key: call.key(1), offset, value }, Format::Integer)
         }
-        _ => Err("ERR string exceeds maximum allowed size (proto-max-bulk-len)".into()),
+        _ => Err(failed(call.name, Failure::TooLong)),
     }
 }
 
-pub(super) fn increment(call: &Call<'_>, by: i64) -> PlanResult {
+fn increment(call: &Call<'_>, by: i64) -> PlanResult {
     execute(Command::Increment { key: call.key(1), by }, Format::Integer)
 }
 
-pub(super) fn incrby(call: &mut Call<'_>) -> PlanResult {
-    increment(call, call.integer(2)?)
-}
-
-pub(super) fn decrby(call: &mut Call<'_>) -> PlanResult {
-    match call.integer(2)?.checked_neg() {
-        Some(by) => increment(call, by),
-        None => Err("ERR decrement would overflow".into()),
-    }
-}
-
-pub(super) fn incrbyfloat(call: &mut Call<'_>) -> PlanResult {
-    execute(Command::IncrementFloat { key: call.key(1), by: call.bytes(2) }, Format::Bulk)
-}
-
-pub(super) fn lcs(call: &mut Call<'_>) -> PlanResult {
+fn lcs(call: &mut Call<'_>) -> PlanResult {
     let (mut lcs, mut i) = (Lcs::default(), 3);
     while i < call.count() {
         if call.is(i, "LEN") {

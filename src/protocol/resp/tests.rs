@@ -635,7 +635,7 @@ fn arguments_share_the_memory_of_the_input() {
 
 #[test]
 fn every_command_is_found_by_its_name() {
-    for spec in table::COMMANDS {
+    for spec in table::ALL.iter().chain(table::ALL.iter().flat_map(|spec| spec.subcommands)) {
         let found = table::find(spec.name.to_uppercase().as_bytes()).unwrap();
         assert!(std::ptr::eq(found, spec), "{}", spec.name);
         assert_eq!(spec.name, spec.name.to_lowercase());
@@ -667,7 +667,7 @@ fn the_memory_of_queued_commands_is_counted() {
     let mut codec = codec();
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     decode_all(&mut codec, &b"PING\n".repeat(10_000));
-    assert!(codec.buffered_bytes() >= 10_000 * size_of::<Format>());
+    assert!(codec.buffered_bytes() >= 10_000 * size_of::<format::Format>());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The error for a command that this node doesn't have.
 
-use super::call::CommandError;
 use super::parse::Words;
+use crate::request::syntax::CommandError;
 
 /// What Redis has and raftcache doesn't, with its commands up to Redis 8.2. Commands of modules,
 /// such as JSON.SET, aren't included: a Redis without the module doesn't know them either.

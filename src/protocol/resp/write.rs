@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! reply | +text | -error | :number | $<length> CRLF bytes … | *<count> replies …
-//!       | RESP3 adds: _ nil, %<pairs> map, ~<count> set, =<length> text
+//!       | RESP3 adds: _ nil, ,double, %<pairs> map, ~<count> set, =<length> text
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::request::Value;
 
 /// Appends replies to a buffer.
 pub(super) struct Writer<'a> {
@@ -27,19 +29,19 @@ impl Writer<'_> {
         self.bytes.put_slice(b"+OK\r\n");
     }
 
-    /// Writes a simple string. The text must not contain a line end.
+    /// Writes a simple string.
     pub(super) fn simple(&mut self, text: &str) {
-        self.line(b'+', text.as_bytes());
+        self.text(b'+', text);
     }
 
-    /// Writes an error, which begins with a code word. Line ends become spaces, because they would
-    /// end the reply.
+    /// Writes an error, which begins with a code word.
     pub(super) fn error(&mut self, text: &str) {
-        self.bytes.put_u8(b'-');
-        let is_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
-        let line = text.bytes().map(|byte| if is_end(&byte) { b' ' } else { byte });
-        self.bytes.extend(line);
-        self.bytes.put_slice(b"\r\n");
+        self.text(b'-', text);
+    }
+
+    /// Writes a line of text. Line ends become spaces, because they would end the reply.
+    fn text(&mut self, kind: u8, text: &str) {
+        self.line(kind, text.replace(['\r', '\n'], " ").as_bytes());
     }
 
     /// Writes an integer.
@@ -58,6 +60,29 @@ impl Writer<'_> {
     /// Writes several bulk strings.
     pub(super) fn bulks<T: AsRef<[u8]>>(&mut self, strings: impl IntoIterator<Item = T>) {
         strings.into_iter().for_each(|string| self.bulk(string));
+    }
+
+    /// Writes an array of bulk strings.
+    pub(super) fn list<T: AsRef<[u8]>>(&mut self, strings: &[T]) {
+        self.array(strings.len());
+        self.bulks(strings);
+    }
+
+    /// Writes the reply of an operation.
+    pub(super) fn value(&mut self, value: &Value) {
+        match value {
+            Value::Null => self.null(),
+            Value::Integer(number) => self.integer(*number),
+            Value::Double(text) if self.resp3 => self.text(b',', text),
+            Value::Double(text) => self.bulk(text),
+            Value::Bytes(bytes) => self.bulk(bytes),
+            Value::Status(text) => self.simple(text),
+            Value::Error(text) => self.error(text),
+            Value::List(values) => self.array(values.len()),
+            Value::Set(values) => self.set(values.len()),
+            Value::Map(pairs) => self.map(pairs.len()),
+        }
+        value.elements().for_each(|element| self.value(element));
     }
 
     /// Writes nil in place of a value.

@@ -8,8 +8,7 @@ use bytes::Bytes;
 
 use super::reply::{Call, Part, ReplyRule, Returns};
 use crate::encoding::parse_i64;
-use crate::protocol::resp::call::{CommandError, NOT_AN_INTEGER, SYNTAX};
-use crate::protocol::resp::strings::TimeUnit;
+use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX, TimeUnit};
 use crate::request::{Command, Condition, Expiry, Key, Only, Test};
 
 /// The commands that replace a script, and the rule that makes the reply of their answers.

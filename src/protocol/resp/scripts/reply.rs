@@ -1,12 +1,9 @@
 //! Makes the reply of a script from the answers to the commands that replace it.
 
-use std::sync::Arc;
-
-use super::Text;
-use crate::protocol::resp::call::CommandError;
-use crate::protocol::resp::format::{failure_text, integer, time, write_item};
+use crate::protocol::resp::format::{integer, time, write_item};
 use crate::protocol::resp::write::Writer;
 use crate::request::Answer;
+use crate::request::syntax::{CommandError, failed};
 
 /// The rule that makes the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +63,8 @@ pub(super) enum Returns {
 
 /// Writes the reply of a script.
 pub(super) struct ScriptWriter<'a, 'b> {
-    pub(super) text: &'a Arc<Text>,
+    pub(super) digest: &'a str,
+    pub(super) call_lines: &'a [usize],
     pub(super) out: &'a mut Writer<'b>,
 }
 
@@ -149,7 +147,7 @@ impl ScriptWriter<'_, '_> {
     fn write_failure<'a>(&mut self, calls: impl IntoIterator<Item = (Call, &'a Answer)>) -> bool {
         for (call, answer) in calls {
             if let Answer::Failed(failure) = answer {
-                self.write_call_error(&failure_text(call.0, *failure), call);
+                self.write_call_error(&failed(call.0, *failure).0, call);
                 return true;
             }
         }
@@ -158,7 +156,7 @@ impl ScriptWriter<'_, '_> {
 
     /// Writes the error of a call, with the script's digest and the line, as in Redis.
     fn write_call_error(&mut self, text: &str, Call(_, i): Call) {
-        let (digest, line) = (&self.text.digest, self.text.call_lines.get(i).unwrap_or(&1));
+        let (digest, line) = (self.digest, self.call_lines.get(i).unwrap_or(&1));
         self.out.error(&format!("{text} script: {digest}, on @user_script:{line}."));
     }
 }

@@ -3,10 +3,11 @@
 use bytes::{Bytes, BytesMut};
 
 use super::*;
-use crate::protocol::resp::RespCodec;
+use crate::protocol::resp::{RespCodec, eval::NO_SCRIPT};
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{
-    Batch, Condition, Consistency, Expiry, Failure, Item, Key, Only, Reply, Request, Test, Ttl,
+    Answer, Batch, Condition, Consistency, Expiry, Failure, Item, Key, Only, Reply, Request, Test,
+    Ttl,
 };
 
 struct Client(RespCodec);

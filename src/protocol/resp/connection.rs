@@ -1,0 +1,254 @@
+//! The commands that change the state of a connection, including MULTI and its relatives.
+
+use bytes::Bytes;
+
+use super::call::{Call, Continuation, Plan, PlanResult, batch_request, commands};
+use super::session::{Exec, REDIS_VERSION, ReplyMode, Transaction};
+use crate::encoding::parse_i64;
+use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
+use crate::request::{Batch, Command, Consistency, Guard, Key, Request};
+
+commands! {
+    group "connection"
+    /// Accepts the user `default`. There are no passwords.
+    "auth" -2 LOCAL [Fast Connection] => |call| {
+        match call.count() {
+            2 => Err("ERR AUTH <password> called without any password configured for the default \
+                      user. Are you sure your configuration is correct?"
+                .into()),
+            3 => check_user(call.get(1)).and_then(|()| call.ok()),
+            _ => Err(SYNTAX),
+        }
+    };
+    /// Returns the connection's name.
+    "client|getname" 2 LOCAL [Connection] => |call| {
+        call.reply(|out| match &call.session.settings.name[..] {
+            [] => out.null(),
+            name => out.bulk(name),
+        })
+    };
+    /// Returns the connection's number.
+    "client|id" 2 LOCAL [Connection] =>
+        |call| call.reply(|out| out.integer(call.session.id.cast_signed()));
+    /// Has no effect, because clients are never evicted.
+    "client|no-evict" 3 LOCAL [Admin Connection] => client_switch;
+    /// Has no effect.
+    "client|no-touch" 3 LOCAL [Connection] => client_switch;
+    /// Chooses which replies are sent.
+    "client|reply" 3 NO_MULTI [Connection] => |call| {
+        // The new mode applies to this reply already, so only ON gets one.
+        call.session.reply_mode = match &call.get(2).to_ascii_uppercase()[..] {
+            b"ON" => ReplyMode::On,
+            b"OFF" => ReplyMode::Off,
+            b"SKIP" if call.session.reply_mode == ReplyMode::Off => ReplyMode::Off,
+            b"SKIP" => ReplyMode::SkipNext,
+            _ => return Err(SYNTAX),
+        };
+        call.ok()
+    };
+    /// Sets the name or version of the client's library.
+    "client|setinfo" 4 NODE [Connection] => |call| {
+        for (i, attribute) in ["lib-name", "lib-ver"].into_iter().enumerate() {
+            if call.is(2, attribute) {
+                check_name(call.get(3), attribute)?;
+                call.session.library[i] = call.text(3).into_owned();
+                return call.ok();
+            }
+        }
+        Err(format!("ERR Unrecognized option '{}'", call.text(2)).into())
+    };
+    /// Names the connection.
+    "client|setname" 3 LOCAL [Connection] => |call| {
+        check_name(call.get(2), "Client names")?;
+        call.session.settings.name = Bytes::copy_from_slice(call.get(2));
+        call.ok()
+    };
+    /// Returns its argument.
+    "echo" 2 LOCAL [Fast Connection] => |call| call.reply(|out| out.bulk(call.get(1)));
+    /// Chooses the version of the protocol.
+    "hello" -1 NO_MULTI [Fast Connection] => hello;
+    /// Returns PONG.
+    "ping" -1 LOCAL [Fast Connection] => |call| {
+        match call.count() {
+            1 => Ok(Plan::Reply(Bytes::from_static(b"+PONG\r\n"))),
+            2 => call.reply(|out| out.bulk(call.get(1))),
+            _ => Err(wrong_arity("ping")),
+        }
+    };
+    /// Closes the connection.
+    "quit" -1 IMMEDIATE [Fast Connection] => |call| {
+        call.session.is_closing = true;
+        call.ok()
+    };
+    /// Allows stale reads on this connection.
+    "readonly" 1 LOCAL [Fast Connection] => |call| {
+        call.session.settings.consistency = Consistency::Stale;
+        call.ok()
+    };
+    /// Makes the reads of this connection linearizable again.
+    "readwrite" 1 LOCAL [Fast Connection] => |call| {
+        call.session.settings.consistency = Consistency::Linearizable;
+        call.ok()
+    };
+    /// Resets the connection.
+    "reset" 1 IMMEDIATE [Fast Connection] => |call| {
+        call.session.reset();
+        Ok(Plan::Reply(Bytes::from_static(b"+RESET\r\n")))
+    };
+    /// Selects a database.
+    "select" 2 LOCAL [Fast Connection] => |call| {
+        call.session.settings.db = call.db(1)?;
+        call.ok()
+    };
+
+    group "transactions"
+    /// Cancels a transaction.
+    "discard" 1 IMMEDIATE [Fast Transaction] => |call| {
+        if !call.session.is_in_transaction() {
+            return Err("ERR DISCARD without MULTI".into());
+        }
+        call.session.discard();
+        call.ok()
+    };
+    /// Executes a transaction atomically.
+    "exec" 1 IMMEDIATE [Transaction] => exec;
+    /// Begins a transaction.
+    "multi" 1 IMMEDIATE [Fast Transaction] => multi;
+    /// Forgets the watched keys.
+    "unwatch" 1 LOCAL [Fast Transaction] => |call| {
+        // In a transaction, UNWATCH would run after EXEC has checked the watched keys.
+        if !call.session.is_in_transaction() {
+            call.session.watched.clear();
+        }
+        call.ok()
+    };
+    /// Makes EXEC fail if one of these keys changes.
+    "watch" -2 IMMEDIATE [Fast Transaction] [INSPECT.rest(1, 1)] => watch;
+}
+
+/// The maximum length of a connection's name, and of a library's name and version.
+const MAX_NAME_BYTES: usize = 1 << 10;
+
+/// The maximum number of keys that a connection can watch.
+const MAX_WATCHED_KEYS: usize = 1000;
+
+/// There are no passwords, so every client is the user `default`.
+fn check_user(name: &[u8]) -> Result<(), CommandError> {
+    if name == b"default" {
+        return Ok(());
+    }
+    Err("WRONGPASS invalid username-password pair or user is disabled.".into())
+}
+
+/// Accepts printable ASCII characters without spaces, as Redis does for names.
+fn check_name(name: &[u8], what: &str) -> Result<(), CommandError> {
+    if name.len() > MAX_NAME_BYTES {
+        return Err(format!("ERR {what} exceed the limit of {MAX_NAME_BYTES} bytes").into());
+    }
+    if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
+        return Ok(());
+    }
+    Err(format!("ERR {what} cannot contain spaces, newlines or special characters.").into())
+}
+
+fn hello(call: &mut Call<'_>) -> PlanResult {
+    let mut resp3 = call.session.resp3;
+    if call.count() > 1 {
+        resp3 = match parse_i64(call.get(1)) {
+            Some(2) => false,
+            Some(3) => true,
+            Some(_) => return Err("NOPROTO unsupported protocol version".into()),
+            None => return Err("ERR Protocol version is not an integer or out of range".into()),
+        };
+    }
+    let (mut i, mut name) = (2, None);
+    while i < call.count() {
+        let more = call.count() - i - 1;
+        if call.is(i, "AUTH") && more >= 2 {
+            check_user(call.get(i + 1))?;
+            i += 3;
+        } else if call.is(i, "SETNAME") && more >= 1 {
+            check_name(call.get(i + 1), "Client names")?;
+            name = Some(Bytes::copy_from_slice(call.get(i + 1)));
+            i += 2;
+        } else {
+            return Err(format!("ERR Syntax error in HELLO option '{}'", call.text(i)).into());
+        }
+    }
+    call.session.resp3 = resp3;
+    if let Some(name) = name {
+        call.session.settings.name = name;
+    }
+    call.reply(|out| {
+        out.map(7);
+        out.bulks(["server", "redis", "version", REDIS_VERSION, "proto"]);
+        out.integer(if resp3 { 3 } else { 2 });
+        out.bulk("id");
+        out.integer(call.session.id.cast_signed());
+        // Every node accepts writes, and forwards them if it isn't the leader.
+        out.bulks(["mode", "standalone", "role", "master", "modules"]);
+        out.array(0);
+    })
+}
+
+/// CLIENT NO-EVICT and NO-TOUCH have no effect: clients are never evicted, and their commands
+/// always count as uses of a key.
+fn client_switch(call: &mut Call<'_>) -> PlanResult {
+    if call.is(2, "ON") || call.is(2, "OFF") { call.ok() } else { Err(SYNTAX) }
+}
+
+fn multi(call: &mut Call<'_>) -> PlanResult {
+    if call.session.is_in_transaction() {
+        return Err("ERR MULTI calls can not be nested".into());
+    }
+    let previous_settings = call.session.settings.clone();
+    call.session.transaction = Some(Transaction { previous_settings, ..Transaction::default() });
+    call.ok()
+}
+
+fn watch(call: &mut Call<'_>) -> PlanResult {
+    if call.session.is_in_transaction() {
+        return Err("ERR WATCH inside MULTI is not allowed".into());
+    }
+    let too_many = || Err(format!("ERR more than {MAX_WATCHED_KEYS} keys are watched").into());
+    // Checked first, because each key is compared with all keys before it.
+    if call.count() > 1 + MAX_WATCHED_KEYS {
+        return too_many();
+    }
+    let mut keys = Vec::new();
+    for i in 1..call.count() {
+        // A copy, because a slice would keep the whole input buffer in memory.
+        let (db, name) = (call.session.settings.db, Bytes::copy_from_slice(call.get(i)));
+        let key = Key { db, name };
+        let is_watched = |guard: &Guard| guard.key == key;
+        if !keys.contains(&key) && !call.session.watched.iter().any(is_watched) {
+            keys.push(key);
+        }
+        // The keys of earlier WATCH commands count as well.
+        if keys.len() + call.session.watched.len() > MAX_WATCHED_KEYS {
+            return too_many();
+        }
+    }
+    let reads = keys.iter().cloned().map(Command::Get).collect();
+    Ok(Plan::Request((
+        batch_request(reads, call.session.settings.consistency),
+        Continuation::Watch(keys),
+    )))
+}
+
+fn exec(call: &mut Call<'_>) -> PlanResult {
+    let Some(transaction) = call.session.transaction.take() else {
+        return Err("ERR EXEC without MULTI".into());
+    };
+    let guards = std::mem::take(&mut call.session.watched);
+    let after = std::mem::replace(&mut call.session.settings, transaction.previous_settings);
+    let settings = (after != call.session.settings).then_some(after);
+    if transaction.failed {
+        return Err("EXECABORT Transaction discarded because of previous errors.".into());
+    }
+    let batch = Batch { guards, commands: transaction.commands };
+    let consistency = call.session.settings.consistency;
+    let request = Request::Run { batch, consistency, session: None };
+    let exec = Exec { queued: transaction.queued, settings, answers: Vec::new() };
+    Ok(Plan::Request((request, Continuation::Exec(Box::new(exec)))))
+}
