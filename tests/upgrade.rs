@@ -6,7 +6,7 @@
 #[expect(dead_code, reason = "other tests use the rest")]
 mod cluster;
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use cluster::churn::COMPACTING;
 use cluster::load::{Load, Written};
-use cluster::{CACHED, Cluster, Node, contents, eventually};
+use cluster::{CACHED, Cluster, Node, PATIENCE, contents, eventually};
 use raftcache::format::VERSION;
 use raftcache::request::Consistency;
 use serde_json::Value;
@@ -49,6 +49,36 @@ fn http_get(node: &Node, path: &str) -> String {
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
     stream.read_to_string(&mut response).unwrap();
     response
+}
+
+/// Deletes the key `k`, sends `INCREX k` by RESP, and returns the reply to that command of format 2.
+fn increx(node: &Node) -> Result<String, String> {
+    let mut stream = TcpStream::connect(&node.address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n*2\r\n$6\r\nINCREX\r\n$1\r\nk\r\n").unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    let (deleted, first) = (lines.next().unwrap(), lines.next().unwrap());
+    let elements = first.strip_prefix('*').map_or(0, |count| count.parse().unwrap());
+    let reply: Vec<_> = [first].into_iter().chain(lines.take(elements)).collect();
+    if deleted.starts_with(':') { Ok(reply.join(" ")) } else { Err(deleted) }
+}
+
+/// Other errors are retried, because an election can cause them at any time.
+fn assert_refuses_new_command(node: &Node) {
+    eventually(&format!("{} refuses INCREX", node.name), || {
+        let reply = increx(node)?;
+        assert!(reply.starts_with('-'), "{} has executed INCREX in format 1: {reply}", node.name);
+        if reply.contains("cachecli upgrade") { Ok(()) } else { Err(reply) }
+    });
+}
+
+fn assert_executes_new_command(node: &Node) {
+    let reply = eventually(&format!("{} executes INCREX", node.name), || {
+        let reply = increx(node)?;
+        assert!(!reply.contains("cachecli upgrade"), "{}: {reply}", node.name);
+        if reply.starts_with('-') { Err(reply) } else { Ok(reply) }
+    });
+    assert_eq!(reply, "*2 :1 :1", "{}", node.name);
 }
 
 /// What a step of a rollout has cost the clients.
@@ -95,7 +125,8 @@ impl Rollout {
         Cost { extra_terms: self.term() - term, longest_wait }
     }
 
-    /// Restarts each node in turn with this program, as the manual says.
+    /// Restarts each node in turn with this program, as the manual says. The cluster has format 1,
+    /// so all new nodes have to refuse a command of format 2 after each restart.
     fn roll(&mut self, program: &Path) -> Cost {
         let mut total = Cost::default();
         for node in 0..3 {
@@ -112,6 +143,8 @@ impl Rollout {
             });
             total.extra_terms += cost.extra_terms.saturating_sub(has_handed_over.into());
             total.longest_wait = total.longest_wait.max(cost.longest_wait);
+            let new = self.cluster.nodes.iter().filter(|node| node.program == Path::new(CACHED));
+            new.for_each(assert_refuses_new_command);
         }
         self.verify();
         total
@@ -179,6 +212,7 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
         assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 2 now"));
     });
     rollout.expect([VERSION; 3], 2);
+    rollout.cluster.nodes.iter().for_each(assert_executes_new_command);
     assert!(http_get(&rollout.cluster.nodes[0], "/status").contains(r#""cluster_format":2"#));
     assert!(http_get(&rollout.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 2"));
     for node in 0..3 {
