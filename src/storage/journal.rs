@@ -431,9 +431,22 @@ mod tests {
             for job in [format_write(entries + 1), vote(2), vote(3), vote(4)] {
                 worker.accept_job(job, &mut |_| ()).unwrap();
                 worker.flush(&mut |_| ()).unwrap();
+                assert!(worker.wal.room_bytes() < u64::MAX, "{entries} entries");
             }
             assert_eq!(after_a_power_cut(&disk).hard_state.term, Term(4), "{entries} entries");
         }
+    }
+
+    #[test]
+    fn marking_the_identity_keeps_an_empty_segment_that_is_smaller_than_the_reserve() {
+        let disk = FaultyDisk::default();
+        drop(unmarked_worker(&disk));
+        let config = Config { reserve_bytes: 1 << 20, ..config(false) };
+        let mut wal = Wal::open(disk.clone(), config).unwrap().0;
+        while wal.do_idle_work().unwrap() {}
+        disk.set_capacity(Some(disk.used_bytes()));
+        wal.mark_identity(Format::V2).unwrap();
+        assert!((32 << 10..64 << 10).contains(&wal.room_bytes()), "{}", wal.room_bytes());
     }
 
     /// Otherwise an upgrade would block the journal of a disk that has filled up unnoticed.

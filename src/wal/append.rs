@@ -289,10 +289,14 @@ impl<D: Disk> Wal<D> {
     /// up the reserve while the next segment is ready. Once that is given up, the node could
     /// otherwise neither vote nor list the snapshot that frees space.
     fn restore_reserve(&mut self) -> Result<()> {
-        if self.current().header.size - self.end >= self.config.reserve_bytes {
+        let reserve_bytes = self.config.reserve_bytes.min(self.config.segment_bytes / 4);
+        if self.current().header.size - self.end >= reserve_bytes {
             return Ok(());
         }
-        match self.start_segment(self.config.segment_bytes / 2) {
+        let started = self.start_segment(self.config.segment_bytes / 2);
+        // There is still no room for a whole segment, so Raft has to hold back entries.
+        self.disk_full = true;
+        match started {
             Err(WalError::Full { .. }) => Ok(()),
             other => self.stop_on_error(other),
         }

@@ -118,7 +118,8 @@ pub struct Config {
     /// Whether to create the journal if the directory has none. This is only set until the node's
     /// first journal is complete: later, a missing journal means that the disk has lost data.
     pub create: bool,
-    /// The size of a segment. A segment is larger if a single batch needs more space.
+    /// The size of a segment. A segment is larger if a single batch needs more space, and smaller
+    /// if the identity had to be marked on a full disk.
     pub segment_bytes: u64,
     /// The part of the current segment that is kept free for the writes that a node needs even when
     /// the disk is full.
