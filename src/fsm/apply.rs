@@ -2,12 +2,14 @@
 //!
 //! An entry with thousands of commands would keep a node from answering heartbeats. So the caller
 //! limits the work of one call, and calls again until the entry is finished. Meanwhile the store
-//! has a part of the entry's writes, which nothing may see:
+//! has a part of the entry's writes, which no client and no other node may see:
 //!
 //! - The caller applies no other entry, answers no query and begins no snapshot. A snapshot that
 //!   was begun earlier goes on.
 //! - The applied index, the state hash, the number of keys and the memory stay as they were before
 //!   the entry, so they are still the same on all nodes.
+//! - Log time, the next deadline, [`Fsm::find`], [`Fsm::choose`] and the estimates for new writes
+//!   do follow the store. They decide only what a leader proposes, not what an entry does.
 
 use super::command::{Action, Proposal};
 use super::execute::{COMMAND_COST_BYTES, Execution, Progress};

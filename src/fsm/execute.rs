@@ -340,7 +340,8 @@ impl<'a> Execution<'a> {
     pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64) {
         let new_item = NewItem { name: &key.name, value, deadline_ms, version: self.index };
         self.store.put(key.db, &new_item);
-        self.work_bytes += key.name.len() + value.len();
+        // The caller counts these bytes as the size of the entry, but they bring a pause nearer.
+        self.max_work_bytes = self.max_work_bytes.saturating_sub(key.name.len() + value.len());
     }
 
     /// Deletes a key. A key that has expired counts as absent, and is removed later with the other

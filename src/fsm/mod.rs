@@ -146,7 +146,7 @@ impl Fsm {
     }
 
     /// How long the last entry, or its last part, took to apply, given as the number of bytes that
-    /// could be copied in the same time. It includes the values that were read or written, and a
+    /// could be copied in the same time. It includes the values that were read or copied, and a
     /// fixed amount for each command and each expired key.
     pub fn last_work_bytes(&self) -> usize {
         self.last_work_bytes

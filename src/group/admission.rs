@@ -94,7 +94,10 @@ fn choose_victims(
         if is_stuck || !core.evictions.choose_victim(&core.fsm, now.time) {
             core.evictions.no_victims_at = Some(core.applied);
             // The keys of an entry that is applied in part can be evicted once it is finished.
-            return core.evictions.victim_bytes > 0 || is_any_due(core) || core.fsm.is_applying();
+            let is_volatile = core.config.memory.eviction.is_volatile();
+            let has_more =
+                core.fsm.is_applying() && (!is_volatile || core.fsm.next_deadline_ms().is_some());
+            return core.evictions.victim_bytes > 0 || is_any_due(core) || has_more;
         }
         if core.evictions.is_full() {
             propose_victims(core, now);
@@ -115,8 +118,8 @@ fn is_any_due(core: &Core) -> bool {
 fn may_evict(core: &Core) -> bool {
     let Role::Leader(leader) = core.raft.role() else { return false };
     let is_current = leader.noop() <= core.applied.index;
-    let can_propose = core.evictions.can_propose();
-    is_current && can_propose && core.fault.is_none() && !core.raft.is_transferring()
+    let can_propose = core.evictions.can_propose() && !core.raft.is_transferring();
+    is_current && can_propose && core.fault.is_none()
 }
 
 /// Whether the data set can grow by this many bytes within its limit, by the likely estimates.
@@ -130,7 +133,7 @@ pub fn is_short_of_memory(core: &Core, writes: &Writes) -> bool {
     core.config.memory.eviction != EvictionPolicy::NoEviction && !fits(core, writes, 1)
 }
 
-/// At the end of a turn, chooses victims if the data set is over its limit, and proposes all
+/// After the inputs of a turn, chooses victims if the data set is over its limit, and proposes all
 /// that were chosen. Returns whether the next turn has to continue.
 pub fn evict(core: &mut Core, writes: &Writes, now: Now) -> bool {
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.

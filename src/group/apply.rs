@@ -19,9 +19,9 @@ use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
 use crate::request::{Expected, Reply};
 
-/// If the log takes much memory, a turn applies up to 1/32 of it, but at most this multiple of its
-/// usual limit: about as much as may arrive in a turn. Otherwise a follower whose disk is faster
-/// than its processor would hold more and more entries in memory.
+/// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
+/// much as may arrive in a turn. Otherwise a follower whose disk is faster than its processor would
+/// hold more and more entries in memory.
 const CATCH_UP_FACTOR: usize = 8;
 
 /// The largest number of turns whose proposal time is kept until their entries are applied.
@@ -63,7 +63,7 @@ impl Applier {
             // Each entry gets the whole limit, so that a short one is never split.
             let Some(reply) = self.apply_next(core, streams, now, max_bytes) else { break };
             let entry = core.raft.next_committed().expect("the entry was just applied");
-            work_bytes += entry.size().max(core.fsm.last_work_bytes());
+            work_bytes += entry.size() + core.fsm.last_work_bytes();
             core.applied = entry.id;
             core.counts.expired += core.fsm.last_expired_count() as u64;
             core.evictions.on_applied(entry.id, &reply);

@@ -28,6 +28,7 @@ pub struct Config {
     /// A turn applies entries until their work reaches this limit, given as the bytes that could be
     /// copied in the same time. The default is about half a millisecond. Without it, a thousand
     /// appends to a value of 16 MiB would keep the node from answering heartbeats for seconds.
+    /// The last entry of a turn may take as much again.
     pub applied_bytes_per_turn: usize,
     /// The largest number of requests without a reply. Further requests are refused.
     pub max_pending_requests: usize,

@@ -62,8 +62,7 @@ impl OwnSnapshots {
             is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
         let is_busy = self.current.is_some() || self.awaits_compaction || core.fsm.is_applying();
         let last = core.raft.applied();
-        let is_news = last == core.applied && newest < last.index;
-        if !is_due || is_busy || !is_news || now < self.rest_until {
+        if !is_due || is_busy || newest >= last.index || now < self.rest_until {
             return;
         }
         let membership = match core.raft.applied_membership() {

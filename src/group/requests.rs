@@ -21,6 +21,7 @@ const MAX_ADMIN_REQUESTS: usize = 32;
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
     /// the moment. The number and the bytes of the requests in the router count for the limits.
+    /// A join request may start a probe already here.
     pub(crate) fn admit(
         &mut self,
         request: &Request,
@@ -59,11 +60,15 @@ impl Group {
     }
 
     /// Says where a request can be executed: a read on the node that received it, all others on the
-    /// leader. `is_at_leader` says that an earlier request of its stream is still there.
+    /// leader. `is_at_leader` says that an earlier request of its stream was forwarded and has no
+    /// reply yet.
     pub(crate) fn route(&self, pending: &PendingRequest, is_at_leader: bool) -> Route {
         let raft = &self.core.raft;
         if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
             return route;
+        }
+        if let Request::Usage(_) = pending.request {
+            return if self.core.fsm.is_applying() { Route::Queue } else { Route::Local };
         }
         if let Request::Run { batch, consistency, .. } = &pending.request {
             // A follower with a full disk falls behind the leader.
@@ -120,6 +125,7 @@ impl Group {
             Request::Run { batch, session, .. } => {
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
+            Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
             Request::OpenSession => self.propose_write(now, ticket, Action::OpenSession, deadline),
             Request::AwaitDurable { .. } => self.waits.start(&self.core, now.time, pending),
             _ => self.operations.start(pending),

@@ -7,7 +7,7 @@ use super::group::Group;
 use super::upgrade::explain_too_old;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Raft, Role};
-use crate::request::{Answer, Key, MemberInfo, RoleName, Status, Version};
+use crate::request::{Answer, Key, MemberInfo, Reply, RoleName, Status, Version};
 
 /// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
 const OFFSET_WARNING_MS: u64 = 1000;
@@ -20,11 +20,6 @@ impl Group {
     /// The last entry that was applied to the state machine.
     pub(crate) fn applied(&self) -> EntryId {
         self.core.applied
-    }
-
-    /// Whether an entry is applied in part, and the next turns will finish it.
-    pub(crate) fn is_within_entry(&self) -> bool {
-        self.core.fsm.is_applying() && self.core.raft.has_committed()
     }
 
     /// The consensus module, read-only.
@@ -132,12 +127,12 @@ impl Group {
     }
 
     /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
-    pub(crate) fn usage_of(&self, now: Now, key: &Key) -> Vec<Answer> {
+    pub(crate) fn usage(&self, now: Now, key: &Key) -> Reply {
         let now_ms = self.core.log_time_ms(now);
         if !self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
-            return vec![Answer::Item(None)];
+            return Reply::Answers(vec![Answer::Item(None)]);
         }
         let usage = self.core.evictions.usage_of(key, &self.core.fsm, now.time);
-        usage.map(|number| Answer::Integer(number.into())).into()
+        Reply::Answers(usage.map(|number| Answer::Integer(number.into())).into())
     }
 }

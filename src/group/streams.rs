@@ -188,7 +188,7 @@ impl Streams {
         self.reads.note_applied(core.applied);
     }
 
-    /// Ends the requests that wait for entries which a snapshot has replaced.
+    /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
     pub fn on_restored(&mut self, core: &mut Core) {
         let skipped = self.writes.take_skipped(core.applied);
         // These reads were sent before a write that the snapshot may contain. They would see it.

@@ -20,7 +20,7 @@ pub enum Input {
         request: Request,
     },
     /// A connection is closed. Its queued requests are dropped. Those that have started may still
-    /// take effect, but get no reply.
+    /// take effect, and the caller ignores their replies.
     ConnectionClosed {
         /// The number of the connection.
         connection: u64,

@@ -83,8 +83,10 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     match request {
         Request::Run { batch, .. } if batch.format() > core.fsm.format() => {
             let (needed, format) = (batch.format(), core.fsm.format());
-            // A node that has just started may not have applied the cluster's format yet.
-            let is_current = core.raft.leader().is_some() && core.applied.term == core.raft.term();
+            // A node that has just started or joined may not have applied the cluster's format yet.
+            let is_current = core.raft.leader().is_some()
+                && core.applied.term == core.raft.term()
+                && core.raft.membership().contains(core.raft.id());
             if needed <= core.latest_format() || !is_current {
                 return Some(Route::Queue);
             }

@@ -95,7 +95,6 @@ impl Forwarding {
             return clients.queue.requeue(PendingRequest { not_before, ..pending });
         }
         clients.reply(group, ticket, reply);
-        self.forget_if_idle(clients, ticket.connection);
     }
 
     /// Gives up forwarded requests that will get no reply any more, and tells their clients.
@@ -110,12 +109,9 @@ impl Forwarding {
         let mut reads = Vec::new();
         for SentForward { pending, .. } in taken {
             let ticket = pending.ticket;
-            let mut would_reorder = false;
-            if let Some(forwarded) = self.connections.get_mut(&ticket.connection) {
-                forwarded.count = forwarded.count.saturating_sub(1);
-                would_reorder = forwarded.no_retry_before > ticket.number;
-            }
-            self.forget_if_idle(clients, ticket.connection);
+            let Some(forwarded) = self.connections.get_mut(&ticket.connection) else { continue };
+            forwarded.count = forwarded.count.saturating_sub(1);
+            let would_reorder = forwarded.no_retry_before > ticket.number;
             match &pending.request {
                 // A transfer is done when the right node leads.
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
@@ -131,12 +127,6 @@ impl Forwarding {
             }
         }
         reads
-    }
-
-    fn forget_if_idle(&mut self, clients: &Clients, connection: u64) {
-        if !self.has(connection) && !clients.queue.has(connection) {
-            self.connections.remove(&connection);
-        }
     }
 }
 

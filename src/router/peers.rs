@@ -33,7 +33,7 @@ impl Peers {
     }
 
     /// The reason for an error. If too few voters can be reached for a majority, it names the
-    /// others.
+    /// unreachable ones.
     pub fn with_cause(&self, reason: &str) -> String {
         [reason, &self.no_majority].concat()
     }

@@ -24,8 +24,6 @@ pub struct Router {
     clients: Clients,
     forwarding: Forwarding,
     inbox: Vec<Input>,
-    /// The [`Request::Usage`] requests that wait until an entry is finished.
-    postponed: Vec<Input>,
 }
 
 impl Router {
@@ -34,13 +32,7 @@ impl Router {
         // The seed is different for each process, and so are the ids of its forwarded requests.
         let sent = SentForwards::starting_at(group.raft().seed());
         let forwarding = Forwarding { sent, ..Forwarding::default() };
-        Self {
-            group,
-            clients: Clients::default(),
-            forwarding,
-            inbox: Vec::new(),
-            postponed: Vec::new(),
-        }
+        Self { group, clients: Clients::default(), forwarding, inbox: Vec::new() }
     }
 
     /// The group, read-only.
@@ -70,9 +62,6 @@ impl Router {
         turn.has_more_work |= self.follow_leader(now);
         self.group.serve(now, &mut turn);
         self.expire(now.time);
-        if !self.postponed.is_empty() && !self.group.is_within_entry() {
-            std::mem::take(&mut self.postponed).into_iter().for_each(|input| self.step(now, input));
-        }
         turn.has_more_work |= self.dispatch_queued(now);
         let mut effects = self.group.end_turn(now, turn);
 
@@ -84,7 +73,7 @@ impl Router {
         effects.messages = std::mem::take(&mut clients.messages);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
         effects.peer_addresses = clients.peers.changed_addresses(group.raft());
-        effects.drained &= clients.queue.len() + forwarding.sent.len() + self.postponed.len() == 0;
+        effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         effects.wake_at = times.into_iter().flatten().min();
         effects
@@ -113,9 +102,6 @@ impl Router {
 
     fn step(&mut self, now: Now, input: Input) {
         match input {
-            Input::Request { request: Request::Usage(_), .. } if self.group.is_within_entry() => {
-                self.postponed.push(input);
-            }
             Input::Request { ticket, request } => self.on_request(now, ticket, request),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
@@ -164,7 +150,7 @@ impl Router {
             Request::Status => Reply::Status(Box::new(self.group.status(now))),
             Request::Members => Reply::Members(self.group.members()),
             Request::Version => Reply::Version(Box::new(self.group.version())),
-            Request::Usage(key) => Reply::Answers(self.group.usage_of(now, &key)),
+            Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, &key),
             _ => return self.accept(now, ticket, request, Duration::MAX),
         };
         self.clients.reply(&self.group, ticket, reply);

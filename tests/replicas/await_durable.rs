@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use raftcache::group::Input;
 use raftcache::raft::NodeId;
 use raftcache::request::{Answer, ErrorKind, Reply, Request};
 
@@ -100,4 +101,23 @@ fn the_leaders_own_disk_is_counted_separately() {
     assert_eq!(cluster.reply(late), None);
     cluster.stuck_disks.clear();
     assert_eq!(holders(&cluster.wait_for(late)), (2, 1));
+}
+
+/// Otherwise the node would remember the connection for ever.
+#[test]
+fn the_request_of_a_closed_connection_is_not_forwarded_to_the_next_leader() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(100);
+    let (old, node) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.kill(old);
+    let asked = [node, remaining_node(old, node)].map(|node| {
+        let asked = cluster.send(node, 1, durable(1, 100));
+        cluster.input(node, Input::ConnectionClosed { connection: 1 });
+        asked
+    });
+    cluster.run_ms(4000);
+    for asked in asked {
+        assert_eq!(cluster.nodes[&asked.0].router.counts().forwarded, 1);
+        assert_eq!(cluster.reply(asked), None);
+    }
 }

@@ -4,12 +4,12 @@ use raftcache::fsm::Fsm;
 use raftcache::group::{Input, PeerMessage, StateMessage};
 use raftcache::raft::{Index, NodeId, Raft};
 use raftcache::request::{
-    Answer, Command, Condition, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
+    Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
 };
 
 use crate::cluster::{Cluster, id};
 use crate::lease_reads::read_without_turn;
-use crate::{get, increment, set, stale, together, value};
+use crate::{error, get, increment, set, stale, together, value};
 
 fn slow_cluster(snapshot_log_bytes: u64) -> (Cluster, NodeId) {
     let mut cluster = Cluster::with(3, |cluster| {
@@ -105,6 +105,8 @@ fn a_snapshot_replaces_a_state_in_the_middle_of_an_entry() {
         StateMessage::Verdict { index: Index(fsm(&cluster, node).applied()), hash: Some(0) };
     cluster.input(node, Input::Peer { from: leader, message: PeerMessage::State(verdict) });
     cluster.run_until("the node to stop", |cluster| !cluster.faults.is_empty());
+    let usage = cluster.call(node, 2, Request::Usage(Key::new("n")));
+    assert_eq!(error(&usage).0, ErrorKind::NotServing);
     cluster.run_until("the repair", |cluster| cluster.faults.is_empty());
     cluster.call(leader, 2, set("later", "v"));
     assert_eq!(value(&cluster.call(node, 2, get("n"))).as_deref(), Some("500"));
@@ -124,4 +126,14 @@ fn a_key_is_not_evicted_for_a_deadline_that_it_has_only_within_an_entry() {
     cluster.input(leader, Input::MemoryLimit(limit));
     cluster.run_ms(1000);
     assert_eq!(value(&cluster.call(leader, 2, get("k"))).as_deref(), Some("kept"));
+}
+
+#[test]
+fn a_long_entry_lets_no_write_past_the_memory_limit() {
+    let (mut cluster, leader) = slow_cluster(u64::MAX);
+    cluster.call(leader, 1, set("filler", &"x".repeat(20_000)));
+    let (bytes, eviction) = (fsm(&cluster, leader).memory_bytes(), EvictionPolicy::VolatileLru);
+    cluster.input(leader, Input::MemoryLimit(MemoryLimit { bytes, eviction }));
+    begin(&mut cluster, vec![Command::Delete(Key::new("absent")); 500]);
+    assert_eq!(error(&cluster.call(leader, 2, set("k", "v"))).0, ErrorKind::OutOfMemory);
 }

@@ -177,3 +177,16 @@ fn a_follower_whose_disk_has_just_filled_up_stores_the_entry_later() {
     cluster.run_ms(1000);
     assert_eq!(formats(&mut cluster), [2, 2, 2]);
 }
+
+/// The node has entries of the current term before it gets the one that raised the format.
+#[test]
+fn a_node_that_joins_an_upgraded_cluster_does_not_ask_for_the_upgrade() {
+    let (mut cluster, [leader, ..]) = three();
+    (0..20).for_each(|_| _ = cluster.call(leader, 1, set("large", &"x".repeat(1 << 20))));
+    assert_eq!(cluster.call(leader, 1, UPGRADE), RAISED);
+    cluster.start_newcomer(4);
+    cluster.send(leader, 1, join(4));
+    let increx = Operation::parse(0, &["INCREX".into(), "k".into()]).unwrap();
+    let reply = cluster.call(id(4), 1, Request::run(Command::Operation(increx)));
+    assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+}

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache::group::{Input, PeerMessage, SnapshotReport};
-use raftcache::raft::{DiskWrite, Message, NodeId};
+use raftcache::raft::{DiskWrite, Entry, Message, NodeId};
 use raftcache::wal::Disk;
 
 use super::checkers::linearizability::History;
@@ -222,7 +222,9 @@ impl Invariants {
         assert!(process.inbox.len() + jobs < QUEUE_LIMIT, "{name}: too many inputs and jobs wait");
         assert!(fsm.memory_bytes() < MEMORY_LIMIT_BYTES, "{name}: the state takes too much memory");
         let log_bytes = raft.memory_bytes();
-        let most = plan.log_limit_bytes();
+        // Nothing slows down a leader for a node that applies entries more slowly than they arrive.
+        let unapplied = raft.peek_committed().take_while(|_| plan.applies_slowly);
+        let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
             log_bytes < most,
             "{name}: the log takes {log_bytes} bytes in memory, more than {most}"

@@ -224,15 +224,17 @@ pub fn boot(
     };
     let raft_config = raft_config(plan, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
-    let config = group::Config {
+    let mut config = group::Config {
         cluster: identity.cluster,
         program: machine.program.clone(),
         snapshot_log_bytes: plan.snapshot_log_bytes,
-        applied_bytes_per_turn: plan.applied_bytes_per_turn,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };
+    if plan.applies_slowly {
+        config.applied_bytes_per_turn = 32;
+    }
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
     machine.epoch += 1;
     let mut process = Process {

@@ -149,7 +149,7 @@ pub struct Plan {
     pub wall_off_ms: i64,
     pub heartbeat_ms: u64,
     pub snapshot_log_bytes: u64,
-    pub applied_bytes_per_turn: usize,
+    pub applies_slowly: bool,
     pub snapshot_piece_keys: usize,
     pub snapshot_pieces_under_way: usize,
     /// The number of spaces that are appended to each value.
@@ -248,7 +248,7 @@ impl Plan {
             wall_off_ms: if has_no_restarts || rng.random_bool(0.5) { 20_000 } else { 50 },
             heartbeat_ms: rng.random_range(50..=120),
             snapshot_log_bytes: if small { rng.random_range(2_000..20_000) } else { 200_000 },
-            applied_bytes_per_turn: if seed < SLOW_APPLY_SEEDS { 512 << 10 } else { 32 },
+            applies_slowly: seed >= SLOW_APPLY_SEEDS,
             snapshot_piece_keys: rng.random_range(1..4),
             snapshot_pieces_under_way: rng.random_range(1..4),
             padding_bytes: if rng.random_bool(0.4) { rng.random_range(0..900) } else { 0 },

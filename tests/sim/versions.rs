@@ -6,7 +6,7 @@
 
 use raftcache::format::{Format, Program};
 use raftcache::group::{Effects, Input, SnapshotJob, Ticket};
-use raftcache::raft::NodeId;
+use raftcache::raft::{NodeId, Payload};
 use raftcache::request::Request;
 use raftcache::wal::Identity;
 use rand::RngExt;
@@ -160,7 +160,14 @@ impl World {
         if !process.leads() {
             return;
         }
-        for (node, member) in process.raft().applied_membership().iter() {
+        // The last committed change of the members may not be applied yet.
+        let mut members = process.raft().applied_membership();
+        for entry in process.raft().peek_committed() {
+            if let Payload::Membership(later) = &entry.payload {
+                members = later;
+            }
+        }
+        for (node, member) in members.iter() {
             let has_agreed = node == process.node()
                 || process.connected.get(&node).is_some_and(|&(_, reads)| reads >= format);
             assert!(has_agreed, "a new record is written before {} can read it", member.name);
