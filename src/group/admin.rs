@@ -1,4 +1,5 @@
 //! Requests that change the members, the leader or the format: join, leave, transfer and upgrade.
+//! `AwaitDurable` waits on the leader in the same way.
 //!
 //! Each request is stored as a goal. In every turn the leader compares the goal with the
 //! configuration in use, and takes the next step towards it once the step before is committed. So a
@@ -8,6 +9,7 @@
 //! A node becomes a member only after it was found at the address that the request names: a
 //! probe asks for its identity first.
 
+use super::await_durable::Wait;
 use super::core::Core;
 use super::messages::Peer;
 use super::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
@@ -16,6 +18,9 @@ use super::upgrade::{UpgradeProgress, upgrade};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Change, ChangeError, InvalidChange, Member, NodeId, Time};
 use crate::request::{ErrorKind, Reply, Request};
+
+/// The maximum number of pending join, leave, transfer and upgrade requests.
+const MAX_ADMIN_REQUESTS: usize = 32;
 
 const TIMED_OUT: &str = "timed out: check the members and the leader, then retry";
 
@@ -39,11 +44,13 @@ enum Goal {
     Transferred { to: Option<String>, has_started: bool },
     /// The cluster has the newest format. With `check`, it is enough that it could have it.
     Upgraded { check: bool, progress: UpgradeProgress },
+    /// Enough disks hold the log.
+    Durable(Wait),
 }
 
 /// A request that is not finished.
 #[derive(Debug, Clone)]
-struct Operation {
+struct Task {
     pending: PendingRequest,
     goal: Goal,
     /// Why the next step couldn't be taken at the last attempt.
@@ -52,7 +59,7 @@ struct Operation {
     has_effect: bool,
 }
 
-impl Operation {
+impl Task {
     /// Whether this is a transfer that has started. Another node may lead soon, or already.
     fn is_transferring(&self) -> bool {
         matches!(self.goal, Goal::Transferred { has_started: true, .. })
@@ -65,16 +72,25 @@ fn no_member(name: &str) -> Step {
 
 /// The requests that this leader works on.
 #[derive(Debug, Default)]
-pub struct Operations(Vec<Operation>);
+pub struct Tasks(Vec<Task>);
 
-impl Operations {
+impl Tasks {
     /// The deadline of each request.
     pub fn deadlines(&self) -> impl ExactSizeIterator<Item = Time> {
-        self.0.iter().map(|operation| operation.pending.deadline)
+        self.0.iter().map(|task| match &task.goal {
+            Goal::Durable(wait) => wait.until,
+            _ => task.pending.deadline,
+        })
     }
 
-    /// Starts to work on a join, leave, transfer or upgrade request, on the leader.
-    pub fn start(&mut self, pending: PendingRequest) {
+    /// Whether a request would exceed [`MAX_ADMIN_REQUESTS`].
+    pub fn is_too_many(&self, request: &Request) -> bool {
+        let others = self.0.iter().filter(|task| is_admin(&task.pending.request));
+        is_admin(request) && others.count() >= MAX_ADMIN_REQUESTS
+    }
+
+    /// Starts to work on a request, on the leader.
+    pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
         let goal = match pending.request.clone() {
             Request::Join { name, peer_address } => {
                 Goal::Member { name, peer_address, found: None, probe: None }
@@ -84,15 +100,20 @@ impl Operations {
             Request::Upgrade { check } => {
                 Goal::Upgraded { check, progress: UpgradeProgress::default() }
             }
-            _ => unreachable!("only join, leave, transfer and upgrade requests get here"),
+            // A node that forwarded the request gives up at the deadline. Half of the time is left
+            // for the reply to get there.
+            Request::AwaitDurable { others, own, within } => {
+                let until = now + within.min(pending.deadline.since(now) / 2);
+                Goal::Durable(Wait { others, own, upto: core.raft.last().index, until })
+            }
+            _ => unreachable!("all other requests are reads or writes"),
         };
-        self.0.push(Operation { pending, goal, obstacle: None, has_effect: false });
+        self.0.push(Task { pending, goal, obstacle: None, has_effect: false });
     }
 
     /// Handles the result of a probe. Refuses the join request if no node was found.
     pub fn on_probed(&mut self, core: &mut Core, id: u64, result: Result<Peer, String>) {
-        let waits =
-            |it: &Operation| matches!(it.goal, Goal::Member { probe, .. } if probe == Some(id));
+        let waits = |it: &Task| matches!(it.goal, Goal::Member { probe, .. } if probe == Some(id));
         let Some(place) = self.0.iter().position(waits) else { return };
         match result {
             Ok(peer) => {
@@ -101,64 +122,63 @@ impl Operations {
                 }
             }
             Err(reason) => {
-                let operation = self.0.remove(place);
-                finish_operation(core, &operation, Reply::Error(ErrorKind::Refused, reason));
+                let task = self.0.remove(place);
+                finish_task(core, &task, Reply::Error(ErrorKind::Refused, reason));
             }
         }
     }
 
-    /// Tries to take the next step of each operation, and replies to the finished ones.
-    pub fn advance(&mut self, core: &mut Core, now: Time) {
+    /// Tries to take the next step of each task, and replies to the finished ones. `stops` says
+    /// that this node stops without a successor.
+    pub fn advance(&mut self, core: &mut Core, now: Time, stops: bool) {
         if !core.leads {
             return;
         }
-        for mut operation in std::mem::take(&mut self.0) {
-            match take_step(core, now, &mut operation.goal) {
-                Step::Finished(reply) => finish_operation(core, &operation, reply),
+        for mut task in std::mem::take(&mut self.0) {
+            match take_step(core, now, &mut task.goal, stops) {
+                Step::Finished(reply) => finish_task(core, &task, reply),
                 step => {
-                    operation.has_effect |= matches!(step, Step::Proposed);
-                    operation.obstacle =
-                        if let Step::Blocked(why) = step { Some(why) } else { None };
-                    self.0.push(operation);
+                    task.has_effect |= matches!(step, Step::Proposed);
+                    task.obstacle = if let Step::Blocked(why) = step { Some(why) } else { None };
+                    self.0.push(task);
                 }
             }
         }
     }
 
-    /// Ends the operations, because this node doesn't lead any more. The next leader can start
+    /// Ends the tasks, because this node doesn't lead any more. The next leader can start
     /// those anew that had no effect. Transfers that have started stay, until that leader is known.
     pub fn release(&mut self, core: &mut Core) {
         let leader = core.raft.leader();
-        for operation in std::mem::take(&mut self.0) {
-            if operation.has_effect {
-                core.refuse(operation.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
-            } else if !operation.is_transferring() {
-                core.outputs.push_back(Output::Returned(operation.pending));
+        for task in std::mem::take(&mut self.0) {
+            if task.has_effect {
+                core.refuse(task.pending.ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
+            } else if !task.is_transferring() {
+                core.outputs.push_back(Output::Returned(task.pending));
             } else if let Some(leader) = leader {
-                finish_transfer(core, &operation, leader);
+                finish_transfer(core, &task, leader);
             } else {
-                self.0.push(operation);
+                self.0.push(task);
             }
         }
     }
 
-    /// Ends the operations whose deadline has passed.
+    /// Ends the tasks whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let is_late = |operation: &mut Operation| operation.pending.deadline <= now;
-        let expired: Vec<Operation> = self.0.extract_if(.., is_late).collect();
-        for mut operation in expired {
-            operation.has_effect |= operation.is_transferring();
-            let reason = operation.obstacle.take().unwrap_or_else(|| TIMED_OUT.to_owned());
-            finish_operation(core, &operation, Reply::Error(ErrorKind::Refused, reason));
+        let is_late = |it: &mut Task| it.pending.deadline <= now && is_admin(&it.pending.request);
+        for mut task in self.0.extract_if(.., is_late) {
+            task.has_effect |= task.is_transferring();
+            let reason = task.obstacle.take().unwrap_or_else(|| TIMED_OUT.to_owned());
+            finish_task(core, &task, Reply::Error(ErrorKind::Refused, reason));
         }
     }
 }
 
 /// Replies to a request. If it may have had an effect, an error becomes "outcome unknown".
-fn finish_operation(core: &mut Core, operation: &Operation, reply: Reply) {
-    let ticket = operation.pending.ticket;
+fn finish_task(core: &mut Core, task: &Task, reply: Reply) {
+    let ticket = task.pending.ticket;
     match reply {
-        Reply::Error(..) if operation.has_effect => {
+        Reply::Error(..) if task.has_effect => {
             core.refuse(ticket, ErrorKind::Unknown, OUTCOME_UNKNOWN);
         }
         reply => core.reply(ticket, reply),
@@ -166,9 +186,9 @@ fn finish_operation(core: &mut Core, operation: &Operation, reply: Reply) {
 }
 
 /// Replies to a transfer that has started, now that `leader` leads.
-fn finish_transfer(core: &mut Core, operation: &Operation, leader: NodeId) {
+fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
     let leader = core.raft.membership().get(leader).map(|member| member.name.as_str());
-    let reply = match &operation.goal {
+    let reply = match &task.goal {
         Goal::Transferred { to: Some(name), .. } if leader != Some(name) => {
             let leader = leader.map_or("another node".to_owned(), |name| format!("{name:?}"));
             let reason = format!("{leader} became the leader instead of {name:?}: retry later");
@@ -176,10 +196,10 @@ fn finish_transfer(core: &mut Core, operation: &Operation, leader: NodeId) {
         }
         _ => Reply::Done,
     };
-    core.reply(operation.pending.ticket, reply);
+    core.reply(task.pending.ticket, reply);
 }
 
-fn take_step(core: &mut Core, now: Time, goal: &mut Goal) -> Step {
+fn take_step(core: &mut Core, now: Time, goal: &mut Goal, stops: bool) -> Step {
     match goal {
         Goal::Member { name, peer_address, found: Some(peer), .. } => {
             add_or_update_member(core, now, name, peer_address, peer)
@@ -189,6 +209,7 @@ fn take_step(core: &mut Core, now: Time, goal: &mut Goal) -> Step {
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
+        Goal::Durable(wait) => wait.check(&core.raft, now, stops),
         Goal::Absent { name, node } => remove_member(core, now, name, node),
         Goal::Transferred { to, has_started } => {
             transfer_leadership(core, now, to.as_deref(), has_started)
@@ -207,7 +228,7 @@ fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
     }
 }
 
-/// Finishes an operation whose goal is reached, once the last change is committed.
+/// Finishes a task whose goal is reached, once the last change is committed.
 fn finish_when_committed(core: &Core) -> Step {
     if core.raft.is_changing() { Step::Wait } else { Step::Finished(Reply::Done) }
 }
@@ -346,4 +367,10 @@ fn transfer_leadership(
 
 fn is_loopback(address: &str) -> bool {
     address.starts_with("127.") || address.starts_with("[::1]")
+}
+
+/// Whether a request changes the cluster's members, its leader or its format.
+fn is_admin(request: &Request) -> bool {
+    use Request::{Join, Leave, Transfer, Upgrade};
+    matches!(request, Join { .. } | Leave { .. } | Transfer { .. } | Upgrade { .. })
 }

@@ -10,7 +10,6 @@ use super::clock::Now;
 use super::core::Core;
 use super::eviction::MAX_VICTIMS_PER_ENTRY;
 use super::pending::NO_LEADER;
-use super::writes::Writes;
 use crate::fsm::{Action, Growth};
 use crate::raft::{ProposeError, Role};
 use crate::request::{ErrorKind, EvictionPolicy, MemoryLimit};
@@ -28,21 +27,16 @@ type Refusal = (ErrorKind, &'static str);
 
 /// Checks that the cluster has disk space and memory for a write, and evicts keys if the
 /// eviction policy allows that.
-pub fn reserve_space(
-    core: &mut Core,
-    writes: &Writes,
-    now: Now,
-    growth: Growth,
-) -> Result<(), Refusal> {
+pub fn reserve_space(core: &mut Core, now: Now, growth: Growth) -> Result<(), Refusal> {
     if core.leads && !core.raft.majority_has_room(now.time) {
         return Err((ErrorKind::DiskFull, DISK_FULL));
     }
     // A write takes about as many bytes in the log as it adds to the data set.
-    let unapplied_bytes = writes.entry_bytes().saturating_add(growth.max_bytes as usize);
-    if unapplied_bytes > core.config.max_pending_bytes && !writes.is_empty() {
+    let unapplied_bytes = core.writes.entry_bytes().saturating_add(growth.max_bytes as usize);
+    if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
         return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
     }
-    if !reserve_memory(core, writes, now, growth) {
+    if !reserve_memory(core, now, growth) {
         let reason = "out of memory, not applied: delete keys or raise --max-memory-bytes";
         return Err((ErrorKind::OutOfMemory, reason));
     }
@@ -50,9 +44,9 @@ pub fn reserve_space(
 }
 
 /// Whether there is memory for a write, if need be by evicting other keys.
-fn reserve_memory(core: &mut Core, writes: &Writes, now: Now, growth: Growth) -> bool {
+fn reserve_memory(core: &mut Core, now: Now, growth: Growth) -> bool {
     let MemoryLimit { bytes: limit_bytes, eviction } = core.config.memory;
-    let (max_bytes, in_flight) = (growth.max_bytes, writes.growth());
+    let (max_bytes, in_flight) = (growth.max_bytes, core.writes.growth());
     if eviction == EvictionPolicy::NoEviction {
         return core.fsm.fits(max_bytes, in_flight.max_bytes, limit_bytes);
     }
@@ -62,7 +56,7 @@ fn reserve_memory(core: &mut Core, writes: &Writes, now: Now, growth: Growth) ->
         return false;
     }
     let victim_bytes = core.evictions.victim_bytes;
-    if !choose_victims(core, writes, now, growth.likely_bytes, MAX_VICTIMS_PER_WRITE) {
+    if !choose_victims(core, now, growth.likely_bytes, MAX_VICTIMS_PER_WRITE) {
         return false;
     }
     // A write is accepted if its own victims free as much as it takes. It is also accepted as
@@ -79,14 +73,8 @@ fn reserve_memory(core: &mut Core, writes: &Writes, now: Now, growth: Growth) ->
 
 /// Chooses up to `max_victims` keys, until the data set can grow by this many bytes. Returns
 /// false if no key is left that can be evicted.
-fn choose_victims(
-    core: &mut Core,
-    writes: &Writes,
-    now: Now,
-    growth_bytes: u64,
-    max_victims: usize,
-) -> bool {
-    if fits(core, writes, growth_bytes) || !may_evict(core) {
+fn choose_victims(core: &mut Core, now: Now, growth_bytes: u64, max_victims: usize) -> bool {
+    if fits(core, growth_bytes) || !may_evict(core) {
         return true;
     }
     for _ in 0..max_victims {
@@ -102,7 +90,7 @@ fn choose_victims(
         if core.evictions.is_full() {
             propose_victims(core, now);
         }
-        if fits(core, writes, growth_bytes) {
+        if fits(core, growth_bytes) {
             break;
         }
     }
@@ -123,25 +111,25 @@ fn may_evict(core: &Core) -> bool {
 }
 
 /// Whether the data set can grow by this many bytes within its limit, by the likely estimates.
-fn fits(core: &Core, writes: &Writes, growth_bytes: u64) -> bool {
+fn fits(core: &Core, growth_bytes: u64) -> bool {
     let limit_bytes = core.config.memory.bytes.saturating_add(core.evictions.victim_bytes);
-    core.fsm.fits(growth_bytes, writes.growth().likely_bytes, limit_bytes)
+    core.fsm.fits(growth_bytes, core.writes.growth().likely_bytes, limit_bytes)
 }
 
 /// Whether the data set is over its limit, and the policy allows eviction.
-pub fn is_short_of_memory(core: &Core, writes: &Writes) -> bool {
-    core.config.memory.eviction != EvictionPolicy::NoEviction && !fits(core, writes, 1)
+pub fn is_short_of_memory(core: &Core) -> bool {
+    core.config.memory.eviction != EvictionPolicy::NoEviction && !fits(core, 1)
 }
 
 /// After the inputs of a turn, chooses victims if the data set is over its limit, and proposes all
 /// that were chosen. Returns whether the next turn has to continue.
-pub fn evict(core: &mut Core, writes: &Writes, now: Now) -> bool {
+pub fn evict(core: &mut Core, now: Now) -> bool {
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
     let may_fit = core.fsm.sessions_bytes() < core.config.memory.bytes;
-    if may_fit && is_short_of_memory(core, writes) && core.raft.majority_has_room(now.time) {
-        choose_victims(core, writes, now, 1, MAX_VICTIMS_PER_ENTRY);
+    if may_fit && is_short_of_memory(core) && core.raft.majority_has_room(now.time) {
+        choose_victims(core, now, 1, MAX_VICTIMS_PER_ENTRY);
     }
-    propose_victims(core, now) && is_short_of_memory(core, writes)
+    propose_victims(core, now) && is_short_of_memory(core)
 }
 
 /// Proposes an entry that deletes the chosen victims. Returns whether it did.

@@ -9,6 +9,7 @@ use super::eviction::Evictions;
 use super::messages::{PeerMessage, Probe};
 use super::pending::Ticket;
 use super::turn::{Effects, Outcome, Output};
+use super::writes::Writes;
 use crate::encoding::Arena;
 use crate::format::{Format, Program};
 use crate::fsm::{Action, Fsm, Proposal};
@@ -48,6 +49,8 @@ pub struct Core {
     /// The last entry that was applied to `fsm`.
     pub applied: EntryId,
     pub clock: LogClock,
+    /// The writes of clients that are in the log, but not applied.
+    pub writes: Writes,
     pub evictions: Evictions,
     /// The programs that nodes have named on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
@@ -73,6 +76,7 @@ impl Core {
             applied,
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
+            writes: Writes::default(),
             programs: BTreeMap::new(),
             counts: Counts::default(),
             leads: false,

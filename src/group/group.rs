@@ -1,9 +1,8 @@
 //! The group itself: it passes each input to the part that handles it, and has the steps of a turn.
 
-use super::admin::Operations;
+use super::admin::Tasks;
 use super::agreement::Agreement;
 use super::apply::Applier;
-use super::await_durable::Waits;
 use super::clock::Now;
 use super::config::Config;
 use super::core::Core;
@@ -25,8 +24,7 @@ const RECLAIM_KEYS_PER_TURN: usize = 256;
 pub struct Group {
     pub(super) core: Core,
     pub(super) streams: Streams,
-    pub(super) operations: Operations,
-    pub(super) waits: Waits,
+    pub(super) tasks: Tasks,
     pub(super) snapshots: Snapshots,
     agreement: Agreement,
     applier: Applier,
@@ -50,8 +48,7 @@ impl Group {
             agreement: Agreement::of(raft.applied_membership()),
             core: Core::new(config, raft, fsm),
             streams: Streams::default(),
-            operations: Operations::default(),
-            waits: Waits::default(),
+            tasks: Tasks::default(),
             snapshots,
             applier: Applier::default(),
             stopping: None,
@@ -77,7 +74,7 @@ impl Group {
                 self.update_journal(now.time, journal_bytes, room_bytes);
             }
             Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
-            Input::Probed { id, found } => self.operations.on_probed(core, id, found),
+            Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
             Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
             Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
             Input::MemoryLimit(limit) => {
@@ -156,8 +153,7 @@ impl Group {
         if leads {
             core.clock.adjust_to_wall_clock(now);
         } else {
-            self.operations.release(core);
-            self.waits.release(core);
+            self.tasks.release(core);
         }
     }
 
@@ -168,10 +164,9 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
-        self.operations.advance(core, now.time);
-        self.waits.complete(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
-        log_time::tick(core, &self.streams, now);
-        let has_more_work = admission::evict(core, &self.streams.writes, now);
+        self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
+        log_time::tick(core, &self.streams.reads, now);
+        let has_more_work = admission::evict(core, now);
         Turn { ready: core.raft.ready(now.time), has_more_work }
     }
 
@@ -236,9 +231,9 @@ impl Group {
         let times = [
             Some(self.core.raft.wake_at()),
             log_time::next_tick_at(&self.core, now),
-            self.streams.writes.deadline(),
+            self.core.writes.deadline(),
             self.streams.reads.deadline(),
-            self.operations.deadlines().chain(self.waits.deadlines()).min(),
+            self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
             self.agreement.wake_at(),
         ];
@@ -247,8 +242,7 @@ impl Group {
 
     /// Number of requests that wait in the group.
     pub(super) fn pending_requests(&self) -> usize {
-        let on_leader = self.operations.deadlines().len() + self.waits.deadlines().len();
-        self.streams.writes.len() + self.streams.reads.len() + on_leader
+        self.core.writes.len() + self.streams.reads.len() + self.tasks.deadlines().len()
     }
 
     /// Whether this node refuses writes, because it stops and no other voter can take over.

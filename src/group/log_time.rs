@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::admission::is_short_of_memory;
 use super::clock::{ClockReading, Now};
 use super::core::Core;
-use super::streams::Streams;
+use super::reads::Reads;
 use crate::fsm::Action;
 use crate::raft::message::VoteResponse;
 use crate::raft::{Envelope, Membership, Message, NodeId, Time};
@@ -67,18 +67,18 @@ pub fn clock_reading_for(core: &Core, now: Now, envelope: &Envelope) -> Option<C
 
 /// Proposes a tick if a key is due, or a read waits for log time, and no entry in the log has a
 /// stamp that is late enough.
-pub fn tick(core: &mut Core, streams: &Streams, now: Now) {
+pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     if !core.leads {
         return;
     }
     let log_time = core.log_time_ms(now);
     let newest_stamp = unapplied_stamp_ms(core);
-    let awaited = streams.reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
+    let awaited = reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
     // Writes may wait for the memory of the expired keys.
-    let can_expire = has_waited
-        || (is_short_of_memory(core, &streams.writes) && core.raft.majority_has_room(now.time));
+    let can_expire =
+        has_waited || (is_short_of_memory(core) && core.raft.majority_has_room(now.time));
     if awaited.is_some() || (is_key_due && can_expire) {
         core.clock.ticked_at = now.time;
         core.propose(now, Action::Tick).ok();

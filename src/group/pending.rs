@@ -81,7 +81,7 @@ pub enum Route {
     Refused(String),
 }
 
-/// The result of trying the next step of a join, leave, transfer or upgrade request.
+/// The result of trying the next step of a request that waits on the leader, such as a join.
 pub enum Step {
     /// The step can't be taken yet.
     Wait,

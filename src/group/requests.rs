@@ -6,7 +6,6 @@ use super::group::Group;
 use super::messages::PeerMessage;
 use super::pending::{PendingRequest, Route, Ticket, is_retryable};
 use super::reads::Read;
-use super::streams::Streams;
 use super::turn::Output;
 use super::upgrade;
 use super::writes::PendingWrite;
@@ -14,9 +13,6 @@ use crate::fsm::Action;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::{Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request};
-
-/// The maximum number of pending join, leave, transfer and upgrade requests.
-const MAX_ADMIN_REQUESTS: usize = 32;
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
@@ -36,8 +32,7 @@ impl Group {
         }
         let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
             || bytes + self.streams.reads.bytes() >= self.core.config.max_pending_bytes;
-        if is_full || (is_admin(request) && self.operations.deadlines().len() >= MAX_ADMIN_REQUESTS)
-        {
+        if is_full || self.tasks.is_too_many(request) {
             let reason = "too many pending requests, not applied: retry later";
             return Err((ErrorKind::Busy, reason.to_owned()));
         }
@@ -90,7 +85,7 @@ impl Group {
     /// the newest reads on this node. No write may be pending, because a former leader can still
     /// have one here that was sent after the reads.
     fn can_take_back_reads(&self, ticket: Ticket) -> bool {
-        let Streams { writes, reads, .. } = &self.streams;
+        let (writes, reads) = (&self.core.writes, &self.streams.reads);
         let count = self.streams.pending_reads(ticket) as usize;
         count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
     }
@@ -127,8 +122,7 @@ impl Group {
             }
             Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
             Request::OpenSession => self.propose_write(now, ticket, Action::OpenSession, deadline),
-            Request::AwaitDurable { .. } => self.waits.start(&self.core, now.time, pending),
-            _ => self.operations.start(pending),
+            _ => self.tasks.start(&self.core, now.time, pending),
         }
     }
 
@@ -136,11 +130,11 @@ impl Group {
     fn propose_write(&mut self, now: Now, ticket: Ticket, action: Action, deadline: Time) {
         let Self { core, streams, .. } = self;
         // Writes in the log may still enlarge the values that this one copies.
-        let writes = &streams.writes;
+        let writes = &core.writes;
         let unapplied_bytes = writes.growth().max_bytes.max(writes.entry_bytes() as u64);
         let growth = core.fsm.growth(&action, unapplied_bytes);
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
-        let reserved = reserve_space(core, writes, now, growth);
+        let reserved = reserve_space(core, now, growth);
         let proposed = reserved.and_then(|()| core.propose(now, action).map_err(explain));
         let (entry, entry_bytes) = match proposed {
             Ok(proposed) => proposed,
@@ -151,13 +145,13 @@ impl Group {
             let answer = Answer::Stored { version: entry.index.0 };
             return core.reply(ticket, Reply::Answers(vec![answer]));
         }
-        streams.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
+        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
     }
 
     /// Ends the requests whose deadline has passed.
     pub(crate) fn expire(&mut self, now: Time) {
         self.streams.expire(&mut self.core, now);
-        self.operations.expire(&mut self.core, now);
+        self.tasks.expire(&mut self.core, now);
     }
 
     /// Removes the oldest output.
@@ -183,17 +177,6 @@ impl Group {
     pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
         upgrade::may_send(&self.core, to, message)
     }
-}
-
-/// Whether a request changes the cluster's members, its leader or its format.
-fn is_admin(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Join { .. }
-            | Request::Leave { .. }
-            | Request::Transfer { .. }
-            | Request::Upgrade { .. }
-    )
 }
 
 /// Whether the reply to a write is known before it is applied.

@@ -11,7 +11,6 @@ use super::core::Core;
 use super::pending::{NO_LEADER, Ticket};
 use super::reads::{Read, Reads};
 use super::turn::Outcome;
-use super::writes::Writes;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::{Batch, Consistency, ErrorKind, Reply};
@@ -47,10 +46,9 @@ impl Stream {
     }
 }
 
-/// All streams, with their waiting requests.
+/// All streams, with their waiting reads.
 #[derive(Debug, Default)]
 pub struct Streams {
-    pub writes: Writes,
     pub reads: Reads,
     /// The streams by their numbers. A stream that is missing here is idle or closed.
     pub active: HashMap<u64, Stream, foldhash::fast::FixedState>,
@@ -99,7 +97,7 @@ impl Streams {
     /// its commit proves that this node still led then. They are executed as of the write's stamp,
     /// which is not before their arrival.
     pub fn serve_reads_before(&mut self, core: &mut Core, now: Now, entry: EntryId, stamp_ms: u64) {
-        let Some(write) = self.writes.get(entry) else { return };
+        let Some(write) = core.writes.get(entry) else { return };
         let ticket = write.ticket;
         let reads = self.pending_reads(ticket);
         if reads > 0 {
@@ -171,7 +169,7 @@ impl Streams {
 
     /// Ends the writes whose outcome is known now that an entry is applied, with this reply.
     pub fn on_applied(&mut self, core: &mut Core, reply: Reply) {
-        let settled = self.writes.take_settled(core.applied);
+        let settled = core.writes.take_settled(core.applied);
         for ticket in settled.replaced {
             // Later reads of the stream don't wait for this write any more, so they may be served
             // before a retry of it.
@@ -190,7 +188,7 @@ impl Streams {
 
     /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
     pub fn on_restored(&mut self, core: &mut Core) {
-        let skipped = self.writes.take_skipped(core.applied);
+        let skipped = core.writes.take_skipped(core.applied);
         // These reads were sent before a write that the snapshot may contain. They would see it.
         for ticket in self.reads.take_before_writes(&skipped) {
             self.end_read(core, ticket, Outcome::Overtaken);
@@ -200,7 +198,7 @@ impl Streams {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let expired = self.writes.take_expired(now);
+        let expired = core.writes.take_expired(now);
         self.abandon(core, expired);
         for ticket in self.reads.take_expired(now) {
             self.end_read(core, ticket, Outcome::Overtaken);
@@ -209,7 +207,7 @@ impl Streams {
 
     /// Ends all requests. The reads get this error.
     pub fn end_all(&mut self, core: &mut Core, error: &Reply) {
-        let all = self.writes.take_all();
+        let all = core.writes.take_all();
         self.abandon(core, all);
         for ticket in self.reads.take_all() {
             self.end_read(core, ticket, Outcome::Reply(error.clone()));
