@@ -135,6 +135,7 @@ impl Connection {
     /// Whether another round would make progress, given a budget.
     pub fn has_work(&self, cx: &Context) -> bool {
         (self.ready.is_writable && self.pipeline.has_unsent())
+            || self.pipeline.can_encode(&cx.common.limits)
             || ((self.ready.is_readable || self.pipeline.has_requests) && self.wants_input(cx))
     }
 

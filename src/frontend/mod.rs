@@ -72,6 +72,10 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of clients that are accepted in one round.
 const ACCEPTS_PER_ROUND: usize = 128;
 
+/// Serving this many connections in one round uses up the budget. Each of them takes system calls,
+/// even if it has sent only one byte or has disconnected.
+const CONNECTIONS_PER_ROUND: usize = 1024;
+
 /// A message from the ordering thread to a front end.
 #[derive(Debug)]
 pub enum Output {
@@ -239,18 +243,26 @@ impl Connections {
     fn serve(&mut self, cx: &mut Context) {
         let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
         round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
-        let woken = round.len();
+        let (woken, mut served) = (round.len(), 0);
+        let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
+            let result = connection.begin_round(cx);
+            served += 1;
+            if served == CONNECTIONS_PER_ROUND {
+                cx.common.budget = 0;
+            }
+            result
+        };
         while cx.has_budget()
             && let Some(id) = self.deferred.pop_front()
         {
             round.push(id);
             self.visit(id, cx, |connection, cx| {
                 connection.is_deferred = false;
-                connection.begin_round(cx)
+                begin_round(connection, cx)
             });
         }
         for &id in &round[..woken] {
-            self.visit(id, cx, Connection::begin_round);
+            self.visit(id, cx, &mut begin_round);
         }
         for id in round {
             let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };

@@ -250,6 +250,11 @@ impl Pipeline {
         }
     }
 
+    /// Whether the next reply is known, and the output has room for it.
+    pub fn can_encode(&self, limits: &ClientLimits) -> bool {
+        self.replies.is_ready() && self.output.len() < limits.output_pause_bytes
+    }
+
     /// Whether another request may be decoded.
     pub fn has_room(&self, limits: &ClientLimits) -> bool {
         !self.is_closing

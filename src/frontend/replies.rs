@@ -84,7 +84,7 @@ impl ReplyQueue {
         let (mut values, mut has_names) = (0, false);
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
-                values += usize::from(matches!(command, Command::Get(_)));
+                values += usize::from(matches!(command, Command::Get(_) | Command::Operation(_)));
                 has_names |= matches!(command, Command::Scan { .. });
             }
         }

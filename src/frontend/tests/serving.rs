@@ -4,7 +4,9 @@ use std::io;
 use std::time::Duration;
 
 use super::fake::{RESP_PING, Server};
-use crate::frontend::{ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, ClientLimits, Frontend, Output};
+use crate::frontend::{
+    ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, CONNECTIONS_PER_ROUND, ClientLimits, Frontend, Output,
+};
 use crate::group::Input;
 use crate::request::{Command, Request};
 
@@ -153,4 +155,50 @@ fn encoding_without_sending_uses_up_the_budget() {
     server.host.now = None;
     server.connect("HEAD /key/0 HTTP/1.1\r\nHost: n\r\n\r\n".repeat(10));
     assert_eq!(server.frontend.common.budget, 0);
+}
+
+/// A read of a few bytes costs no budget, but ten thousand system calls would delay heartbeats.
+#[test]
+fn a_round_serves_a_limited_number_of_connections() {
+    let mut server = Server::start();
+    let clients: Vec<_> = (0..3000).map(|_| server.dial("")).collect();
+    while server.frontend.connection_count() < clients.len() {
+        server.settle();
+    }
+    clients.iter().for_each(|client| client.write(&RESP_PING[..1]));
+    server.poll();
+    assert_eq!(server.calls.lock().unwrap().len(), CONNECTIONS_PER_ROUND);
+    server.turn();
+    assert_eq!(server.calls.lock().unwrap().len(), 2 * CONNECTIONS_PER_ROUND);
+    clients.iter().for_each(|client| client.write(&RESP_PING[1..]));
+    server.settle();
+    assert!(clients.iter().all(|client| client.read() == "+PONG\r\n"));
+}
+
+/// A client may send its whole pipeline before it reads. A full socket reports nothing, so the
+/// connection has to be deferred if its replies arrive when the budget is used up.
+#[test]
+fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
+    let mut server = Server::with(ClientLimits { pipeline_requests: 1, ..Default::default() });
+    server.set("large", 1 << 20);
+    let client = server.connect("GET large\n");
+    server.settle();
+    client.write("SET a v\nSET b v\n");
+    server.poll();
+    let first = server.take_requests();
+    server.frontend.common.budget = 0;
+    server.reply_to(first);
+    server.settle();
+    assert_eq!(server.executed, 3);
+}
+
+#[test]
+fn an_operation_is_expected_to_return_a_value() {
+    let [gets, operations] = ["GET k\r\n", "INCREX k\r\n"].map(|request| {
+        let mut server = Server::start();
+        server.connect_resp().write(request.repeat(100));
+        server.poll();
+        server.take_requests().len()
+    });
+    assert_eq!(operations, gets);
 }
