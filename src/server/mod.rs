@@ -122,6 +122,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that a stopping node waits until the other nodes have received its last messages.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// If the last turn began this long ago, the sockets are read again before a timeout is judged.
+const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
+
 /// Why a node didn't start, or had to stop. The operator reads it as the last line of the log.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
@@ -366,9 +369,11 @@ impl EventLoop {
             let ended = Instant::now();
             self.outputs.push(Output::TurnTook(ended - begun));
             self.turn_timer.note(ended, ended - begun);
+            let catch_up_at = begun + CATCH_UP_AFTER;
+            let mut due_at;
             begun = loop {
-                let round_at = self.frontend.wake_at().map_or(turn_at, Instant::from_std);
-                set_alarm(&mut alarm, turn_at.min(round_at));
+                due_at = self.frontend.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+                set_alarm(&mut alarm, due_at);
                 tokio::select! {
                     biased;
                     // The signal comes first, so that it is noticed however much work there is.
@@ -395,6 +400,13 @@ impl EventLoop {
                 }
                 break Instant::now();
             };
+            if begun >= due_at && begun >= catch_up_at {
+                // This task runs before the links do, and after SIGCONT the alarm rings before any
+                // socket is reported. The first yield polls the sockets, the second runs the links.
+                yield_now().await;
+                yield_now().await;
+                self.frontend.poll(&mut *self.router.borrow_mut())?;
+            }
         }
         self.peers.close(CLOSE_TIMEOUT).await;
         self.journal.close();

@@ -1,6 +1,11 @@
 //! A process that is suspended and can't notice it.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use crate::clients::{Clients, PATIENT, seed};
+use crate::cluster::Cluster;
 use crate::network::{Cut, Network};
 use crate::partitions::{finish_and_check, term, wait_successor};
 
@@ -29,4 +34,25 @@ fn a_resumed_leader_serves_no_stale_reads() {
         }
     }
     finish_and_check(&cluster, clients);
+}
+
+/// A client has ten seconds for its first line. It completes the line in time, while the node is
+/// suspended, so the node has to read its sockets before it judges the timeout.
+#[test]
+fn a_resumed_node_reads_what_has_arrived_before_it_judges_timeouts() {
+    let cluster = Cluster::one(&[]);
+    let mut client = TcpStream::connect(&cluster.addresses()[0]).unwrap();
+    client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    client.write_all(b"GET /").unwrap();
+    // Once the node has served a later client, it has read these bytes.
+    cluster.user().status().unwrap();
+    std::thread::sleep(Duration::from_millis(300));
+    cluster.nodes[0].pause();
+    std::thread::sleep(Duration::from_secs(1));
+    client.write_all(b"status HTTP/1.0\r\n\r\n").unwrap();
+    std::thread::sleep(Duration::from_secs(10));
+    cluster.nodes[0].resume();
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    assert!(response.contains(" 200 OK"), "{response}");
 }
