@@ -119,6 +119,19 @@ impl Common {
         self.blocked.remove(&id);
     }
 
+    /// Makes the next round close the connection of a client.
+    pub fn kill(&mut self, id: u64) {
+        self.remove_client(id);
+        self.woken.push(id);
+    }
+
+    /// Shows the limit of the replica, unless a client has set a newer one that is still queued.
+    pub fn show_memory_limit(&mut self, limit: MemoryLimit) {
+        if !self.inputs.iter().any(|input| matches!(input, Input::MemoryLimit(_))) {
+            self.info.memory = limit;
+        }
+    }
+
     /// Records an event for LATENCY, if it took long enough.
     pub fn note_event(&mut self, event: &'static str, took: Duration) {
         self.slow_log.note_event(event, took, now_s);
@@ -245,8 +258,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn kill(&mut self, client: u64) {
-        self.common.remove_client(client);
-        self.common.woken.push(client);
+        self.common.kill(client);
     }
 
     fn pause(&mut self, pause: Option<Pause>) {

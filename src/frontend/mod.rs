@@ -6,7 +6,7 @@
 //! ```text
 //!                          +-----------+ --Input: requests, closed connections--> +----------+
 //!  clients <== Sockets ==> | front end |                                          | ordering |
-//!                          +-----------+ <--Output: replies, counts, close------- +----------+
+//!                          +-----------+ <--Output: replies, pushes, settings---- +----------+
 //! ```
 //!
 //! A node has one front end, which runs on the ordering thread itself. So its [`Host`] can answer
@@ -54,6 +54,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 pub use context::Host;
 pub use limits::ClientLimits;
 pub use metrics::Metrics;
@@ -81,6 +83,13 @@ const CONNECTIONS_PER_ROUND: usize = 1024;
 pub enum Output {
     /// The replies of a turn.
     Replies(Vec<(Ticket, Reply)>),
+    /// An encoded message for the connection with this number. It follows the replies to all
+    /// requests that are decoded by now. A connection that is closed or closing ignores it.
+    Push(u64, Bytes),
+    /// The order to close the connection with this number at once, as CLIENT KILL does.
+    Kill(u64),
+    /// The memory limit after all inputs that were taken so far, for INFO and CONFIG GET.
+    MemoryLimit(MemoryLimit),
     /// The counts of the replica and the cluster format, for INFO and `/metrics`.
     Counts(Counts),
     /// The duration of a turn of the event loop.
@@ -136,6 +145,14 @@ impl<S: Sockets> Frontend<S> {
         for output in outputs {
             match output {
                 Output::Replies(replies) => self.connections.set_replies(replies, common),
+                Output::Push(id, message) => {
+                    if let Some(connection) = self.connections.open.get_mut(&id) {
+                        connection.pipeline.push(&message);
+                        common.woken.push(id);
+                    }
+                }
+                Output::Kill(id) => common.kill(id),
+                Output::MemoryLimit(limit) => common.show_memory_limit(limit),
                 Output::Counts(counts) => common.counts = counts,
                 Output::TurnTook(took) => {
                     common.metrics.longest_turn = common.metrics.longest_turn.max(took);

@@ -47,6 +47,8 @@ pub struct Pipeline {
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
     replies: ReplyQueue,
+    /// Pushed messages that wait until all replies are encoded. No request is decoded meanwhile.
+    pushed: Vec<u8>,
     delayed: Option<Delayed>,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
@@ -182,6 +184,15 @@ impl Pipeline {
         }
     }
 
+    /// Sends an encoded message behind the replies to all decoded requests.
+    pub fn push(&mut self, message: &[u8]) {
+        match self.replies.count() {
+            _ if self.is_closing => {}
+            0 => self.output.extend_from_slice(message),
+            _ => self.pushed.extend_from_slice(message),
+        }
+    }
+
     /// Executes the delayed request or releases the delayed reply, if it is due. If it isn't,
     /// returns when it will be.
     pub fn release_delayed(&mut self, cx: &mut Context) -> Option<Instant> {
@@ -242,8 +253,12 @@ impl Pipeline {
             // Each step takes a turn of its own. KEYS may need thousands, and other clients and
             // nodes would have to wait for all of them.
             Some(request) => self.submit(request, &mut ReadPermit::Denied, cx),
+            None if self.replies.count() > 0 => {}
             None => {
-                if let Some(error) = self.farewell.take_if(|_| self.replies.count() == 0) {
+                if !self.pushed.is_empty() {
+                    self.output.extend_from_slice(&std::mem::take(&mut self.pushed));
+                }
+                if let Some(error) = self.farewell.take() {
                     codec.farewell(&error, &mut self.output);
                 }
             }
@@ -258,6 +273,7 @@ impl Pipeline {
     /// Whether another request may be decoded.
     pub fn has_room(&self, limits: &ClientLimits) -> bool {
         !self.is_closing
+            && self.pushed.is_empty()
             && self.replies.count() < limits.pipeline_requests
             && self.unsent_bytes() + self.replies.expected_bytes < limits.output_pause_bytes
             && !self.is_stalled()
@@ -280,9 +296,9 @@ impl Pipeline {
         self.is_closing && self.replies.count() == 0 && !self.has_unsent()
     }
 
-    /// Bytes of replies that aren't written to the socket yet.
+    /// Bytes of replies and pushed messages that aren't written to the socket yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.output.len() + self.replies.bytes
+        self.output.len() + self.replies.bytes + self.pushed.len()
     }
 
     /// Bytes of all requests and replies that the pipeline holds.

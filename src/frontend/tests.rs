@@ -3,5 +3,6 @@
 
 mod closing;
 mod fake;
+mod outputs;
 mod serving;
 mod waiting;

@@ -7,7 +7,7 @@ use super::group::Group;
 use super::upgrade::explain_too_old;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Raft, Role};
-use crate::request::{Answer, Key, MemberInfo, Reply, RoleName, Status, Version};
+use crate::request::{Answer, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version};
 
 /// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
 const OFFSET_WARNING_MS: u64 = 1000;
@@ -20,6 +20,11 @@ impl Group {
     /// The last entry that was applied to the state machine.
     pub(crate) fn applied(&self) -> EntryId {
         self.core.applied
+    }
+
+    /// The memory limit of the data set.
+    pub fn memory_limit(&self) -> MemoryLimit {
+        self.core.config.memory
     }
 
     /// The consensus module, read-only.

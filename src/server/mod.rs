@@ -460,6 +460,7 @@ impl EventLoop {
         );
         self.check_membership(effects.removed);
         let mut router = self.router.borrow_mut();
+        self.outputs.push(Output::MemoryLimit(router.group().memory_limit()));
         self.outputs.push(Output::Counts(router.counts()));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.frontend.deliver(self.outputs.drain(..), &mut *router);

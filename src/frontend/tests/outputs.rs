@@ -1,0 +1,97 @@
+//! Tests of pushed messages, of the order to close a connection, and of settings.
+
+use super::fake::Server;
+use crate::frontend::{ClientLimits, Output};
+use crate::request::MemoryLimit;
+
+const MESSAGE: &str = ">1\r\n+news\r\n";
+
+fn push(connection: u64) -> Output {
+    Output::Push(connection, MESSAGE.into())
+}
+
+#[test]
+fn a_pushed_message_comes_between_earlier_and_later_replies() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    server.deliver(push(1));
+    assert_eq!(client.read(), MESSAGE);
+    client.write("SET k v\r\n");
+    server.poll();
+    server.deliver(push(1));
+    assert_eq!(server.ask(&client, "PING"), format!("+OK\r\n{MESSAGE}+PONG\r\n"));
+}
+
+/// The reply to GET doesn't fit into the socket, and KEYS takes several steps.
+#[test]
+fn a_pushed_message_does_not_split_a_reply() {
+    let mut server = Server::start();
+    (0..20_000).for_each(|number| server.set(number, 1));
+    server.set("large", 3 << 20);
+    let client = server.connect_resp();
+    for request in ["GET large", "KEYS *"] {
+        let reply = server.ask(&client, request);
+        client.write(format!("{request}\r\n"));
+        server.poll();
+        server.turn();
+        server.deliver(push(1));
+        assert!(server.read_all(&client) == reply + MESSAGE, "{request}");
+    }
+}
+
+#[test]
+fn pushed_messages_count_towards_the_limits() {
+    let own = ClientLimits { output_limit_bytes: 4 << 20, ..Default::default() };
+    let total = ClientLimits { buffers_total_bytes: 4 << 20, ..Default::default() };
+    for limits in [own, total] {
+        for request in ["PING", "DEBUG SLEEP 9"] {
+            let mut server = Server::with(limits.clone());
+            let client = server.connect_resp();
+            server.ask(&client, request);
+            for _ in 0..2 {
+                assert!(!client.is_closed());
+                server.deliver(Output::Push(1, vec![b'x'; 3 << 20].into()));
+            }
+            server.assert_all_closed();
+        }
+    }
+}
+
+#[test]
+fn a_closing_or_closed_connection_ignores_a_pushed_message() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    server.ask(&client, "QUIT");
+    server.deliver(push(1));
+    client.hang_up();
+    server.assert_all_closed();
+    server.deliver(push(1));
+    server.assert_all_closed();
+    assert_eq!(client.read(), "");
+}
+
+#[test]
+fn the_order_to_close_ends_only_its_connection() {
+    let mut server = Server::start();
+    let (killed, other) = (server.connect("SET k v\n"), server.connect(""));
+    let late = server.take_requests();
+    server.deliver(Output::Kill(1));
+    assert!(killed.is_closed());
+    server.reply_to(late);
+    server.deliver(Output::Kill(1));
+    assert_eq!(server.ask(&other, "GET k"), "v\n");
+}
+
+#[test]
+fn the_memory_limit_of_the_replica_is_shown_unless_a_newer_one_is_queued() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    let limit = |bytes| Output::MemoryLimit(MemoryLimit { bytes, ..Default::default() });
+    client.write("CONFIG SET maxmemory 200000000\r\nCONFIG GET maxmemory\r\n");
+    server.poll();
+    assert!(client.read().contains("200000000"));
+    server.deliver(limit(100_000_000));
+    assert!(server.ask(&client, "CONFIG GET maxmemory").contains("200000000"));
+    server.deliver(limit(300_000_000));
+    assert!(server.ask(&client, "CONFIG GET maxmemory").contains("300000000"));
+}
