@@ -1,69 +1,31 @@
-//! The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
-//! and reports them. The next batch gathers while an fsync runs, so this groups commits without a
-//! timer.
+//! The work of the disk thread and of the snapshot thread.
 
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::JoinHandle;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::group::Input;
-use crate::storage::{JournalJob, JournalWorker};
-use crate::wal::{StdDisk, Wal, WalError};
+use crate::group::{Input, SnapshotJob};
+use crate::storage::{JournalJob, JournalWorker, SnapshotWorker};
+use crate::wal::{StdDisk, WalError};
 
 /// Sent from the disk threads to the event loop: an input for the replica, or an error. After an
 /// error, the disk can't be relied on any more, so the process has to end at once.
 pub type Report = Result<Input, WalError>;
 
-/// The event loop's handle of the disk thread. A node that hasn't joined a cluster has no journal
-/// yet, so its thread starts later.
-pub struct DiskThread {
-    jobs: Option<Sender<JournalJob>>,
-    /// The work of the thread, until it is started.
-    worker: Option<Worker>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl DiskThread {
-    /// Prepares the thread, without starting it. It will send its reports to `reports`, and record
-    /// in `sync_duration` how long each batch took.
-    pub fn new(reports: UnboundedSender<Report>, sync_duration: Histogram) -> Self {
-        let (jobs, queue) = channel();
-        let worker = Some(Worker { queue, reports, sync_duration });
-        Self { jobs: Some(jobs), worker, thread: None }
-    }
-
-    /// Starts the thread. This may happen only once.
-    pub fn start(&mut self, wal: Wal<StdDisk>) -> std::io::Result<()> {
-        let worker = self.worker.take().expect("the journal is started once");
-        let thread = std::thread::Builder::new().name("disk".into());
-        self.thread = Some(thread.spawn(|| worker.run(JournalWorker::new(wal)))?);
-        Ok(())
-    }
-
-    /// Queues a job.
-    pub fn submit(&self, job: JournalJob) {
-        if let Some(jobs) = &self.jobs {
-            // Sending fails only if the thread has ended, and then it has reported the reason.
-            let _ = jobs.send(job);
-        }
-    }
-
-    /// Waits until the thread has finished all queued jobs and synced its mark.
-    pub fn close(&mut self) {
-        self.jobs = None;
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            log::error!("the disk thread has panicked; the node stops");
-        }
-    }
+/// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
+/// and reports them. The next batch gathers while an fsync runs, so this groups commits without a
+/// timer.
+pub(super) struct DiskThread {
+    pub queue: Receiver<JournalJob>,
+    pub reports: UnboundedSender<Report>,
+    pub sync_duration: Histogram,
 }
 
 /// Reports a panic of the thread. Without this, the event loop would continue without a disk.
-impl Drop for Worker {
+impl Drop for DiskThread {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let _ = self.reports.send(Err(WalError::Stopped));
@@ -71,14 +33,8 @@ impl Drop for Worker {
     }
 }
 
-struct Worker {
-    queue: Receiver<JournalJob>,
-    reports: UnboundedSender<Report>,
-    sync_duration: Histogram,
-}
-
-impl Worker {
-    fn run(self, mut journal: JournalWorker<StdDisk>) {
+impl DiskThread {
+    pub fn run(self, mut journal: JournalWorker<StdDisk>) {
         // The error is reported before the journal's files are closed, which can take long on a
         // failing disk.
         if let Err(error) = self.work(&mut journal) {
@@ -118,35 +74,19 @@ impl Worker {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::frontend::Metrics;
-    use crate::raft::{
-        ClusterId, DiskWrite, Entry, EntryId, HardState, NodeId, Payload, Term, WriteSeq,
-    };
-    use crate::wal;
-
-    #[test]
-    fn a_thread_that_panics_is_reported() {
-        let temp = tempfile::tempdir().unwrap();
-        let disk = StdDisk::open(temp.path()).unwrap();
-        let sizes = wal::Config::new(NodeId(1), ClusterId(1));
-        let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
-        let (reports, mut heard) = tokio::sync::mpsc::unbounded_channel();
-        let mut thread = DiskThread::new(reports, Metrics::default().sync);
-        thread.start(Wal::open(disk, config).unwrap().0).unwrap();
-        // An entry with a gap before it makes the journal panic.
-        let entries = vec![Entry { id: EntryId::new(1, 5), payload: Payload::Noop }];
-        let hard_state = HardState { term: Term(1), ..HardState::default() };
-        thread.submit(JournalJob::Write(DiskWrite {
-            seq: WriteSeq(1),
-            hard_state,
-            base: None,
-            entries,
-        }));
-        thread.close();
-        let mut said = std::iter::from_fn(|| heard.try_recv().ok());
-        assert!(said.any(|report| report.is_err()));
+/// The snapshot thread. It reads and writes snapshot files, so that neither the event loop nor the
+/// journal has to wait for them. Once `is_closing` is set, it begins no further job.
+pub(super) fn run_snapshot_jobs(
+    mut worker: SnapshotWorker<StdDisk>,
+    queue: &Receiver<SnapshotJob>,
+    is_closing: &AtomicBool,
+    reports: &UnboundedSender<Report>,
+) {
+    // Sending fails only if the event loop has ended.
+    let send = |report| drop(reports.send(report));
+    for job in queue.iter().take_while(|_| !is_closing.load(Ordering::Relaxed)) {
+        if let Err(error) = worker.run_job(job, &mut |report| send(Ok(Input::Snapshot(report)))) {
+            return send(Err(error));
+        }
     }
 }

@@ -6,15 +6,18 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{Builder, JoinHandle};
 
 use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::disk::{DiskThread, Report};
-use super::snapshots::SnapshotThread;
+use super::disk::{DiskThread, Report, run_snapshot_jobs};
 use crate::group::SnapshotJob;
 use crate::raft::ClusterId;
-use crate::storage::{self, JournalJob};
+use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{self, Identity, StdDisk, Wal, WalError};
 
 /// A data directory whose node hasn't joined a cluster yet.
@@ -37,8 +40,13 @@ impl Unjoined {
 
 /// The disk thread and the snapshot thread, or what is needed to start them.
 pub struct Journal {
-    disk: RefCell<DiskThread>,
-    snapshots: RefCell<Option<SnapshotThread>>,
+    /// The queues to the threads, until they are closed. Sending fails only if a thread has ended,
+    /// and then it has reported the reason.
+    queues: RefCell<Option<(Sender<JournalJob>, Sender<SnapshotJob>)>>,
+    /// The other ends of the queues, until the threads start.
+    unstarted: RefCell<Option<(DiskThread, Receiver<SnapshotJob>)>>,
+    threads: RefCell<Vec<JoinHandle<()>>>,
+    is_closing: Arc<AtomicBool>,
     reports: UnboundedSender<Report>,
     unjoined: RefCell<Option<Unjoined>>,
 }
@@ -51,9 +59,13 @@ impl Journal {
         reports: UnboundedSender<Report>,
         sync_duration: Histogram,
     ) -> Self {
+        let ((jobs, queue), (snapshot_jobs, snapshot_queue)) = (channel(), channel());
+        let disk = DiskThread { queue, reports: reports.clone(), sync_duration };
         Self {
-            disk: RefCell::new(DiskThread::new(reports.clone(), sync_duration)),
-            snapshots: RefCell::new(None),
+            queues: RefCell::new(Some((jobs, snapshot_jobs))),
+            unstarted: RefCell::new(Some((disk, snapshot_queue))),
+            threads: RefCell::default(),
+            is_closing: Arc::default(),
             reports,
             unjoined: RefCell::new(unjoined),
         }
@@ -61,10 +73,15 @@ impl Journal {
 
     /// Starts the threads. This may happen only once.
     pub fn start(&self, wal: Wal<StdDisk>) -> io::Result<()> {
-        let (disk, cluster) = (wal.disk().clone(), wal.cluster());
-        let snapshots = SnapshotThread::start(disk, cluster, self.reports.clone())?;
-        self.snapshots.replace(Some(snapshots));
-        self.disk.borrow_mut().start(wal)
+        let (disk, queue) = self.unstarted.take().expect("the journal is started once");
+        let worker = SnapshotWorker::new(wal.disk().clone(), wal.cluster());
+        let (is_closing, reports) = (Arc::clone(&self.is_closing), self.reports.clone());
+        let snapshots = move || run_snapshot_jobs(worker, &queue, &is_closing, &reports);
+        self.threads.replace(vec![
+            Builder::new().name("snapshots".into()).spawn(snapshots)?,
+            Builder::new().name("disk".into()).spawn(|| disk.run(JournalWorker::new(wal)))?,
+        ]);
+        Ok(())
     }
 
     /// Binds this node to `cluster` for good and starts the threads. Returns false if the node has
@@ -84,22 +101,93 @@ impl Journal {
 
     /// Queues a job for the journal. Without a cluster, it waits until there is one.
     pub fn submit(&self, job: JournalJob) {
-        self.disk.borrow().submit(job);
+        if let Some((jobs, _)) = &*self.queues.borrow() {
+            let _ = jobs.send(job);
+        }
     }
 
     /// Queues a job for snapshot files. Without a cluster, there are none.
     pub fn submit_snapshot(&self, job: SnapshotJob) {
-        if let Some(thread) = &*self.snapshots.borrow() {
-            thread.submit(job);
+        if let Some((_, jobs)) = &*self.queues.borrow() {
+            let _ = jobs.send(job);
         }
     }
 
-    /// Ends the threads. The disk thread finishes its queued jobs first, the snapshot thread only
-    /// its current one.
+    /// Ends the threads. The disk thread finishes its queued jobs and syncs its mark. The snapshot
+    /// thread finishes only its current job: the next start removes an unfinished file.
     pub fn close(&self) {
-        if let Some(thread) = self.snapshots.take() {
-            thread.close();
+        self.is_closing.store(true, Ordering::Relaxed);
+        self.queues.take();
+        for thread in self.threads.take() {
+            let name = thread.thread().name().unwrap_or_default().to_owned();
+            if thread.join().is_err() {
+                log::error!("the {name} thread has panicked; the node stops");
+            }
         }
-        self.disk.borrow_mut().close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+    use super::*;
+    use crate::frontend::Metrics;
+    use crate::fsm::{Fsm, Limits};
+    use crate::group::Input;
+    use crate::raft::{
+        DiskWrite, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotMeta,
+        Term, WriteSeq,
+    };
+    use crate::wal::{Disk, snapshot_file};
+
+    fn start() -> (tempfile::TempDir, StdDisk, Journal, UnboundedReceiver<Report>) {
+        let temp = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open(temp.path()).unwrap();
+        let sizes = wal::Config::new(NodeId(1), ClusterId(1));
+        let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
+        let (reports, heard) = unbounded_channel();
+        let journal = Journal::new(None, reports, Metrics::default().sync);
+        journal.start(Wal::open(disk.clone(), config).unwrap().0).unwrap();
+        (temp, disk, journal, heard)
+    }
+
+    #[test]
+    fn a_thread_that_panics_is_reported() {
+        let (_temp, _, journal, mut heard) = start();
+        // An entry with a gap before it makes the journal panic.
+        let entries = vec![Entry { id: EntryId::new(1, 5), payload: Payload::Noop }];
+        let hard_state = HardState { term: Term(1), ..HardState::default() };
+        journal.submit(JournalJob::Write(DiskWrite {
+            seq: WriteSeq(1),
+            hard_state,
+            base: None,
+            entries,
+        }));
+        journal.close();
+        let mut said = std::iter::from_fn(|| heard.try_recv().ok());
+        assert!(said.any(|report| report.is_err()));
+    }
+
+    #[test]
+    fn closing_does_not_wait_for_the_rest_of_a_snapshot() {
+        let (_temp, _, journal, _) = start();
+        journal.close();
+        assert!(journal.is_closing.load(Ordering::Relaxed));
+        let (_temp, disk, journal, mut heard) = start();
+        let mut fsm = Fsm::new(Limits::default());
+        let head = Box::new(fsm.begin_snapshot());
+        let last = EntryId::new(1, 7);
+        let meta = SnapshotMeta { last, membership: Membership::default() };
+        journal.submit_snapshot(SnapshotJob::Begin { meta, head });
+        journal.submit_snapshot(SnapshotJob::Read { to: NodeId(2), last, offset: 0 });
+        // The thread has begun the snapshot and waits for the next job.
+        while !matches!(heard.blocking_recv().unwrap().unwrap(), Input::Snapshot(_)) {}
+        journal.is_closing.store(true, Ordering::Relaxed);
+        journal.submit_snapshot(SnapshotJob::Finish(Index(7)));
+        journal.close();
+        let names: Vec<_> =
+            disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).collect();
+        assert_eq!(names, [format!("{}-own.tmp", snapshot_file::name(last))]);
     }
 }

@@ -8,8 +8,8 @@
 //! One thread runs the event loop. It owns the replica *and* the [`frontend`](crate::frontend),
 //! which serves the clients, so a request needs no lock and no switch between threads. The links
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
-//! it: one writes and fsyncs the journal ([`disk`]), one reads and writes snapshot files
-//! ([`snapshots`]), and one frees the disk space of deleted files ([`discard`]).
+//! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
+//! [`disk`]), and one frees the disk space of deleted files ([`discard`]).
 //!
 //! # The event loop
 //!
@@ -55,8 +55,8 @@
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | [`incoming`] | receives what other nodes send |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
-//! | [`journal`], [`disk`] | hand the journal to its thread, as soon as the node has a cluster |
-//! | [`snapshots`], [`discard`] | run the threads for snapshot files and for deleted files |
+//! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
+//! | [`discard`] | runs the thread for deleted files |
 //! | [`turn_timer`] | warns about long turns |
 //! | [`memory`] | returns unused memory to the system |
 //! | [`os`] | contains every call that differs between systems |
@@ -76,7 +76,6 @@ pub mod listen;
 pub mod memory;
 pub mod os;
 pub mod peers;
-pub mod snapshots;
 pub mod start;
 pub mod turn_timer;
 
