@@ -27,8 +27,6 @@ use crate::request::{ErrorKind, RoleName, Status};
 
 type Counters<K> = HashMap<K, u64, FixedState>;
 
-type Labels = Vec<(&'static str, String)>;
-
 /// Counts and durations since the start of the process.
 pub struct Metrics {
     /// The time at which counting began.
@@ -136,17 +134,16 @@ impl Metrics {
     }
 
     fn register_requests(&self, registry: &mut Registry) {
-        let requests = Family::<Labels, Counter>::default();
+        let requests = Family::<_, Counter>::default();
         let counts = self.requests.clone().into_iter().chain([self.streak]);
         for ((protocol, command), count) in counts.filter(|&(_, count)| count > 0) {
-            let labels =
-                vec![("protocol", protocol.name().to_owned()), ("command", command.to_owned())];
+            let labels = [("protocol", protocol.name()), ("command", command)];
             requests.get_or_create(&labels).inc_by(count);
         }
         registry.register("requests", "Requests received", requests);
-        let refused = Family::<Labels, Counter>::default();
+        let refused = Family::<_, Counter>::default();
         for (&kind, &count) in &self.refused {
-            refused.get_or_create(&vec![("reason", kind.name().to_owned())]).inc_by(count);
+            refused.get_or_create(&[("reason", kind.name())]).inc_by(count);
         }
         registry.register(
             "refused",
@@ -182,7 +179,7 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
 }
 
 fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo) {
-    let info: Labels = vec![
+    let info = vec![
         ("name", status.name.clone()),
         ("version", VERSION.to_owned()),
         ("cluster", format!("{:032x}", status.cluster)),
@@ -249,7 +246,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
 
 /// Registers how many entries each follower is behind, which only the leader knows.
 fn register_peers(registry: &mut Registry, status: &Status) {
-    let lag = Family::<Labels, Gauge>::default();
+    let lag = Family::<_, Gauge>::default();
     for member in &status.members {
         if let Some(durable) = member.durable {
             let behind = status.last.saturating_sub(durable);

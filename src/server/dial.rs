@@ -66,24 +66,16 @@ async fn shake_hands(
         let mut stream = TcpStream::connect(address).await?;
         configure_socket(&stream, patience)?;
         stream.write_all(&hello.encode()).await?;
-        read_welcome(&mut stream).await.map(|welcome| (stream, welcome))
+        let mut input = BytesMut::new();
+        while stream.read_buf(&mut input).await? > 0 {
+            if let Some(welcome) = Welcome::decode(&mut input).map_err(io::Error::other)? {
+                return Ok((stream, welcome));
+            }
+        }
+        Err(io::Error::other("it closed the connection without a word"))
     };
     let too_late = |_| io::Error::other(format!("no answer in {} ms", patience.as_millis()));
     timeout(patience, exchange).await.map_err(too_late)?
-}
-
-async fn read_welcome(stream: &mut TcpStream) -> io::Result<Welcome> {
-    let mut input = BytesMut::new();
-    loop {
-        let welcome = Welcome::decode(&mut input)
-            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-        if let Some(welcome) = welcome {
-            return Ok(welcome);
-        }
-        if stream.read_buf(&mut input).await? == 0 {
-            return Err(io::Error::other("it closed the connection without a word"));
-        }
-    }
 }
 
 /// Makes sure that small frames are sent at once, and that the connection breaks if the other

@@ -30,12 +30,9 @@ pub struct Unjoined {
     pub segment_bytes: u64,
 }
 
-impl Unjoined {
-    fn adopt(mut self, cluster: ClusterId) -> Result<Wal<StdDisk>, WalError> {
-        let segment_bytes = self.segment_bytes;
-        let config = wal::Config { segment_bytes, ..wal::Config::new(self.identity.node, cluster) };
-        storage::adopt(&self.disk, &mut self.identity, cluster, config)
-    }
+/// The settings for the journal of a node in `cluster`.
+pub fn wal_config(identity: &Identity, cluster: ClusterId, segment_bytes: u64) -> wal::Config {
+    wal::Config { segment_bytes, ..wal::Config::new(identity.node, cluster) }
 }
 
 /// The disk thread and the snapshot thread, or what is needed to start them.
@@ -88,12 +85,14 @@ impl Journal {
     /// a cluster already, or if this fails. After a failure, the threads' reports say why, and the
     /// process ends.
     pub fn adopt(&self, cluster: ClusterId) -> bool {
-        let Some(unjoined) = self.unjoined.borrow_mut().take() else { return false };
+        let Some(mut unjoined) = self.unjoined.take() else { return false };
+        let config = wal_config(&unjoined.identity, cluster, unjoined.segment_bytes);
+        let wal = storage::adopt(&unjoined.disk, &mut unjoined.identity, cluster, config);
         let start = |wal| {
             let (what, file) = ("start a thread", "journal".to_owned());
             self.start(wal).map_err(|source| WalError::Io { what, file, source })
         };
-        let Err(error) = unjoined.adopt(cluster).and_then(start) else { return true };
+        let Err(error) = wal.and_then(start) else { return true };
         // Sending fails only if the event loop has ended.
         let _ = self.reports.send(Err(error));
         false

@@ -57,21 +57,12 @@ struct State {
     written: usize,
     /// When the socket last accepted bytes, or when the oldest waiting ones were queued.
     stalled_since: Instant,
-    overflow: Overflow,
+    /// Number of frames that were dropped since the queue was last empty.
+    dropped: u64,
     /// Whether the link accepts no more frames and ends when all waiting ones are written.
     closing: bool,
     /// Why the connection has to end now.
     broken: Option<String>,
-}
-
-/// Whether frames were dropped because the queue is full.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Overflow {
-    No,
-    /// A frame was dropped, and the replica knows.
-    Reported,
-    /// Further frames were dropped since the replica was told.
-    DroppedMore,
 }
 
 impl State {
@@ -82,7 +73,7 @@ impl State {
             output: Vec::new(),
             written: 0,
             stalled_since: Instant::now(),
-            overflow: Overflow::No,
+            dropped: 0,
             closing,
             broken: None,
         }
@@ -126,16 +117,12 @@ impl Link {
         match without_reply(message) {
             // A client waits for this reply, so it is queued even if the queue is full.
             Some(shorter) => drop(encode_frame(&self.endpoints, &shorter, &mut state.output)),
-            None => self.dropped(&mut state),
-        }
-    }
-
-    fn dropped(&self, state: &mut State) {
-        if state.overflow == Overflow::No {
-            state.overflow = Overflow::Reported;
-            self.peers.inbox.submit(Input::LinkLost(self.to));
-        } else {
-            state.overflow = Overflow::DroppedMore;
+            None => {
+                state.dropped += 1;
+                if state.dropped == 1 {
+                    self.peers.inbox.submit(Input::LinkLost(self.to));
+                }
+            }
         }
     }
 
@@ -167,19 +154,15 @@ impl Link {
             state.output.clear();
             state.output.shrink_to(KEPT_BUFFER_BYTES);
             state.written = 0;
-            self.note_flushed(state);
+            self.idle.notify_one();
+            // The replica knows only of the first dropped frame.
+            if std::mem::take(&mut state.dropped) > 1 {
+                self.peers.inbox.submit(Input::LinkLost(self.to));
+            }
         } else if state.written >= state.output.len() / 2 {
             state.output.drain(..state.written);
             state.written = 0;
         }
-    }
-
-    fn note_flushed(&self, state: &mut State) {
-        self.idle.notify_one();
-        if state.overflow == Overflow::DroppedMore {
-            self.peers.inbox.submit(Input::LinkLost(self.to));
-        }
-        state.overflow = Overflow::No;
     }
 
     /// Reconnects if the node now has another address.

@@ -137,7 +137,6 @@ pub fn limit_unacknowledged(_: &SockRef<'_>, _: Duration) -> io::Result<()> {
 }
 
 /// Waits until the process is asked to stop, by SIGTERM or Ctrl-C.
-#[cfg(unix)]
 pub async fn stop_signal() -> io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate())?;
@@ -145,12 +144,6 @@ pub async fn stop_signal() -> io::Result<()> {
         interrupt = tokio::signal::ctrl_c() => interrupt,
         _ = terminate.recv() => Ok(()),
     }
-}
-
-/// Waits for Ctrl-C.
-#[cfg(not(unix))]
-pub async fn stop_signal() -> io::Result<()> {
-    tokio::signal::ctrl_c().await
 }
 
 /// Whether no other process and no other part of this one has a file open. False if the system

@@ -269,21 +269,16 @@ impl Peers {
     async fn probe_address(&self, address: &str) -> Result<Peer, String> {
         let hello = self.hello(LinkClass::Urgent, None);
         let (_, peer) = dial(address, &hello, self.limits.probe_timeout).await?;
-        self.note_probed(&peer, address);
+        // If the probe has found a member, its links use this address from now on.
+        if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer, peer.node) {
+            self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
+            self.update_links();
+        }
         let client_address = address::with_host_of(&peer.client_address, address);
         Ok(Peer { client_address, ..peer })
     }
 
-    /// If a probe has found a member, uses the address from now on.
-    fn note_probed(&self, peer: &Peer, address: &str) {
-        let is_member = self.peer_addresses.borrow().contains_key(&peer.node);
-        if is_member && self.is_peer(peer, peer.node) {
-            self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
-            self.update_links();
-        }
-    }
-
-    /// Notes that a node of another cluster has connected. That doesn't happen by chance: this
+    /// Notes if a node of another cluster has connected. That doesn't happen by chance: this
     /// node's address is in the log there, or an operator told that cluster to add it.
     pub fn note_claim(&self, hello: &Hello) {
         if let (Some(cluster), Some(ours)) = (hello.sender.cluster, self.own.borrow().cluster)
@@ -334,18 +329,14 @@ impl Peers {
         let from = hello.sender.node;
         let program = hello.sender.program.clone();
         // The replica knows one program per node, so connections that have named another one end.
-        if self.announced.borrow().get(&from).is_some_and(|known| known.program != program) {
-            let incoming = self.incoming.borrow();
-            incoming
-                .iter()
-                .filter(|((node, _), _)| *node == from)
-                .for_each(|(_, it)| it.notify_one());
-        }
-        let link = (from, hello.class);
-        if let Some(old) = self.incoming.borrow_mut().insert(link, Rc::clone(&close_requested)) {
-            old.notify_one();
-        }
         let mut announced = self.announced.borrow_mut();
+        let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
+        for (&(node, class), old) in self.incoming.borrow().iter() {
+            if node == from && (has_changed || class == hello.class) {
+                old.notify_one();
+            }
+        }
+        self.incoming.borrow_mut().insert((from, hello.class), Rc::clone(&close_requested));
         if announced.len() < MAX_ANNOUNCED || announced.contains_key(&from) {
             let address = address::with_host(&hello.peer_address, source);
             announced

@@ -5,16 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::config::ServerConfig;
-use super::journal::Unjoined;
+use super::journal::{Unjoined, wal_config};
 use super::{StartError, os};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
-use crate::group::SnapshotInfo;
 use crate::group::{self, Group, Peer};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
 use crate::storage;
-use crate::wal::{self, Disk, Identity, StdDisk, Wal, WalError};
+use crate::wal::{Disk, Identity, StdDisk, Wal, WalError};
 
 /// The parts that a node starts with.
 pub struct Started {
@@ -53,19 +52,31 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         program: Program::current(),
     };
     let (mut journal, mut unjoined) = (None, None);
-    let group = match identity.cluster {
+    let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
             let opened = recover(config, &disk, identity, cluster)?;
             journal = Some(opened.wal);
-            build(config, &own, opened.recovered, opened.fsm, opened.newest_snapshot)
+            (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
         None => {
             log::info!("{}: asking to join the cluster of {}", config.name, config.join.join(", "));
             let segment_bytes = config.segment_bytes;
             unjoined = Some(Unjoined { disk, identity, segment_bytes });
-            build(config, &own, Recovered::default(), Fsm::new(Limits::default()), None)
+            (Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
+    let seed = os::random_u128() as u64;
+    let raft_config =
+        raft::Config { read_mode: config.read_mode, ..raft::Config::new(own.node, seed) };
+    let raft = Raft::new(raft_config, recovered, os::now().time);
+    let group_config = group::Config {
+        cluster: own.cluster,
+        request_timeout: config.request_timeout,
+        snapshot_log_bytes: config.snapshot_log_bytes,
+        memory: config.memory,
+        ..group::Config::new(config.name.clone(), config.memory.bytes)
+    };
+    let group = Group::new(group_config, raft, fsm, newest_snapshot);
     if !config.join.is_empty() && is_only_member(&group) {
         log::warn!(
             "{}: this node is the only member of its cluster, so --join has no effect; to join \
@@ -84,17 +95,14 @@ fn recover(
     mut identity: Identity,
     cluster: ClusterId,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
-    let wal_config = wal::Config {
-        segment_bytes: config.segment_bytes,
-        ..wal::Config::new(identity.node, cluster)
-    };
+    let journal = wal_config(&identity, cluster, config.segment_bytes);
     let member = || Member {
         name: config.name.clone(),
         peer_address: address::with_own_host(&config.peer_advertise),
         client_address: address::with_own_host(&config.advertise),
         voter: true,
     };
-    storage::open(disk, &mut identity, wal_config, || storage::Founding {
+    storage::open(disk, &mut identity, journal, || storage::Founding {
         member: member(),
         format: Format::NEWEST,
         secret: Secret(os::random_u128()),
@@ -265,27 +273,6 @@ fn move_aside(dir: &Path) -> io::Result<PathBuf> {
 fn first_free(numbered: impl Fn(u32) -> PathBuf) -> io::Result<PathBuf> {
     let free = (1..).map(numbered).find(|path| !path.exists());
     free.ok_or_else(|| io::Error::other("all names for the old directory are taken"))
-}
-
-fn build(
-    config: &ServerConfig,
-    own: &Peer,
-    recovered: Recovered,
-    fsm: Fsm,
-    newest_snapshot: Option<SnapshotInfo>,
-) -> Group {
-    let seed = os::random_u128() as u64;
-    let raft_config =
-        raft::Config { read_mode: config.read_mode, ..raft::Config::new(own.node, seed) };
-    let raft = Raft::new(raft_config, recovered, os::now().time);
-    let group_config = group::Config {
-        cluster: own.cluster,
-        request_timeout: config.request_timeout,
-        snapshot_log_bytes: config.snapshot_log_bytes,
-        memory: config.memory,
-        ..group::Config::new(config.name.clone(), config.memory.bytes)
-    };
-    Group::new(group_config, raft, fsm, newest_snapshot)
 }
 
 #[cfg(test)]
