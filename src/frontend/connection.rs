@@ -39,7 +39,8 @@ pub const HANG_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connection of one client.
 pub struct Connection {
-    socket: Box<dyn Socket>,
+    /// The socket of the client.
+    pub socket: Box<dyn Socket>,
     ready: Readiness,
     /// The requests and replies.
     pub pipeline: Pipeline,

@@ -74,6 +74,9 @@ pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of clients that are accepted in one round.
 const ACCEPTS_PER_ROUND: usize = 128;
 
+/// Maximum number of sockets that are closed in one round.
+const CLOSES_PER_ROUND: usize = 128;
+
 /// Serving this many connections in one round uses up the budget. Each of them takes system calls,
 /// even if it has sent only one byte or has disconnected.
 const CONNECTIONS_PER_ROUND: usize = 1024;
@@ -177,7 +180,8 @@ impl<S: Sockets> Frontend<S> {
     /// Whether inputs or connections wait for a turn.
     pub fn needs_turn(&self) -> bool {
         let Common { inputs, woken, .. } = &self.common;
-        !inputs.is_empty() || !woken.is_empty() || !self.connections.deferred.is_empty()
+        let Connections { deferred, ended, .. } = &self.connections;
+        !inputs.is_empty() || !woken.is_empty() || !deferred.is_empty() || !ended.is_empty()
     }
 
     /// The time at which a round is needed even if nothing happens.
@@ -187,7 +191,7 @@ impl<S: Sockets> Frontend<S> {
 
     /// Number of open connections.
     pub fn connection_count(&self) -> usize {
-        self.connections.open.len()
+        self.connections.open.len() + self.connections.ended.len()
     }
 
     /// The counts and durations that `/metrics` shows.
@@ -239,6 +243,8 @@ struct Connections {
     open: ByConnection<Box<Connection>>,
     /// Connections that have work left, the first deferred one first.
     deferred: VecDeque<u64>,
+    /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
+    ended: VecDeque<Box<dyn Socket>>,
     timers: Timers,
 }
 
@@ -289,6 +295,7 @@ impl Connections {
                 self.deferred.push_back(id);
             }
         }
+        self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND));
         if std::mem::take(&mut cx.common.is_unpaused) {
             cx.common.woken.extend(&cx.common.blocked);
         }
@@ -313,7 +320,7 @@ impl Connections {
         cx.common.buffered_bytes -= connection.buffered_bytes;
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });
-        self.open.remove(&id);
+        self.ended.push_back(self.open.remove(&id)?.socket);
         None
     }
 }

@@ -2,7 +2,7 @@
 
 use super::fake::Server;
 use crate::frontend::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT};
-use crate::frontend::{ClientLimits, Output};
+use crate::frontend::{CLOSES_PER_ROUND, ClientLimits, Output};
 
 /// A PING of the binary protocol, which is the shortest request.
 const PING: [u8; 5] = [0x10, 0, 0, 0, 0];
@@ -146,4 +146,18 @@ fn a_killed_client_is_unlisted_at_once_and_its_further_requests_are_ignored() {
     assert!(list.contains("id=1 ") && list.contains("resp=2") && !list.contains("id=2 "), "{list}");
     assert!(killed.is_closed());
     assert_eq!(server.host.data.keys(), 0);
+}
+
+/// Closing thousands of sockets in one round can take as long as an election timeout.
+#[test]
+fn many_killed_clients_are_closed_in_several_rounds() {
+    let mut server = Server::start();
+    let operator = server.connect_resp();
+    let clients: Vec<_> = (0..4 * CLOSES_PER_ROUND).map(|_| server.connect("")).collect();
+    operator.write("CLIENT KILL TYPE normal\r\n");
+    server.poll();
+    server.turn();
+    assert_eq!(clients.iter().filter(|client| client.is_closed()).count(), CLOSES_PER_ROUND);
+    operator.hang_up();
+    server.assert_all_closed();
 }
