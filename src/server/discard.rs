@@ -26,11 +26,7 @@ const MAX_QUEUED: usize = 16;
 pub fn discard(file: File) {
     static QUEUE: LazyLock<SyncSender<File>> = LazyLock::new(|| {
         let (queue, files) = sync_channel(MAX_QUEUED);
-        let free_all = move || {
-            for file in files {
-                free(&file);
-            }
-        };
+        let free_all = move || files.iter().for_each(|file| _ = free(&file));
         if let Err(error) = thread::Builder::new().name("discard".to_owned()).spawn(free_all) {
             log::warn!(
                 "cannot start a thread ({error}), so deleted files are freed at once, which may delay writes"

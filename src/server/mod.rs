@@ -428,15 +428,18 @@ impl EventLoop {
         if let Some(claim) = self.peers.claim.take() {
             self.handle_claim(claim)?;
         }
-        let (begun, applied) = (Instant::now(), self.applied());
-        let mut inbox = self.inbox.open();
-        let arrived = self.frontend.take_inputs().chain(inbox.drain(..));
-        let mut effects = self.router.borrow_mut().turn(arrived, os::now);
-        drop(inbox);
-        if self.applied() > applied {
+        let mut router = self.router.borrow_mut();
+        let (begun, applied) = (Instant::now(), router.group().fsm().applied());
+        let requests = self.frontend.take_inputs();
+        let mut effects = router.turn(requests.chain(self.inbox.open().drain(..)), os::now);
+        if router.group().fsm().applied() > applied {
             self.outputs.push(Output::ApplyTook(begun.elapsed()));
         }
         self.outputs.extend(effects.slowest_commit.map(Output::CommitTook));
+        let raft = router.group().raft();
+        // An uncommitted entry doesn't count, because it may be replaced.
+        self.peers.set_member(raft.applied_membership().contains(raft.id()));
+        drop(router);
         if let Some(write) = effects.write.take() {
             self.journal.submit(JournalJob::Write(write));
         }
@@ -457,17 +460,13 @@ impl EventLoop {
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
-        self.check_membership(effects.removed);
+        self.stop_if_removed(effects.removed);
         let mut router = self.router.borrow_mut();
         self.outputs.push(Output::MemoryLimit(router.group().memory_limit()));
         self.outputs.push(Output::Counts(router.counts()));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.frontend.deliver(self.outputs.drain(..), &mut *router);
         Ok(effects)
-    }
-
-    fn applied(&self) -> u64 {
-        self.router.borrow().group().fsm().applied()
     }
 
     /// Handles the claim of a node in another cluster that this node is a member there. The node
@@ -485,12 +484,7 @@ impl EventLoop {
         Ok(())
     }
 
-    fn check_membership(&mut self, removed: bool) {
-        let router = self.router.borrow();
-        let raft = router.group().raft();
-        // An uncommitted entry doesn't count, because it may be replaced.
-        self.peers.set_member(raft.applied_membership().contains(raft.id()));
-        drop(router);
+    fn stop_if_removed(&mut self, removed: bool) {
         if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \

@@ -161,9 +161,7 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
 /// would remove that member when the node joins under its name.
 fn check_may_be_used(config: &ServerConfig, names: &[String]) -> Result<(), StartError> {
     match unexpected_file(names) {
-        Some(unexpected_file) => {
-            Err(StartError::Occupied(config.data_dir.clone(), unexpected_file.clone()))
-        }
+        Some(name) => Err(StartError::Occupied(config.data_dir.clone(), name.clone())),
         None if config.join.is_empty() && !config.bootstrap => {
             Err(StartError::Empty(config.data_dir.clone()))
         }
