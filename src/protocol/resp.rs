@@ -248,15 +248,10 @@ impl Codec for RespCodec {
         input: &mut BytesMut,
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
-        Ok(match self.parser.next(input, &self.limits)? {
-            None => None,
-            Some(words) if words.count() == 0 => Some(Decoded::NoReply),
-            Some(words) => {
-                let decoded = self.handle(&words, node);
-                self.parser.reuse(words);
-                Some(decoded)
-            }
-        })
+        let Some(words) = self.parser.next(input, &self.limits)? else { return Ok(None) };
+        let decoded = if words.count() == 0 { Decoded::NoReply } else { self.handle(&words, node) };
+        self.parser.reuse(words);
+        Ok(Some(decoded))
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {

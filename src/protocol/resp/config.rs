@@ -98,10 +98,7 @@ fn config_get(call: &mut Call<'_>) -> PlanResult {
         .collect();
     call.reply(|out| {
         out.map(found.len());
-        for (name, value) in &found {
-            out.bulk(name);
-            out.bulk(value.as_bytes());
-        }
+        out.bulks(found.iter().flat_map(|(name, value)| [*name, value.as_bytes()]));
     })
 }
 
@@ -115,18 +112,24 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
     let (mut memory, mut latency) = (old_memory, call.node.slow_log().settings);
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
-        let value = call.text(i + 1);
-        let is_same = |j| call.get(j).eq_ignore_ascii_case(call.get(i));
-        if (2..i).step_by(2).any(is_same) {
-            return Err(set_failed(&call.text(i).to_lowercase(), "duplicate parameter"));
+        let (word, value) = (call.text(i), call.text(i + 1));
+        let failed = |why: &str| set_failed(&word.to_lowercase(), why);
+        if (2..i).step_by(2).any(|j| call.get(j).eq_ignore_ascii_case(call.get(i))) {
+            return Err(failed("duplicate parameter"));
         }
-        if let Some((name, _)) = IGNORED_SETTINGS.iter().find(|(name, _)| call.is(i, name)) {
+        let Some((name, old)) = settings.iter().find(|(name, _)| call.is(i, name)) else {
+            let what = "Unknown option or number of arguments for CONFIG SET";
+            return Err(format!("ERR {what} - '{word}'").into());
+        };
+        if IGNORED_SETTINGS.iter().any(|(ignored, _)| ignored == name) {
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
             ignored.push((*name, value.into_owned()));
-        } else if !change(call, i, &mut memory, &mut latency)? {
-            check_unchanged(call, i, &settings)?;
+        } else if !change(name, &value, &mut memory, &mut latency).map_err(|why| failed(&why))?
+            && !call.is(i + 1, old)
+        {
+            return Err(set_failed(&word, "can't set immutable config: use the flags of cached"));
         }
     }
     for (name, value) in ignored {
@@ -145,71 +148,41 @@ const MAX_SETTING_BYTES: usize = 256;
 /// The maximum number of slow requests that are kept. Each takes a few kilobytes at most.
 const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
-/// Changes the setting that word `i` names, in `memory` or `latency`. Returns false if it can't be
-/// changed.
+/// Changes a setting in `memory` or `latency`. Returns false if it can't be changed.
 fn change(
-    call: &Call<'_>,
-    i: usize,
+    name: &str,
+    value: &str,
     memory: &mut MemoryLimit,
     latency: &mut LatencySettings,
-) -> Result<bool, CommandError> {
-    match &call.get(i).to_ascii_lowercase()[..] {
-        b"maxmemory" => {
-            memory.bytes = units::bytes(&call.text(i + 1))
-                .map_err(|_| set_failed("maxmemory", "argument must be a memory value"))?;
+) -> Result<bool, String> {
+    let number = |least, most| match parse_i64(value.as_bytes()) {
+        Some(number) if (least..=most).contains(&number) => Ok(number),
+        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+        None => Err("argument couldn't be parsed into an integer".to_owned()),
+    };
+    match name {
+        "maxmemory" => {
+            memory.bytes = units::bytes(value).map_err(|_| "argument must be a memory value")?;
             if memory.bytes < SMALLEST_MEMORY_BYTES {
-                let least = format!("argument must be at least {SMALLEST_MEMORY_BYTES}");
-                return Err(set_failed("maxmemory", &least));
+                return Err(format!("argument must be at least {SMALLEST_MEMORY_BYTES}"));
             }
         }
-        b"maxmemory-policy" => {
+        "maxmemory-policy" => {
             let names = || EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
             let wrong = || format!("argument(s) must be one of the following: {}", names());
-            let found = EvictionPolicy::find(&call.text(i + 1));
-            memory.eviction = found.ok_or_else(|| set_failed("maxmemory-policy", &wrong()))?;
+            memory.eviction = EvictionPolicy::find(value).ok_or_else(wrong)?;
         }
-        b"slowlog-log-slower-than" => {
-            let us = number(call, i, -1, i64::MAX)?;
+        "slowlog-log-slower-than" => {
+            let us = number(-1, i64::MAX)?;
             latency.slowlog_threshold = u64::try_from(us).ok().map(Duration::from_micros);
         }
-        b"slowlog-max-len" => {
-            latency.slowlog_length = number(call, i, 0, MAX_SLOWLOG_LENGTH)? as usize;
-        }
-        b"latency-monitor-threshold" => {
-            let ms = number(call, i, 0, i64::MAX)?.unsigned_abs();
-            latency.latency_threshold = Duration::from_millis(ms);
+        "slowlog-max-len" => latency.slowlog_length = number(0, MAX_SLOWLOG_LENGTH)? as usize,
+        "latency-monitor-threshold" => {
+            latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
         }
         _ => return Ok(false),
     }
     Ok(true)
-}
-
-/// Parses the value of the setting that word `i` names, a number from `least` to `most`.
-fn number(call: &Call<'_>, i: usize, least: i64, most: i64) -> Result<i64, CommandError> {
-    let name = call.text(i).to_lowercase();
-    let number = parse_i64(call.get(i + 1))
-        .ok_or_else(|| set_failed(&name, "argument couldn't be parsed into an integer"))?;
-    if (least..=most).contains(&number) {
-        return Ok(number);
-    }
-    Err(set_failed(&name, &format!("argument must be between {least} and {most} inclusive")))
-}
-
-/// Accepts a setting that can't be changed only if its value stays the same.
-fn check_unchanged(
-    call: &Call<'_>,
-    i: usize,
-    settings: &[(&'static str, String)],
-) -> Result<(), CommandError> {
-    let name = call.text(i);
-    match settings.iter().find(|(known, _)| call.is(i, known)) {
-        Some((_, known)) if call.is(i + 1, known) => Ok(()),
-        Some(_) => Err(set_failed(&name, "can't set immutable config: use the flags of cached")),
-        None => {
-            let what = "Unknown option or number of arguments for CONFIG SET";
-            Err(format!("ERR {what} - '{name}'").into())
-        }
-    }
 }
 
 fn set_failed(name: &str, why: &str) -> CommandError {

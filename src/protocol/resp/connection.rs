@@ -92,7 +92,10 @@ commands! {
     };
     /// Resets the connection.
     "reset" 1 IMMEDIATE [Fast Connection] => |call| {
-        call.session.reset();
+        call.session.discard();
+        call.session.resp3 = false;
+        call.session.settings = Default::default();
+        call.session.reply_mode = ReplyMode::On;
         Ok(Plan::Reply(Bytes::from_static(b"+RESET\r\n")))
     };
     /// Selects a database.
@@ -161,7 +164,7 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
             None => return Err("ERR Protocol version is not an integer or out of range".into()),
         };
     }
-    let (mut i, mut name) = (2, None);
+    let (mut i, mut name) = (2, call.session.settings.name.clone());
     while i < call.count() {
         let more = call.count() - i - 1;
         if call.is(i, "AUTH") && more >= 2 {
@@ -169,16 +172,14 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
             i += 3;
         } else if call.is(i, "SETNAME") && more >= 1 {
             check_name(call.get(i + 1), "Client names")?;
-            name = Some(Bytes::copy_from_slice(call.get(i + 1)));
+            name = Bytes::copy_from_slice(call.get(i + 1));
             i += 2;
         } else {
             return Err(format!("ERR Syntax error in HELLO option '{}'", call.text(i)).into());
         }
     }
     call.session.resp3 = resp3;
-    if let Some(name) = name {
-        call.session.settings.name = name;
-    }
+    call.session.settings.name = name;
     call.reply(|out| {
         out.map(7);
         out.bulks(["server", "redis", "version", REDIS_VERSION, "proto"]);
@@ -230,16 +231,12 @@ fn watch(call: &mut Call<'_>) -> PlanResult {
         }
     }
     let reads = keys.iter().cloned().map(Command::Get).collect();
-    Ok(Plan::Request((
-        batch_request(reads, call.session.settings.consistency),
-        Continuation::Watch(keys),
-    )))
+    let request = batch_request(reads, call.session.settings.consistency);
+    Ok(Plan::Request((request, Continuation::Watch(keys))))
 }
 
 fn exec(call: &mut Call<'_>) -> PlanResult {
-    let Some(transaction) = call.session.transaction.take() else {
-        return Err("ERR EXEC without MULTI".into());
-    };
+    let transaction = call.session.transaction.take().ok_or("ERR EXEC without MULTI")?;
     let guards = std::mem::take(&mut call.session.watched);
     let after = std::mem::replace(&mut call.session.settings, transaction.previous_settings);
     let settings = (after != call.session.settings).then_some(after);

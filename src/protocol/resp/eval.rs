@@ -1,22 +1,19 @@
 //! EVAL, EVALSHA and SCRIPT, for the scripts that the node knows.
 
-use std::sync::Arc;
-
 use super::call::{Call, Plan, PlanResult, commands};
-use super::scripts::{LoadedTexts, Text, unknown_script};
+use super::scripts::{LoadedTexts, unknown_script};
 use crate::request::Command;
-use crate::request::syntax::CommandError;
 
 commands! {
     group "scripting"
     /// Executes a known script, given its text.
-    "eval" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => eval;
+    "eval" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => |call| eval(call, false);
     /// Executes a known script that only reads, given its text.
-    "eval_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => eval;
+    "eval_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => |call| eval(call, false);
     /// Executes a known script, given its digest.
-    "evalsha" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => evalsha;
+    "evalsha" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => |call| eval(call, true);
     /// Executes a known script that only reads, given its digest.
-    "evalsha_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => evalsha;
+    "evalsha_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => |call| eval(call, true);
     /// Says which digests are known.
     "script|exists" -3 ABOUT_SCRIPTS [Scripting] => |call| {
         call.check_word_limit()?;
@@ -44,34 +41,21 @@ commands! {
 
 pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// Parses the number of keys of an EVAL command.
-fn number_of_keys(call: &Call<'_>) -> Result<usize, CommandError> {
-    let count = call.integer(2)?;
-    let room = call.count() - 3;
-    match usize::try_from(count) {
-        Ok(count) if count <= room => Ok(count),
-        Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
-        Err(_) => Err("ERR Number of keys can't be negative".into()),
-    }
-}
-
-fn eval(call: &mut Call<'_>) -> PlanResult {
-    let keys = number_of_keys(call)?;
-    let text = call.session.scripts.load(call.words.get(1)).ok_or_else(unknown_script)?;
-    run(call, keys, text)
-}
-
-fn evalsha(call: &mut Call<'_>) -> PlanResult {
-    let digest = call.get(1);
-    if digest.len() != 40 {
+/// Executes the script whose text or digest is word 1.
+fn eval(call: &mut Call<'_>, by_digest: bool) -> PlanResult {
+    let script = call.words.get(1);
+    if by_digest && script.len() != 40 {
         return Err(NO_SCRIPT.into());
     }
-    let keys = number_of_keys(call)?;
-    let text = call.session.scripts.find(digest).ok_or(NO_SCRIPT)?;
-    run(call, keys, text)
-}
-
-fn run(call: &Call<'_>, keys: usize, text: Arc<Text>) -> PlanResult {
+    let keys = match usize::try_from(call.integer(2)?) {
+        Ok(count) if count <= call.count() - 3 => count,
+        Ok(_) => return Err("ERR Number of keys can't be greater than number of args".into()),
+        Err(_) => return Err("ERR Number of keys can't be negative".into()),
+    };
+    let text = match by_digest {
+        true => call.session.scripts.find(script).ok_or(NO_SCRIPT)?,
+        false => call.session.scripts.load(script).ok_or_else(unknown_script)?,
+    };
     let values = (3 + keys..call.count()).map(|i| call.bytes(i)).collect();
     let (commands, format) =
         text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;

@@ -15,11 +15,9 @@ pub(super) enum Format {
     Encoded(Bytes),
     /// `+OK`, or nil if the condition of a SET was not met.
     Ok,
-    /// The reply to SETNX: 1 if the value was stored, else 0.
-    Stored,
     /// `+OK` after this many commands, or the first error among them.
     AllOk(usize),
-    /// An integer.
+    /// An integer. For a conditional write, it is 1 if the write took place, else 0.
     Integer,
     /// The sum of this many integers.
     Sum(usize),
@@ -41,10 +39,6 @@ pub(super) enum Format {
     },
     /// The reply to COPY and MOVE: 1, or 0 if nothing was copied or moved.
     Copied,
-    /// Whether the tests of a `When` passed: 1 or 0.
-    ConditionHeld,
-    /// The answer to the only command of a `When`, or 0 if its tests failed.
-    NestedInteger,
     /// The reply to LCS.
     Lcs(Lcs),
     /// This function writes the reply.
@@ -96,34 +90,22 @@ impl Format {
                 (Answer::Item(Some(_)), write @ Answer::Failed(_)) => write,
                 (old, _) => old,
             },
-            Self::ConditionHeld => match next() {
+            Self::Integer => match next() {
                 Answer::Nested(Some(answers)) => {
-                    answers.iter().find(is_failure).unwrap_or(&Answer::Integer(1))
+                    answers.iter().find(is_failure).or(answers.first()).unwrap_or(&Answer::Done)
                 }
-                answer => answer,
-            },
-            Self::NestedInteger => match next() {
-                Answer::Nested(Some(answers)) => answers.first().unwrap_or(&Answer::Done),
                 answer => answer,
             },
             Self::Custom(write) => return write(answers, out),
             Self::Lcs(lcs) => return lcs.write(value(next()), value(next()), out),
             _ => next(),
         };
-        self.write_one(command, answer, out);
-    }
-
-    /// Writes the reply that a single answer determines.
-    fn write_one(&self, command: &str, answer: &Answer, out: &mut Writer<'_>) {
         match (self, answer) {
             (Self::Copied, Answer::Failed(Failure::NoSuchKey)) => out.integer(0),
             (_, Answer::Failed(failure)) => out.error(&failed(command, *failure).0),
             (Self::Ok, Answer::NotStored { .. }) => out.null(),
             (Self::Ok | Self::AllOk(_), _) => out.ok(),
-            (Self::Stored, _) => out.integer(matches!(answer, Answer::Stored { .. }).into()),
-            (Self::Integer | Self::Copied | Self::ConditionHeld | Self::NestedInteger, _) => {
-                out.integer(integer(answer));
-            }
+            (Self::Integer | Self::Copied, _) => out.integer(integer(answer)),
             (Self::Range(from, to), _) => out.bulk(part(value(answer), *from, *to)),
             (Self::Time { unit_ms }, _) => out.integer(time(answer, *unit_ms)),
             _ => write_item(answer, out),
@@ -139,9 +121,11 @@ pub(super) fn value(answer: &Answer) -> &[u8] {
     }
 }
 
+/// Returns the number in an answer. A SET counts as 1 if it has stored its value.
 pub(super) fn integer(answer: &Answer) -> i64 {
     match answer {
         Answer::Integer(number) => *number,
+        Answer::Stored { .. } => 1,
         _ => 0,
     }
 }

@@ -1,6 +1,7 @@
 //! Commands on keys, whatever their values are.
 
 use bytes::Bytes;
+use rand::RngExt;
 
 use super::call::{
     Call, Continuation, Plan, PlanResult, Step, batch_request, commands, execute, mismatch,
@@ -55,9 +56,9 @@ commands! {
     "object|encoding" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
         |call| get(call, 2, Format::of_value(|value, out| out.bulk(encoding_of(value))));
     /// Says how often a key is used, if the node has an LFU policy.
-    "object|freq" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => object_freq;
+    "object|freq" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, true);
     /// Says how long a key hasn't been used, if the node has an LRU policy.
-    "object|idletime" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => object_idletime;
+    "object|idletime" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, false);
     /// Returns 1 if the key exists.
     "object|refcount" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
         |call| get(call, 2, Format::of_value(|_, out| out.integer(1)));
@@ -76,7 +77,7 @@ commands! {
     "pttl" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
     /// Returns a random key.
     "randomkey" 1 PLAIN [Keyspace Read] => |call| {
-        let (db, random) = (call.session.settings.db, call.session.random());
+        let (db, random): (_, u64) = (call.session.settings.db, call.session.rng.random());
         if call.session.is_in_transaction() {
             let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
             return execute(scan, Format::of(move |answer, out| write_random(answer, random, out)));
@@ -196,17 +197,15 @@ fn expire(call: &Call<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
 
 fn copy(call: &mut Call<'_>) -> PlanResult {
     let (from, mut to) = (call.key(1), call.key(2));
-    let (mut replace, mut i) = (false, 3);
-    while i < call.count() {
+    let (mut replace, mut words) = (false, 3..call.count());
+    while let Some(i) = words.next() {
         if call.is(i, "REPLACE") {
             replace = true;
-        } else if call.is(i, "DB") && i + 1 < call.count() {
-            i += 1;
-            to.db = call.db(i)?;
+        } else if call.is(i, "DB") {
+            to.db = call.db(words.next().ok_or(SYNTAX)?)?;
         } else {
             return Err(SYNTAX);
         }
-        i += 1;
     }
     if from == to {
         return Err(SAME_OBJECT.into());
@@ -329,35 +328,23 @@ fn encoding_of(value: &[u8]) -> &'static str {
     }
 }
 
-/// OBJECT FREQ is an error unless this node has an LFU policy, as in Redis.
-fn object_freq(call: &mut Call<'_>) -> PlanResult {
-    if call.node.node_info().memory.eviction.order() != Some(EvictionOrder::Lfu) {
-        return Err("ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
-                    Please note that when switching between policies at runtime LRU and LFU data \
-                    will take some time to adjust."
-            .into());
-    }
-    usage(call, true)
-}
-
-/// OBJECT IDLETIME is an error unless this node has an LRU policy.
-fn object_idletime(call: &mut Call<'_>) -> PlanResult {
-    match call.node.node_info().memory.eviction.order() {
-        Some(EvictionOrder::Lru) => usage(call, false),
-        Some(EvictionOrder::Lfu) => {
-            Err("ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
-                 when switching between policies at runtime LRU and LFU data will take some time \
-                 to adjust."
-                .into())
-        }
-        _ => Err("ERR An LRU maxmemory policy is not selected, idle time not tracked".into()),
-    }
-}
-
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs an LRU policy.
 fn usage(call: &Call<'_>, frequency: bool) -> PlanResult {
+    const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
+                        data will take some time to adjust.";
+    let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
+    let node_info = call.node.node_info();
+    match (frequency, node_info.memory.eviction.order()) {
+        (true, Some(EvictionOrder::Lfu)) | (false, Some(EvictionOrder::Lru)) => {}
+        (true, _) => return refuse("not selected, access frequency not tracked"),
+        (false, Some(EvictionOrder::Lfu)) => return refuse("selected, idle time not tracked"),
+        _ => {
+            return Err("ERR An LRU maxmemory policy is not selected, idle time not tracked".into());
+        }
+    }
     let (key, consistency) = (call.key(2), call.session.settings.consistency);
     // The node doesn't know when the key was used before it started.
-    let uptime_s = call.node.node_info().uptime_s.cast_signed();
+    let uptime_s = node_info.uptime_s.cast_signed();
     let format = Format::Custom(Box::new(move |answers, out| match answers.as_slice() {
         [_, Answer::Integer(uses)] if frequency => out.integer(*uses),
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),

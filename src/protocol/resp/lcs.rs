@@ -27,8 +27,7 @@ type Match = ((usize, usize), (usize, usize));
 impl Lcs {
     /// Writes the reply for the values `a` and `b`.
     pub(super) fn write(&self, a: &[u8], b: &[u8], out: &mut Writer<'_>) {
-        let table = Table::of(a, b);
-        let Some(table) = table else {
+        let Some(table) = Table::of(a, b) else {
             return out.error("ERR the product of both lengths exceeds the limit of 262144");
         };
         let number = |number: usize| i64::try_from(number).expect("a value fits into memory");

@@ -101,8 +101,7 @@ impl Parser {
         limits: &Limits,
     ) -> Result<Option<Words>, ProtocolError> {
         if self.position == 0 {
-            let found = self.number(input, b'*', TOO_LONG_COUNT, BAD_COUNT)?;
-            let Some((count, after)) = found else { return Ok(None) };
+            let Some((count, after)) = self.number(input, b'*')? else { return Ok(None) };
             if count > MAX_ARGUMENTS as i64 {
                 return Err(BAD_COUNT);
             }
@@ -121,8 +120,7 @@ impl Parser {
 
     /// Reads one argument. Returns false if it is incomplete.
     fn bulk(&mut self, input: &BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
-        let found = self.number(input, b'$', TOO_LONG_LENGTH, BAD_LENGTH)?;
-        let Some((length, start)) = found else { return Ok(false) };
+        let Some((length, start)) = self.number(input, b'$')? else { return Ok(false) };
         let length = usize::try_from(length).map_err(|_| BAD_LENGTH)?;
         // The error begins with the words of Redis, which clients may look for.
         Limits::check("invalid bulk length: a size", length, limits.value_bytes)?;
@@ -139,17 +137,13 @@ impl Parser {
 
     /// Reads a line that consists of `kind` and a number. Returns the number and the offset of the
     /// next line, or `None` if the line is incomplete.
-    fn number(
-        &mut self,
-        input: &BytesMut,
-        kind: u8,
-        too_long: ProtocolError,
-        malformed: ProtocolError,
-    ) -> Result<Option<(i64, usize)>, ProtocolError> {
+    fn number(&mut self, input: &[u8], kind: u8) -> Result<Option<(i64, usize)>, ProtocolError> {
         let short = short_number(input, self.position).filter(|_| input[self.position] == kind);
         if short.is_some() {
             return Ok(short);
         }
+        let (too_long, malformed) =
+            if kind == b'*' { (TOO_LONG_COUNT, BAD_COUNT) } else { (TOO_LONG_LENGTH, BAD_LENGTH) };
         let end = self.find_line_end(input, b'\r', too_long)?;
         let Some(end) = end.filter(|end| end + 2 <= input.len()) else { return Ok(None) };
         if input[self.position] != kind {
@@ -162,7 +156,7 @@ impl Parser {
     /// Returns the offset of the byte that ends the current line, or `None` if it hasn't arrived.
     fn find_line_end(
         &mut self,
-        input: &BytesMut,
+        input: &[u8],
         end: u8,
         too_long: ProtocolError,
     ) -> Result<Option<usize>, ProtocolError> {
@@ -247,26 +241,14 @@ fn is_space(byte: u8) -> bool {
 
 /// Appends one word and returns its length in the line.
 fn take_word(line: &[u8], word: &mut Vec<u8>) -> Result<usize, ProtocolError> {
-    let mut at = 0;
-    while let Some(&byte) = line.get(at) {
-        match byte {
-            byte if is_space(byte) => break,
-            b'"' | b'\'' => {
-                at += 1 + take_quoted(byte, &line[at + 1..], word)?;
-                // A closing quote has to end the word.
-                return match line.get(at) {
-                    None => Ok(at),
-                    Some(&byte) if is_space(byte) => Ok(at),
-                    Some(_) => Err(UNBALANCED),
-                };
-            }
-            byte => {
-                word.push(byte);
-                at += 1;
-            }
-        }
+    let is_plain = |byte: &&u8| !is_space(**byte) && !matches!(byte, b'"' | b'\'');
+    let mut at = line.iter().take_while(is_plain).count();
+    word.extend_from_slice(&line[..at]);
+    if let Some(&quote @ (b'"' | b'\'')) = line.get(at) {
+        at += 1 + take_quoted(quote, &line[at + 1..], word)?;
     }
-    Ok(at)
+    // A closing quote has to end the word.
+    if line.get(at).is_none_or(|&byte| is_space(byte)) { Ok(at) } else { Err(UNBALANCED) }
 }
 
 /// Appends the text up to the closing quote. Returns its length, including the quote.

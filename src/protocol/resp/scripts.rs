@@ -20,7 +20,7 @@ use super::format::Format;
 use crate::request::syntax::CommandError;
 use crate::request::{Command, Key};
 use known::{Arguments, SCRIPTS, Script};
-use reply::ScriptWriter;
+use reply::Call;
 
 /// Longer texts aren't compared with the known scripts.
 const MAX_TEXT_BYTES: usize = 4 << 10;
@@ -87,21 +87,19 @@ impl Text {
         keys: Vec<Key>,
         values: Vec<Bytes>,
     ) -> Result<(Vec<Command>, Format), CommandError> {
-        let arguments = Arguments { keys, values };
-        let script = self.script;
-        if arguments.keys.len() < script.keys || arguments.values.len() < script.arguments {
-            return Err(format!(
-                "ERR the script {} takes at least {} keys and {} arguments",
-                script.name, script.keys, script.arguments
-            )
-            .into());
+        let Script { name, keys: least_keys, arguments, run, .. } = *self.script;
+        if keys.len() < least_keys || values.len() < arguments {
+            let least = format!("{least_keys} keys and {arguments} arguments");
+            return Err(format!("ERR the script {name} takes at least {least}").into());
         }
-        let (commands, reply) = (script.run)(&arguments)?;
+        let (commands, reply) = run(&Arguments { keys, values })?;
         let count = commands.len();
         let format = Format::Custom(Box::new(move |answers, out| {
-            let (digest, call_lines) = (&self.digest, &self.call_lines);
             let answers: Vec<_> = answers.take(count).collect();
-            ScriptWriter { digest, call_lines, out }.write(&reply, &answers);
+            if let Err((error, Call(_, i))) = reply.write(&answers, out) {
+                let (digest, line) = (&self.digest, self.call_lines.get(i).unwrap_or(&1));
+                out.error(&format!("{error} script: {digest}, on @user_script:{line}."));
+            }
         }));
         Ok((commands, format))
     }

@@ -1,7 +1,7 @@
 //! The state of a connection.
 
 use bytes::Bytes;
-use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use rand::{SeedableRng, rngs::SmallRng};
 
 use super::format::Format;
 use super::parse::Words;
@@ -90,7 +90,7 @@ pub(super) struct Session {
     pub(super) is_closing: bool,
     /// Name and version of the client's library, from CLIENT SETINFO.
     pub(super) library: [String; 2],
-    rng: SmallRng,
+    pub(super) rng: SmallRng,
 }
 
 impl Session {
@@ -111,10 +111,6 @@ impl Session {
 
     pub(super) fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
-    }
-
-    pub(super) fn random(&mut self) -> u64 {
-        self.rng.random()
     }
 
     /// Whether the client wants the reply to the current command. Has to be called exactly once per
@@ -140,14 +136,6 @@ impl Session {
             resp: if self.resp3 { 3 } else { 2 },
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
         });
-    }
-
-    /// Ends the transaction and the watch, and resets the protocol version, the settings and the
-    /// reply mode.
-    pub(super) fn reset(&mut self) {
-        self.discard();
-        (self.resp3, self.settings, self.reply_mode) =
-            (false, ConnectionSettings::default(), ReplyMode::On);
     }
 
     /// Ends the transaction and the watch without executing anything.

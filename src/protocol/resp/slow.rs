@@ -77,8 +77,7 @@ fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
         },
         _ => return Err(call.invalid_subcommand()),
     };
-    let slow_log = call.node.slow_log();
-    let requests = &slow_log.requests;
+    let requests = &call.node.slow_log().requests;
     call.reply(|out| {
         out.array(requests.len().min(shown));
         for SlowRequest { id, at_s, took, protocol, asked, address, name } in
@@ -100,8 +99,7 @@ fn slowlog_get(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn latency_latest(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.node.slow_log();
-    let events = &slow_log.events;
+    let events = &call.node.slow_log().events;
     call.reply(|out| {
         out.array(events.len());
         for (event, LatencyEvent { samples, longest_ms }) in events {
@@ -116,8 +114,7 @@ fn latency_latest(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn latency_history(call: &mut Call<'_>) -> PlanResult {
-    let slow_log = call.node.slow_log();
-    let events = &slow_log.events;
+    let events = &call.node.slow_log().events;
     let of_event = events.iter().filter(|(event, _)| call.is(2, event));
     let samples: Vec<_> = of_event.flat_map(|(_, event)| &event.samples).collect();
     call.reply(|out| {

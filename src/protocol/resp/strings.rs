@@ -6,6 +6,7 @@ use super::call::{Call, Plan, PlanResult, commands, execute};
 use super::format::{Format, value};
 use super::lcs::Lcs;
 use crate::encoding::{digest, parse_i64};
+use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
 use crate::request::{Access, Command, Condition, Expiry, Failure, Key, Test};
 
@@ -18,10 +19,7 @@ commands! {
     "decr" 2 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, -1);
     /// Subtracts a number from an integer.
     "decrby" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
-        match call.integer(2)?.checked_neg() {
-            Some(by) => increment(call, by),
-            None => Err("ERR decrement would overflow".into()),
-        }
+        increment(call, call.integer(2)?.checked_neg().ok_or("ERR decrement would overflow")?)
     };
     /// Deletes a key if its value matches a condition.
     "delex" -2 PLAIN [Write String Fast] [DELETE_IF.at(1).without(COMPARISONS, Access::DELETE)] =>
@@ -77,19 +75,16 @@ commands! {
         Ok(Plan::Execute(commands, Format::Bulks(call.count() - 1)))
     };
     /// Sets several keys at once.
-    "mset" -3 GROWS [Write String] [REPLACE.rest(1, 2)] => |call| {
-        let set_commands = set_commands(call)?;
-        let format = Format::AllOk(set_commands.len());
-        Ok(Plan::Execute(set_commands, format))
-    };
+    "mset" -3 GROWS [Write String] [REPLACE.rest(1, 2)] =>
+        |call| Ok(Plan::Execute(set_commands(call)?, Format::AllOk(call.count() / 2)));
     /// Sets several keys at once, with the same TTL.
     "msetex" -4 GROWS [Write String] [REPLACE.counted(1, 2)] => msetex;
     /// Sets several keys at once if none of them exists.
     "msetnx" -3 GROWS [Write String] [CREATE.rest(1, 2)] => |call| {
         let then = set_commands(call)?;
-        let absent = |i| Test { key: call.key(i), condition: Condition::IfAbsent };
+        let absent = |i| Test { key: call.key(i), condition: IfAbsent };
         let tests = (1..call.count()).step_by(2).map(absent).collect();
-        execute(Command::When { tests, then }, Format::ConditionHeld)
+        execute(Command::When { tests, then }, Format::Integer)
     };
     /// Sets a value with a TTL in milliseconds.
     "psetex" 4 GROWS [Write String] [REPLACE.at(1)] => |call| setex(call, 1);
@@ -99,8 +94,8 @@ commands! {
     "setex" 4 GROWS [Write String] [REPLACE.at(1)] => |call| setex(call, 1000);
     /// Sets a value if the key doesn't exist.
     "setnx" 3 GROWS [Write String Fast] [CREATE.at(1)] => |call| {
-        let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, Condition::IfAbsent);
-        execute(set, Format::Stored)
+        let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, IfAbsent);
+        execute(set, Format::Integer)
     };
     /// Overwrites a part of a string.
     "setrange" 4 GROWS [Write String] [UPDATE.at(1)] => setrange;
@@ -145,41 +140,25 @@ impl Options {
     /// Parses the options from word `from` on. An option may be repeated, but two that contradict
     /// each other are a syntax error.
     fn of(call: &Call<'_>, from: usize, is_set: bool) -> Result<Self, CommandError> {
-        let (mut options, mut i) = (Self::default(), from);
-        let fits = |there: &Option<Condition>, new: &Condition| {
-            is_set && there.as_ref().is_none_or(|there| there == new)
-        };
-        while i < call.count() {
-            let has_more = i + 1 < call.count();
-            let has_time = options.time.is_some();
-            let unit = TimeUnit::of(call.get(i)).filter(|unit| {
-                let fits = options.time.is_none_or(|(there, _)| there == *unit);
-                has_more && options.expiry.is_none() && fits
-            });
-            if let Some(unit) = unit {
-                i += 1;
-                options.time = Some((unit, i));
-            } else if is_set && !has_time && call.is(i, "KEEPTTL") {
-                options.expiry = Some(Expiry::Keep);
-            } else if !is_set && !has_time && call.is(i, "PERSIST") {
-                options.expiry = Some(Expiry::Never);
-            } else if call.is(i, "NX") && fits(&options.condition, &Condition::IfAbsent) {
-                options.condition = Some(Condition::IfAbsent);
-            } else if call.is(i, "XX") && fits(&options.condition, &Condition::IfPresent) {
-                options.condition = Some(Condition::IfPresent);
-            } else if is_set
-                && has_more
-                && options.condition.is_none()
-                && let Some(condition) = compare(call, i)?
-            {
-                i += 1;
-                options.condition = Some(condition);
+        let (mut options, mut words) = (Self::default(), from..call.count());
+        let Self { expiry, time, condition, get } = &mut options;
+        while let Some(i) = words.next() {
+            if let Some(unit) = TimeUnit::of(call.get(i)) {
+                let fits = expiry.is_none() && time.is_none_or(|(earlier, _)| earlier == unit);
+                *time = Some((unit, words.next().filter(|_| fits).ok_or(SYNTAX)?));
+            } else if time.is_none() && call.is(i, if is_set { "KEEPTTL" } else { "PERSIST" }) {
+                *expiry = Some(if is_set { Expiry::Keep } else { Expiry::Never });
+            } else if is_set && call.is(i, "NX") && matches!(condition, None | Some(IfAbsent)) {
+                *condition = Some(IfAbsent);
+            } else if is_set && call.is(i, "XX") && matches!(condition, None | Some(IfPresent)) {
+                *condition = Some(IfPresent);
             } else if is_set && call.is(i, "GET") {
-                options.get = true;
+                *get = true;
+            } else if is_set && condition.is_none() && words.next().is_some() {
+                *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
             } else {
                 return Err(SYNTAX);
             }
-            i += 1;
         }
         Ok(options)
     }
@@ -215,7 +194,7 @@ fn compare(call: &Call<'_>, i: usize) -> Result<Option<Condition>, CommandError>
 fn delete_if(call: &Call<'_>, condition: Condition) -> PlanResult {
     let key = call.key(1);
     let tests = vec![Test { key: key.clone(), condition }];
-    execute(Command::When { tests, then: vec![Command::Delete(key)] }, Format::NestedInteger)
+    execute(Command::When { tests, then: vec![Command::Delete(key)] }, Format::Integer)
 }
 
 fn delex(call: &mut Call<'_>) -> PlanResult {
@@ -239,16 +218,14 @@ fn msetex(call: &mut Call<'_>) -> PlanResult {
     let from = 2 + 2 * count;
     let options = Options::of(call, from, true)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
-    let is_known =
-        |condition: &Condition| matches!(condition, Condition::IfAbsent | Condition::IfPresent);
-    if options.get || !options.condition.iter().all(is_known) {
+    if options.get || !matches!(options.condition, None | Some(IfAbsent | IfPresent)) {
         return Err(SYNTAX);
     }
     let keys = (2..from).step_by(2);
     let test = |i| Some(Test { key: call.key(i), condition: options.condition.clone()? });
     let tests = keys.clone().filter_map(test).collect();
-    let set = |i| conditional_set(call.key(i), call.bytes(i + 1), expiry, Condition::Always);
-    execute(Command::When { tests, then: keys.map(set).collect() }, Format::ConditionHeld)
+    let set = |i| conditional_set(call.key(i), call.bytes(i + 1), expiry, Always);
+    execute(Command::When { tests, then: keys.map(set).collect() }, Format::Integer)
 }
 
 fn set(call: &mut Call<'_>) -> PlanResult {
@@ -258,7 +235,7 @@ fn set(call: &mut Call<'_>) -> PlanResult {
     }
     let options = Options::of(call, 3, true)?;
     let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
-    let condition = options.condition.unwrap_or(Condition::Always);
+    let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
     if options.get {
         return Ok(Plan::Execute(vec![Command::Get(key), set], Format::OldValue));
@@ -269,7 +246,7 @@ fn set(call: &mut Call<'_>) -> PlanResult {
 /// SETEX and PSETEX, whose TTL is in units of this many milliseconds.
 fn setex(call: &mut Call<'_>, unit_ms: i64) -> PlanResult {
     let expiry = TimeUnit { unit_ms, absolute: false }.positive(call.get(2), call.name)?;
-    execute(conditional_set(call.key(1), call.bytes(3), expiry, Condition::Always), Format::Ok)
+    execute(conditional_set(call.key(1), call.bytes(3), expiry, Always), Format::Ok)
 }
 
 /// Parses pairs of a key and a value.
@@ -281,10 +258,7 @@ fn set_commands(call: &Call<'_>) -> Result<Vec<Command>, CommandError> {
 }
 
 fn setrange(call: &mut Call<'_>) -> PlanResult {
-    let offset = call.integer(2)?;
-    if offset < 0 {
-        return Err("ERR offset is out of range".into());
-    }
+    let offset = u64::try_from(call.integer(2)?).map_err(|_| "ERR offset is out of range")?;
     let value = call.bytes(3);
     if value.is_empty() {
         return strlen(call);
@@ -302,21 +276,19 @@ fn increment(call: &Call<'_>, by: i64) -> PlanResult {
 }
 
 fn lcs(call: &mut Call<'_>) -> PlanResult {
-    let (mut lcs, mut i) = (Lcs::default(), 3);
-    while i < call.count() {
+    let (mut lcs, mut words) = (Lcs::default(), 3..call.count());
+    while let Some(i) = words.next() {
         if call.is(i, "LEN") {
             lcs.length_only = true;
         } else if call.is(i, "IDX") {
             lcs.positions = true;
         } else if call.is(i, "WITHMATCHLEN") {
             lcs.with_lengths = true;
-        } else if call.is(i, "MINMATCHLEN") && i + 1 < call.count() {
-            i += 1;
-            lcs.min_match_length = call.integer(i)?.max(0);
+        } else if call.is(i, "MINMATCHLEN") {
+            lcs.min_match_length = call.integer(words.next().ok_or(SYNTAX)?)?.max(0);
         } else {
             return Err(SYNTAX);
         }
-        i += 1;
     }
     if lcs.length_only && lcs.positions {
         return Err("ERR If you want both the length and indexes, please just use IDX.".into());

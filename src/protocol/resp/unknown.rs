@@ -65,16 +65,10 @@ pub(super) fn unknown_command(words: &Words) -> CommandError {
         arguments += &format!("'{}' ", shown(words.get(i), room));
     }
     let name = shown(words.get(0), SHOWN_BYTES);
-    let hint = match missing_type(words.get(0)) {
-        Some(missing) => format!("(raftcache has only strings, no {missing})"),
+    let is_command = |known: &str| name.eq_ignore_ascii_case(known);
+    let hint = match MISSING_TYPES.iter().find(|(_, known)| known.split(' ').any(is_command)) {
+        Some((missing, _)) => format!("(raftcache has only strings, no {missing})"),
         None => String::new(),
     };
     format!("ERR unknown command '{name}', with args beginning with: {arguments}{hint}").into()
-}
-
-/// Returns the missing type that a command is for, or `None` if Redis has no such command.
-fn missing_type(command: &[u8]) -> Option<&'static str> {
-    let is_command = |name: &str| command.eq_ignore_ascii_case(name.as_bytes());
-    let found = MISSING_TYPES.iter().find(|(_, commands)| commands.split(' ').any(is_command));
-    found.map(|(missing, _)| *missing)
 }

@@ -183,11 +183,8 @@ fn part(
     returns: Returns,
     call: Call,
 ) -> (Command, Part) {
-    let (then, returns) = match then {
-        Ok(then) => (then, returns),
-        Err(error) => (Vec::new(), Returns::Refused(error)),
-    };
-    (Command::When { tests, then }, Part { returns, call })
+    let refusal = then.as_ref().err().cloned();
+    (Command::When { tests, then: then.unwrap_or_default() }, Part { returns, call, refusal })
 }
 
 /// The first part whose tests pass determines the reply. If there is none, it is `or`.
@@ -240,7 +237,7 @@ fn touch_or_set(arguments: &Arguments) -> Translation {
         let (key, value) = (arguments.key(), arguments.value(0));
         vec![Command::Set { key, value, expiry, condition: Condition::IfAbsent }]
     });
-    first_of([held, part(Vec::new(), set, Returns::Stored, Call("set", 2))], Returns::Null)
+    first_of([held, part(Vec::new(), set, Returns::CommandResult, Call("set", 2))], Returns::Null)
 }
 
 /// Extends a lock that has a TTL. The third argument decides whether the time is added to the
@@ -254,10 +251,8 @@ fn extend(arguments: &Arguments) -> Translation {
         Command::ExpireOnly { key, expiry, only: Only::IfAny }
     };
     let tests = vec![holds(arguments.key(), arguments.value(0))];
-    first_of(
-        [part(tests, Ok(vec![extend]), Returns::CommandResult, Call("pexpire", 2))],
-        Returns::Number(0),
-    )
+    let only = part(tests, Ok(vec![extend]), Returns::CommandResult, Call("pexpire", 2));
+    first_of([only], Returns::Number(0))
 }
 
 fn time_held(arguments: &Arguments) -> Translation {
@@ -266,7 +261,7 @@ fn time_held(arguments: &Arguments) -> Translation {
 }
 
 /// Sets every key if all tests pass, and returns their number, else 0.
-fn set_all(arguments: &Arguments, test: impl Fn(Key) -> Test, call: usize) -> Translation {
+fn set_all(arguments: &Arguments, test: impl Fn(Key) -> Test) -> Translation {
     let tests = arguments.keys.iter().cloned().map(test).collect();
     let sets = arguments.positive(1, 1, "set").map(|expiry| {
         let keys = arguments.keys.iter().cloned();
@@ -275,15 +270,15 @@ fn set_all(arguments: &Arguments, test: impl Fn(Key) -> Test, call: usize) -> Tr
     let count = i64::try_from(arguments.keys.len()).expect("the keys fit into memory");
     // Without keys, the script calls no command that could fail.
     let sets = if count == 0 { Ok(Vec::new()) } else { sets };
-    first_of([part(tests, sets, Returns::Number(count), Call("set", call))], Returns::Number(0))
+    first_of([part(tests, sets, Returns::Number(count), Call("set", 1))], Returns::Number(0))
 }
 
 fn acquire_all(arguments: &Arguments) -> Translation {
-    set_all(arguments, is_absent, 1)
+    set_all(arguments, is_absent)
 }
 
 fn extend_all(arguments: &Arguments) -> Translation {
-    set_all(arguments, |key| holds(key, arguments.value(0)), 1)
+    set_all(arguments, |key| holds(key, arguments.value(0)))
 }
 
 fn release_all(arguments: &Arguments) -> Translation {
@@ -291,7 +286,7 @@ fn release_all(arguments: &Arguments) -> Translation {
         tests: vec![holds(key.clone(), arguments.value(0))],
         then: vec![Command::Delete(key.clone())],
     };
-    Ok((arguments.keys.iter().map(release).collect(), ReplyRule::Count(arguments.keys.len())))
+    Ok((arguments.keys.iter().map(release).collect(), ReplyRule::Count))
 }
 
 fn aioredlock_set(arguments: &Arguments) -> Translation {
@@ -328,18 +323,15 @@ fn add(arguments: &Arguments) -> Translation {
 /// time.
 fn compare_and_set(arguments: &Arguments) -> Translation {
     let with_time = arguments.values.len() == 4;
-    let expiry = if with_time { set_option(arguments) } else { Ok(Expiry::Never) };
+    let expiry = match with_time.then(|| TimeUnit::of(&arguments.values[2])) {
+        None => Ok(Expiry::Never),
+        Some(Some(TimeUnit { unit_ms, absolute: false })) => arguments.positive(3, unit_ms, "set"),
+        Some(_) => Err(SYNTAX),
+    };
     let set = expiry.map(|expiry| vec![set(arguments.key(), arguments.value(0), expiry)]);
     let tests = vec![holds(arguments.key(), arguments.value(1))];
     let call = Call("set", if with_time { 1 } else { 2 });
     first_of([part(tests, set, Returns::Ok, call)], Returns::Number(0))
-}
-
-fn set_option(arguments: &Arguments) -> Result<Expiry, CommandError> {
-    match TimeUnit::of(&arguments.values[2]) {
-        Some(TimeUnit { unit_ms, absolute: false }) => arguments.positive(3, unit_ms, "set"),
-        _ => Err(SYNTAX),
-    }
 }
 
 fn incrby(arguments: &Arguments) -> Result<Vec<Command>, CommandError> {
@@ -353,10 +345,8 @@ fn increment_present(arguments: &Arguments) -> Translation {
 }
 
 fn increment(arguments: &Arguments) -> Translation {
-    first_of(
-        [part(Vec::new(), incrby(arguments), Returns::CommandResult, Call("incrby", 0))],
-        Returns::Null,
-    )
+    let only = part(Vec::new(), incrby(arguments), Returns::CommandResult, Call("incrby", 0));
+    first_of([only], Returns::Null)
 }
 
 /// Integers below this are exact in Lua, whose numbers are 64-bit floats.
