@@ -115,6 +115,8 @@ fn increx_is_offered_by_http_and_cachecli() {
     };
     assert_eq!(cachecli("increx a/b BYINT -3"), "0 -2\n-3\n");
     assert_eq!(cachecli("increx a/b --db 1 --output json"), "0 {\"result\":[1,1]}\n");
+    assert!(cachecli("increx --help").contains("Put -- before"));
+    assert_eq!(cachecli("increx -- g BYFLOAT -1e-3 LBOUND -inf"), "0 -0.001\n-0.001\n");
     assert_eq!(["increx", "increx k EX", "increx f"].map(cachecli), ["2 ", "2 ", "4 "]);
     cluster.wait_caught_up();
 }

@@ -243,6 +243,7 @@ impl Subcommand for Words {
             let words = Arg::new("WORDS").num_args(0..).allow_negative_numbers(true);
             clap::Command::new(definition.declaration.name)
                 .about(definition.declaration.summary.trim_end_matches('.'))
+                .after_help("Put -- before the words if one looks like an option, such as -inf.")
                 .arg(words.value_parser(raw_bytes()).help(definition.usage))
         }))
     }
