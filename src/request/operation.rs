@@ -8,7 +8,8 @@
 //!
 //! Add a definition to the list of its value type, such as `operation/strings.rs`. Redis clients,
 //! MULTI, COMMAND, `POST /v1/commands/…`, the binary protocol and `cachecli` need no further code.
-//! `tests/docs.rs` asks for a line in the manual.
+//! Describe it in `redis.md`, `cachecli.md` and `binary.md` of `src/docs`. Then `cargo test --lib
+//! operation` checks the definition, and `cargo test --test docs` checks the first two pages.
 //!
 //! ```
 //! # use raftcache::format::Format;
@@ -44,6 +45,8 @@
 //! ```
 //!
 //! - Take an unused number, and a cluster format that no released version reads.
+//! - `parse` returns any [`Wire`](crate::encoding::Wire) type, such as a number, bytes or a tuple.
+//! - `at(1)` counts words, of which the name is 0. [`Scope`] counts only the keys, from 0.
 //! - Old logs are applied again, and sessions keep replies. So after a release, the arguments'
 //!   encoding, `scans_values`, and the effect, replies and error texts of `apply` never change.
 //! - Clients of the binary protocol send encoded arguments, which `parse` has never seen. `apply`

@@ -37,6 +37,11 @@ fn definitions_are_consistent() {
     for definition @ Definition { declaration, format, .. } in definitions() {
         assert!(ids.insert(definition.encoded_id()), "the number of {definition:?} is taken");
         assert!((Format::V2..=Format::NEWEST).contains(format), "{definition:?}");
+        let is_lower_case = !declaration.name.contains(char::is_uppercase);
+        assert!(is_lower_case, "RESP finds {definition:?} only if it is declared in lower case");
+        let words = 1..declaration.arity.unsigned_abs() as usize;
+        let has_keys = declaration.keys.iter().all(|spec| words.contains(&spec.first));
+        assert!(has_keys, "a key of {definition:?} is outside its arity; the name is word 0");
         let writes = declaration.keys.iter().any(|spec| spec.access.writes());
         assert_eq!(declaration.is_in(Category::Write), writes, "{definition:?}");
         let open = declaration.keys.iter().filter(|spec| spec.count().is_none());
