@@ -81,6 +81,7 @@ mod tests {
             Answer::Failed(Failure::TooLong),
             Answer::Failed(Failure::NoSuchKey),
             Answer::Failed(Failure::TooMuch),
+            Answer::Value(crate::request::Value::Error("ERR why".into())),
             Answer::Nested(None),
             Answer::Nested(Some(vec![])),
             Answer::Nested(Some(vec![Answer::Done, Answer::Failed(Failure::TooLong)])),

@@ -9,13 +9,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use raftcache::fsm::{self, Action, Fsm, Proposal};
-use raftcache::protocol::binary::BinaryCodec;
+use raftcache::protocol::binary::{BinaryCodec, encode_request};
 use raftcache::protocol::http::HttpCodec;
 use raftcache::protocol::resp::RespCodec;
 use raftcache::protocol::text::TextCodec;
 use raftcache::protocol::{Codec, Decoded, Limits, Protocol, Recognition, recognise};
 use raftcache::request::{
-    Answer, Batch, Command, Condition, ErrorKind, Expiry, Key, Reply, Request,
+    Answer, Batch, Command, Condition, ErrorKind, Expiry, Key, Operation, Reply, Request,
 };
 
 use crate::client::{Client, all};
@@ -256,6 +256,31 @@ impl Damage {
     }
 }
 
+/// Two calls of an operation, in each protocol that has operations.
+fn operations() -> Vec<Vec<u8>> {
+    let words = ["INCREX", "k", "BYFLOAT", "1.5", "UBOUND", "2", "SATURATE", "EX", "9"];
+    let operation = Command::Operation(Operation::parse(0, &words.map(Bytes::from)).unwrap());
+    let mut binary = BytesMut::new();
+    encode_request(&Request::run(operation), &Limits::default(), &mut binary).unwrap();
+    let resp = format!("*1\r\n$4\r\nPING\r\n{}\r\n", words.join(" "));
+    let http = format!("POST /v1/commands/{} HTTP/1.1\r\nHost: n\r\n\r\n", words.join("/"));
+    [&binary[..], resp.as_bytes(), http.as_bytes()].map(|call| call.repeat(2)).into()
+}
+
+#[test]
+fn an_operation_has_the_same_effect_in_each_protocol() {
+    for stream in operations() {
+        let mut node = Node::new(Limits::default());
+        node.receive(&mut stream[..].into());
+        let Reply::Answers(answers) = node.execute(Request::run(Command::Get(Key::new("k"))))
+        else {
+            panic!("GET has failed")
+        };
+        let is_saturated = matches!(&answers[0], Answer::Item(Some(item)) if item.value == "2");
+        assert!(is_saturated, "{}: {:?} {:?}", stream.escape_ascii(), node.output, node.closed);
+    }
+}
+
 /// Requests of the suite and fragments of requests in random order, half of the time damaged.
 /// Purely random bytes would rarely get past the first check.
 fn any_stream() -> impl Strategy<Value = Vec<u8>> {
@@ -274,6 +299,7 @@ fn any_stream() -> impl Strategy<Value = Vec<u8>> {
         vec(part, 1..12).prop_map(|parts| [client.handshake(), parts.concat()].concat())
     };
     let streams = proptest::strategy::Union::new(all().map(one_protocol));
+    let streams = prop_oneof![9 => streams, 1 => select(operations())];
     let damages = prop_oneof![Just(Vec::new()), vec(any_damage(), 1..4)];
     (streams, damages).prop_map(|(mut bytes, damages)| {
         damages.iter().for_each(|damage| damage.apply(&mut bytes));

@@ -13,7 +13,7 @@ use super::encode::opcode_of_batch;
 use super::*;
 use crate::request::{
     Answer, Batch, Consistency, ErrorKind, Failure, Guard, Item, MemberInfo, RoleName,
-    SessionStamp, Status, Ttl,
+    SessionStamp, Status, Ttl, Value,
 };
 
 const GOLDEN: &str = include_str!("../binary_golden.txt");
@@ -319,7 +319,6 @@ fn golden_replies_are_encoded_and_decoded() {
     }
 }
 
-/// The code of y3cache sends 04 for JOIN, though its description says 03.
 /// `INCREX k LBOUND 0 UBOUND 9`, as `binary.md` draws it.
 const INCREX: &str = "0f 45000000 00 0000 01000000 00010000006b 34000000 00
     01000000000000000000000000000000 00000000000000000000000000000000
@@ -338,7 +337,7 @@ fn an_operation_is_sent_alone_in_a_batch_and_stamped() {
             (BinaryCodec::default(), BytesMut::new(), Limits::default());
         let awaited = encode_request(&request, &limits, &mut bytes).unwrap();
         assert_eq!(codec.decode(&mut bytes), Ok(Some(Decoded::Request(request))));
-        let reply = Reply::Answers(vec![Answer::Value(crate::request::Value::Integer(1)); count]);
+        let reply = Reply::Answers(vec![Answer::Value(Value::Integer(1)); count]);
         codec.encode(&reply, &mut bytes);
         assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
     }
@@ -358,6 +357,7 @@ fn an_invalid_operation_is_refused_and_the_connection_goes_on() {
     }
 }
 
+/// The code of y3cache sends 04 for JOIN, though its description says 03.
 #[test]
 fn join_has_two_opcodes() {
     let mut line = golden("request").into_iter().find(|line| line.name == "classic-join").unwrap();
@@ -589,8 +589,36 @@ fn any_condition() -> impl Strategy<Value = Condition> {
     ]
 }
 
+fn any_operation() -> impl Strategy<Value = Command> {
+    (any_key(), select(&["BYINT", "BYFLOAT", "UBOUND"]), any::<i64>()).prop_map(
+        |(key, option, n)| {
+            let words = ["INCREX".into(), key.name, option.into(), n.to_string().into()];
+            Command::Operation(operation::Operation::parse(key.db, &words).unwrap())
+        },
+    )
+}
+
+fn any_value() -> impl Strategy<Value = Value> {
+    let leaf = prop_oneof![
+        Just(Value::Null),
+        any::<i64>().prop_map(Value::Integer),
+        any_bytes().prop_map(Value::Bytes),
+        "[0-9]{1,4}".prop_map(Value::Double),
+        ".{0,4}".prop_map(Value::Status),
+        ".{0,4}".prop_map(Value::Error),
+    ];
+    leaf.prop_recursive(4, 16, 3, |inner| {
+        prop_oneof![
+            vec(inner.clone(), 0..3).prop_map(Value::List),
+            vec(inner.clone(), 0..3).prop_map(Value::Set),
+            vec((inner.clone(), inner), 0..3).prop_map(Value::Map),
+        ]
+    })
+}
+
 fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
+        any_operation(),
         any_key().prop_map(Command::Get),
         any_key().prop_map(Command::Exists),
         any_key().prop_map(Command::Ttl),
@@ -667,6 +695,7 @@ fn any_answer(command: &Command) -> BoxedStrategy<Answer> {
             (1..=i64::MAX as u64).prop_map(|ms| Answer::Ttl(Ttl::Ms(ms))),
         ]
         .boxed(),
+        Command::Operation(_) => any_value().prop_map(Answer::Value).boxed(),
         Command::Clear { .. } => Just(Answer::Done).boxed(),
         _ => any::<i64>().prop_map(Answer::Integer).boxed(),
     };
@@ -771,6 +800,22 @@ proptest! {
         let (_, awaited) = formats_of(all[which.index(all.len())].0);
         let mut input = BytesMut::from(&bytes[..]);
         while let Ok(Some(_)) = decode_reply(&awaited, &Limits::default(), &mut input) {}
+    }
+
+    #[test]
+    fn a_damaged_value_is_refused_or_is_the_encoding_of_another(
+        value in any_value(),
+        at in any::<prop::sample::Index>(),
+        byte in prop_oneof![0..10u8, any::<u8>()],
+    ) {
+        use crate::encoding::{Reader, Wire};
+        let (mut damaged, mut again) = (Vec::new(), Vec::new());
+        value.encode(&mut damaged);
+        *at.get_mut(&mut damaged) = byte;
+        if let Ok(other) = Value::decode(&mut Reader::new(damaged.clone().into())) {
+            other.encode(&mut again);
+            prop_assert!(damaged.starts_with(&again));
+        }
     }
 
     /// A damaged reply is an error or another reply, but never a panic.

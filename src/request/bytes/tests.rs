@@ -26,6 +26,7 @@ fn every_request() -> Vec<Request> {
         Command::Increment { key: key(), by: -3 },
         Command::Clear { db: Some(2) },
         Command::Clear { db: None },
+        Command::Operation(Operation::parse(15, &["INCREX".into(), "k".into()]).unwrap()),
         Command::Deadline(key()),
         Command::Scan { db: 4, cursor: u64::MAX, count: 7, pattern: None },
         Command::Scan { db: 4, cursor: 5, count: u32::MAX, pattern: Some("k*".into()) },
@@ -85,6 +86,7 @@ fn every_reply() -> Vec<Reply> {
         Answer::Item(Some(item)),
         Answer::Failed(Failure::Overflow),
         Answer::Names { cursor: 3, names: vec!["a".into(), "".into()] },
+        Answer::Value(Value::List(vec![Value::Integer(1), Value::Double("0.5".into())])),
         Answer::Nested(None),
         Answer::Nested(Some(vec![Answer::Done, Answer::Failed(Failure::NoSuchKey)])),
     ];
