@@ -337,9 +337,18 @@ impl<'a> Execution<'a> {
         Ok(self.view().satisfies(key, condition))
     }
 
+    /// Changes a database. The compaction that this causes counts as work, because it can take ten
+    /// times as long as the change.
+    fn write<T>(&mut self, db: u8, change: impl FnOnce(&mut Store) -> T) -> T {
+        let moved_before = self.store.moved_items(db);
+        let result = change(self.store);
+        self.work_bytes += (self.store.moved_items(db) - moved_before) * COMMAND_COST_BYTES;
+        result
+    }
+
     pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64) {
         let new_item = NewItem { name: &key.name, value, deadline_ms, version: self.index };
-        self.store.put(key.db, &new_item);
+        self.write(key.db, |store| store.put(key.db, &new_item));
         // The caller counts these bytes as the size of the entry, but they bring a pause nearer.
         self.max_work_bytes = self.max_work_bytes.saturating_sub(key.name.len() + value.len());
     }
@@ -347,7 +356,8 @@ impl<'a> Execution<'a> {
     /// Deletes a key. A key that has expired counts as absent, and is removed later with the other
     /// expired keys.
     pub(super) fn delete(&mut self, key: &Key) -> bool {
-        self.view().find_live(key).is_some() && self.store.remove(key.db, &key.name)
+        self.view().find_live(key).is_some()
+            && self.write(key.db, |store| store.remove(key.db, &key.name))
     }
 
     fn expire(&mut self, key: &Key, expiry: Expiry) -> Result<Answer, Failure> {

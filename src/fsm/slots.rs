@@ -261,6 +261,8 @@ pub struct Slots {
     /// The number of keys in each group of [`GROUP_SLOTS`] slots.
     groups: Vec<usize>,
     heap: Heap,
+    /// Number of items that compaction has moved.
+    pub moved_items: usize,
     pub(super) hasher: Hasher,
 }
 
@@ -268,7 +270,13 @@ impl Slots {
     /// Creates the slots of an empty database.
     pub fn new(hasher: Hasher) -> Self {
         let slots = std::iter::repeat_with(Slot::default).take(SLOTS).collect();
-        Self { slots, groups: vec![0; SLOTS / GROUP_SLOTS], heap: Heap::default(), hasher }
+        Self {
+            slots,
+            groups: vec![0; SLOTS / GROUP_SLOTS],
+            heap: Heap::default(),
+            moved_items: 0,
+            hasher,
+        }
     }
 
     /// Finds an item by its name, even if it has expired but is not removed yet.
@@ -385,6 +393,7 @@ impl Slots {
             let position = leaf.position(key_hash, |item| item == from);
             let position = position.expect("every stored item has an entry in its leaf");
             leaf.entries[position] = Entry::new(key_hash, self.heap.move_out(from));
+            self.moved_items += 1;
         }
         true
     }

@@ -324,6 +324,11 @@ impl Store {
         (next, names)
     }
 
+    /// Number of items that compaction has moved in a database. Writes cause such moves.
+    pub fn moved_items(&self, db: u8) -> usize {
+        self.database(db).map_or(0, |database| database.slots.moved_items)
+    }
+
     /// The totals of a database.
     pub fn totals_of(&self, db: u8) -> Totals {
         self.database(db).map(|database| database.totals).unwrap_or_default()

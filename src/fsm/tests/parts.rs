@@ -90,3 +90,18 @@ fn clearing_pauses_between_keys_and_a_snapshot_goes_on_meanwhile() {
     assert_eq!((one(reply), fsm.keys()), (Answer::Done, 0));
     assert!((60..100).contains(&pauses), "{pauses} pauses");
 }
+
+#[test]
+fn the_compaction_that_deletes_cause_counts_as_work() {
+    let (mut fsm, value) = (Fsm::new(Limits::default()), "v".repeat(1000));
+    let names = || (0..20_000).map(|n| n.to_string());
+    let sets = names().map(|name| set(&name, &value, Expiry::Never));
+    fsm.apply(1, &proposal(Batch::all(sets.collect())));
+    let deletes = names().step_by(2).map(|name| Command::Delete(key(&name)));
+    let (deletes, mut moved) = (proposal(Batch::all(deletes.collect())), 0);
+    while fsm.apply_part(2, &deletes, 100 * execute::COMMAND_COST_BYTES).is_none() {
+        let before = std::mem::replace(&mut moved, fsm.store.moved_items(0));
+        assert!(moved - before < 150, "{} items were moved in one part", moved - before);
+    }
+    assert!(moved > 1000, "only {moved} items were moved");
+}
