@@ -28,6 +28,21 @@
 //!
 //! `tests/tidy.rs` checks these rules, and that the files of the central folders import in no circle.
 //!
+//! # The way of a SET
+//!
+//! These files handle a SET on the leader, from the socket to the log. None hands it back to an
+//! earlier one, other than as the result of a call. Checks, counters and encoding are left out.
+//!
+//! | file | what happens there |
+//! |---|---|
+//! | `frontend/connection.rs` | The bytes are read from the socket. |
+//! | `frontend/pipeline.rs` | It has them decoded, and queues the request. |
+//! | `protocol/resp.rs`, `resp/parse.rs`, `resp/strings.rs` | The bytes become words, and the words a command. |
+//! | `server/mod.rs` | A turn takes the queue. |
+//! | `router/router.rs` | The request gets its deadline and its route. |
+//! | `group/requests.rs` | It is admitted, and takes its place in its stream. |
+//! | `group/core.rs` | It gets its log time, and is proposed to Raft. |
+//!
 //! # Where does it happen?
 //!
 //! | question | start at |

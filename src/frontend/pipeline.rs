@@ -12,6 +12,7 @@ use super::context::{BYTES_PER_COMMAND, Common, Context};
 use super::limits::ClientLimits;
 use super::replies::{ReplyQueue, SlotReply};
 use crate::address;
+use crate::group::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol::binary::BinaryCodec;
 use crate::protocol::http::HttpCodec;
@@ -159,12 +160,12 @@ impl Pipeline {
             true => cx.common.blocked.insert(cx.id),
             false => cx.common.blocked.remove(&cx.id),
         };
-        let is_next = self.replies.unanswered == 0;
+        let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let requested_at = (!is_blocked).then(|| cx.client().last_active_at);
         let number = self.replies.add_slot(Some(&request), requested_at);
         if is_paused {
             self.delayed = Some(Delayed::Request(request));
-        } else if is_next && let Some(reply) = cx.host.read(permit, cx.id, &request) {
+        } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request) {
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
             // Encoding the reply now frees its memory for the next one.

@@ -21,7 +21,7 @@
 //! | `streams`, `admission` | the order within a stream, and serving reads; whether there is room for a write |
 //! | `snapshots`, `own_snapshots` | sending and receiving snapshots; taking them |
 //! | [`agreement`] | checking that all replicas have the same state |
-//! | `admin`, `upgrade` | join, leave, transfer and upgrade requests; nodes of different versions |
+//! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
 //! | `core` | the state that these parts share |
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
