@@ -26,7 +26,7 @@
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
 //!
-//! `tests/tidy.rs` checks these rules, and that the files of the central folders import in no circle.
+//! `tests/tidy.rs` checks these rules, and that the central folders have no import circles.
 //!
 //! # The way of a SET
 //!

@@ -78,7 +78,7 @@
 //! | [`candidate`] | pre-candidate and candidate: requesting and counting votes |
 //! | [`follower`] | appending the leader's entries and acknowledging them |
 //! | [`leader`] | committing entries, confirming reads, heartbeats |
-//! | [`grouption`] [`progress`] | what the leader sends to each follower, and what it knows of it |
+//! | [`replication`] [`progress`] | what the leader sends to each follower, and what it knows of it |
 //! | [`membership_change`] | adding, promoting and removing members |
 //! | [`leadership_transfer`] | handing leadership to another node |
 //! | [`snapshots`] | installing a snapshot on a follower |

@@ -1,7 +1,7 @@
 //! The disk work of a node: what the disk thread and the snapshot thread do, and how a data
 //! directory is opened.
 //!
-//! This module connects [`crate::replica`], which decides what to store, with [`crate::wal`], which
+//! This module connects [`crate::group`], which decides what to store, with [`crate::wal`], which
 //! stores bytes. It has no threads, queues or clocks of its own. Jobs are passed in, reports go out
 //! through a function, and how long to wait for the next job is a return value. A server runs it in
 //! two threads on the file system. The simulator runs it in turns, on a disk with all kinds of

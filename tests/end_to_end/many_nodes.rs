@@ -390,3 +390,39 @@ fn a_removed_leader_stops_and_the_others_continue() {
     assert_eq!(cluster.nodes[other].user().get("a"), Ok(Some(Bytes::from("1"))));
     cluster.nodes[other].user().set("a", "2").expect("the write succeeds");
 }
+
+/// Each of these batches takes several turns, when it is written and when it is replayed.
+#[test]
+fn no_node_shows_a_part_of_a_long_batch() {
+    const KEYS: usize = 10_000;
+    const ROUNDS: u8 = 20;
+    let key = |n: usize| Key::new(format!("key{n}"));
+    let read_round = |user: &mut User| {
+        let items = eventually("a read", || {
+            let keys = vec![key(0), key(KEYS - 1)];
+            let read = user.ask(async |client| client.get_many(keys, Consistency::Stale).await);
+            read.map_err(|error| error.to_string())
+        });
+        assert_eq!(items[0], items[1], "the first and the last key are of different batches");
+        items[0].as_ref().map_or(0, |item| item.value[0])
+    };
+    let mut cluster = Cluster::of(3, &[]);
+    let mut readers: Vec<User> = cluster.nodes.iter().map(|node| node.user()).collect();
+    let addresses = cluster.addresses();
+    let writer = std::thread::spawn(move || {
+        let mut user = User::new(addresses);
+        for round in 1..=ROUNDS {
+            let pairs = (0..KEYS).map(|n| (key(n), Bytes::from(vec![round]))).collect();
+            user.ask(async |client| client.set_many(pairs).await).unwrap();
+        }
+    });
+    while !writer.is_finished() {
+        readers.iter_mut().for_each(|reader| _ = read_round(reader));
+    }
+    writer.join().unwrap();
+    cluster.nodes[2].restart();
+    eventually("the replay", || match read_round(&mut readers[2]) {
+        ROUNDS => Ok(()),
+        round => Err(format!("round {round}")),
+    });
+}

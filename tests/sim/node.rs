@@ -1,4 +1,4 @@
-//! A simulated machine and the node on it. The node runs the real router, replica, journal,
+//! A simulated machine and the node on it. The node runs the real router, group, journal,
 //! recovery and snapshot code. Only its disk and its clocks are simulated.
 
 use std::collections::{BTreeMap, VecDeque};
