@@ -8,7 +8,7 @@
 //! To count the expired keys, only the lengths of the chunks are added. So this is fast even if
 //! many keys expire at the same time.
 
-use super::slots::KeyHash;
+use super::key_hash::KeyHash;
 
 /// How many times a random entry is drawn, because the drawn position may be beyond the end of its
 /// chunk.

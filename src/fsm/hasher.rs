@@ -9,7 +9,7 @@ use siphasher::sip128;
 
 use super::hash;
 use super::item::{Item, name_hash};
-use super::slots::KeyHash;
+use super::key_hash::KeyHash;
 use crate::format::Secret;
 
 /// The hash functions of a cluster.

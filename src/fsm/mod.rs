@@ -54,7 +54,7 @@
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`store`] | the sixteen databases, with their totals |
-//! | [`slots`] | the hash table that finds keys |
+//! | [`slots`], [`key_hash`] | the hash table that finds keys, and the place of a key in it |
 //! | [`expiry`] | the index of deadlines |
 //! | [`heap`], [`item`] | the memory of keys and values, and their layout |
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
@@ -72,6 +72,7 @@ pub mod hash;
 pub mod hasher;
 pub mod heap;
 pub mod item;
+pub mod key_hash;
 pub mod limits;
 pub mod operation;
 pub mod reply;

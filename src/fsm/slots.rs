@@ -21,14 +21,11 @@
 
 use smallvec::SmallVec;
 
-use super::crc16::crc16;
 use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
+use super::key_hash::{KeyHash, SLOTS, leaf_number};
 use crate::request::expected::{Expected, Few};
-
-/// The number of slots.
-pub const SLOTS: usize = 16_384;
 
 /// A leaf is split when the average number of items per leaf exceeds this.
 pub const LEAF_KEYS: usize = 64;
@@ -43,68 +40,6 @@ const LONG_NAME_BYTES: usize = 128;
 /// advance. The processor loads the rest of a longer value by itself.
 const CACHE_LINE_BYTES: usize = 64;
 const PREFETCHED_LINES: usize = 8;
-
-const HASH_BITS: u32 = 50;
-const TAG_BITS: u32 = 16;
-
-/// The slot of a name, as in Redis Cluster.
-pub fn slot_of(name: &[u8]) -> usize {
-    usize::from(crc16(hash_tag(name))) % SLOTS
-}
-
-fn hash_tag(name: &[u8]) -> &[u8] {
-    let Some(open) = name.iter().position(|&byte| byte == b'{') else { return name };
-    let inner = &name[open + 1..];
-    match inner.iter().position(|&byte| byte == b'}') {
-        Some(length) if length > 0 => &inner[..length],
-        _ => name,
-    }
-}
-
-/// Where to look for a key: its slot (14 bits), then 50 bits of the hash of its name.
-///
-/// Two names can have the same `KeyHash`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct KeyHash(u64);
-
-impl KeyHash {
-    /// Combines the slot of a name with its hash.
-    pub fn new(name: &[u8], hash: u64) -> Self {
-        let hash = hash & ((1 << HASH_BITS) - 1);
-        Self((slot_of(name) as u64) << HASH_BITS | hash)
-    }
-
-    /// The slot and the hash as one number.
-    pub fn bits(self) -> u64 {
-        self.0
-    }
-
-    fn slot(self) -> usize {
-        (self.0 >> HASH_BITS) as usize
-    }
-
-    fn tag(self) -> u16 {
-        (self.0 >> (HASH_BITS - TAG_BITS)) as u16
-    }
-
-    fn leaf(self, leaves: usize) -> usize {
-        leaf_number(self.0 as usize, leaves)
-    }
-
-    /// The key's position in a scan of its slot.
-    fn scan_order(self) -> u32 {
-        (self.0 as u32).reverse_bits()
-    }
-}
-
-/// Returns which of `leaves` leaves a hash belongs to. That is the number in its low bits. If there
-/// is no leaf with this number yet, its items are still in the leaf that will be split, whose
-/// number lacks the highest bit.
-pub fn leaf_number(hash: usize, leaves: usize) -> usize {
-    let doubled = leaves.next_power_of_two();
-    let leaf = hash & (doubled - 1);
-    if leaf < leaves { leaf } else { leaf - doubled / 2 }
-}
 
 /// Of the 2^32 positions in the scan of a slot, returns how many belong to a leaf.
 fn leaf_span(number: usize, leaves: usize) -> u64 {
@@ -512,6 +447,7 @@ mod tests {
     use super::*;
     use crate::format::Secret;
     use crate::fsm::item::NEVER;
+    use crate::fsm::key_hash::slot_of;
 
     fn hasher() -> Hasher {
         Hasher::new(Some(Secret(7)))
@@ -532,19 +468,6 @@ mod tests {
 
     fn value<'a>(slots: &'a Slots, name: &[u8]) -> Option<&'a [u8]> {
         slots.find(hash_of(name), name).map(|found| slots.get(found).value())
-    }
-
-    /// The first values are from the CRC catalogue and from the Redis Cluster tutorial.
-    #[test]
-    fn slots_are_the_same_as_in_redis_cluster() {
-        assert_eq!(crc16(b"123456789"), 0x31c3);
-        assert_eq!(slot_of(b"foo"), 12182);
-        assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
-        assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"user1000"));
-        assert_eq!(hash_tag(b"foo{}{bar}"), b"foo{}{bar}", "an empty hash tag is ignored");
-        assert_eq!(hash_tag(b"foo{{bar}}zap"), b"{bar");
-        assert_eq!(hash_tag(b"foo{bar}{zap}"), b"bar");
-        assert_eq!(hash_tag(b"foo{bar"), b"foo{bar");
     }
 
     #[test]

@@ -20,8 +20,9 @@ use bytes::Bytes;
 use super::expiry::{ExpiryEntry, ExpiryIndex};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem};
+use super::key_hash::KeyHash;
 use super::limits::ENTRY_ANSWER_BYTES;
-use super::slots::{ItemPosition, KeyHash, Slots};
+use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
 use crate::request::{DATABASES, Expected, Key};
 

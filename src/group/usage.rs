@@ -11,7 +11,7 @@
 //! The number of cells follows the number of keys. The cells are in segments, which grow by linear
 //! hashing like the keys themselves, so a step moves at most one segment.
 
-use crate::fsm::slots::leaf_number;
+use crate::fsm::key_hash::leaf_number;
 use crate::raft::Time;
 
 /// The number of cells in a segment.
