@@ -252,6 +252,7 @@ fn one_poll_finds_all_ready_sockets() {
         let (server, mut clients) = (Server::start(ClientLimits::default()), Vec::new());
         for _ in 0..300 {
             clients.push(server.connect().await);
+            server.frontend.borrow_mut().poll(&mut Follower).unwrap();
         }
         while server.connection_count() < clients.len() {
             server.frontend.borrow_mut().poll(&mut Follower).unwrap();

@@ -98,6 +98,8 @@ impl Connection {
     /// The first half of a round: continues with what had to wait, then reads and decodes.
     pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
         self.pipeline.is_closing |= cx.common.is_stopping;
+        // If the process was paused, the awaited bytes may have arrived without a report.
+        self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
         self.write(cx)?;
         // Requests in the buffer come first. Otherwise a read could find the end of the input and
         // close the connection before they are executed.

@@ -111,6 +111,13 @@ impl Tasks {
         self.0.push(Task { pending, goal, obstacle: None, has_effect: false });
     }
 
+    /// Forgets the `AwaitDurable` requests of a closed connection. Its other tasks go on.
+    pub fn drop_waits(&mut self, connection: u64) {
+        self.0.retain(|it| {
+            it.pending.ticket.connection != connection || is_admin(&it.pending.request)
+        });
+    }
+
     /// Handles the result of a probe. Refuses the join request if no node was found.
     pub fn on_probed(&mut self, core: &mut Core, id: u64, result: Result<Peer, String>) {
         let waits = |it: &Task| matches!(it.goal, Goal::Member { probe, .. } if probe == Some(id));

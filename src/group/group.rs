@@ -60,7 +60,10 @@ impl Group {
         let core = &mut self.core;
         match input {
             Input::Request { .. } => unreachable!("the router submits requests"),
-            Input::ConnectionClosed { connection } => drop(self.streams.active.remove(&connection)),
+            Input::ConnectionClosed { connection } => {
+                self.streams.active.remove(&connection);
+                self.tasks.drop_waits(connection);
+            }
             Input::PeerConnected(node, program) => upgrade::note_program(core, node, Some(program)),
             Input::PeerDisconnected(node) => upgrade::note_program(core, node, None),
             Input::Peer { from, message } => self.on_peer(now, from, message),

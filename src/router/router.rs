@@ -144,7 +144,8 @@ impl Router {
 
     /// Handles a request from a client of this node.
     fn on_request(&mut self, now: Now, ticket: Ticket, request: Request) {
-        // Every node answers these itself, even without a leader.
+        // Every node answers these itself, even without a leader. During a long entry, `Usage`
+        // waits in the queue, which moves only while a leader is known.
         let reply = match request {
             Request::Ping => Reply::Pong,
             Request::Status => Reply::Status(Box::new(self.group.status(now))),

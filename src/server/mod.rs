@@ -399,7 +399,7 @@ impl EventLoop {
                 }
                 break Instant::now();
             };
-            if begun >= due_at && begun >= catch_up_at {
+            if Instant::now() >= due_at.max(catch_up_at) {
                 // This task runs before the links do, and after SIGCONT the alarm rings before any
                 // socket is reported. The first yield polls the sockets, the second runs the links.
                 yield_now().await;

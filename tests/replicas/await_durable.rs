@@ -121,3 +121,15 @@ fn the_request_of_a_closed_connection_is_not_forwarded_to_the_next_leader() {
         assert_eq!(cluster.reply(asked), None);
     }
 }
+
+#[test]
+fn a_leader_that_steps_down_does_not_pass_on_the_wait_of_a_closed_connection() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(100);
+    let old = cluster.leader().unwrap();
+    cluster.send(old, 1, durable(5, 1000));
+    cluster.input(old, Input::ConnectionClosed { connection: 1 });
+    assert_eq!(cluster.call(old, 2, Request::Transfer { to: None }), Reply::Done);
+    cluster.run_ms(100);
+    assert_eq!(cluster.nodes[&old].router.counts().forwarded, 0);
+}

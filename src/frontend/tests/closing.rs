@@ -161,3 +161,14 @@ fn many_killed_clients_are_closed_in_several_rounds() {
     operator.hang_up();
     server.assert_all_closed();
 }
+
+#[test]
+fn a_request_that_was_completed_during_a_long_turn_does_not_time_out() {
+    let mut server = Server::start();
+    let client = server.connect(&PING[..1]);
+    client.write(&PING[1..]);
+    let timeout = ClientLimits::default().partial_request_timeout;
+    server.host.now = server.host.now.map(|now| now + timeout);
+    server.deliver(Output::Replies(Vec::new()));
+    assert_eq!(server.read_all(&client), "\x01\0\0\0\0");
+}
