@@ -30,6 +30,7 @@ use connection::Connection;
 
 use crate::protocol::Limits;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
+pub use crate::tls::{TlsError, Trust};
 
 /// Why a request has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,6 +67,7 @@ pub struct Client {
     limits: Limits,
     stamps_writes: bool,
     session: Option<Session>,
+    trust: Option<Trust>,
 }
 
 /// A request until its result is known.
@@ -182,6 +184,7 @@ impl Client {
             limits: Limits::default(),
             stamps_writes: false,
             session: None,
+            trust: None,
         }
     }
 
@@ -204,6 +207,13 @@ impl Client {
     /// Makes the client open a session before its first write, and stamp all writes.
     pub fn with_session(mut self) -> Self {
         self.stamps_writes = true;
+        self
+    }
+
+    /// Makes the client use TLS, and closes a connection that it has. A node's certificate has to
+    /// come from a trusted authority, and has to name the host in the node's address.
+    pub fn with_tls(mut self, trust: Trust) -> Self {
+        (self.trust, self.connection) = (Some(trust), None);
         self
     }
 
@@ -385,7 +395,7 @@ impl Client {
             return Ok(connection);
         }
         let address = self.addresses.get(self.address_index).ok_or("no address")?;
-        match timeout(self.timeout, Connection::open(address)).await {
+        match timeout(self.timeout, Connection::open(address, self.trust.as_ref())).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!("{address}: no connection in {} ms", self.timeout.as_millis())),

@@ -21,9 +21,10 @@
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is left open | – |
-//! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` |
+//! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
+//! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` `tls` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
-//! | [`client`] | an async client for the binary protocol | `request` `protocol` |
+//! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
 //!
 //! `tests/tidy.rs` checks these rules, and that the central folders have no import circles.
@@ -109,5 +110,6 @@ pub mod request;
 pub mod router;
 pub mod server;
 pub mod storage;
+pub mod tls;
 pub mod units;
 pub mod wal;

@@ -31,5 +31,7 @@ mod snapshots;
 mod start;
 #[path = "end_to_end/text_and_http.rs"]
 mod text_and_http;
+#[path = "end_to_end/tls.rs"]
+mod tls;
 #[path = "end_to_end/wire.rs"]
 mod wire;

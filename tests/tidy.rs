@@ -57,7 +57,7 @@ const LAYERS: [(&str, &str); 12] = [
     ("router", "request raft group"),
     ("protocol", "encoding format units request"),
     ("storage", "encoding format request raft fsm wal group"),
-    ("frontend", "address format request group protocol"),
+    ("frontend", "address format request group protocol tls"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
@@ -70,7 +70,10 @@ const FOLDERS: [(&str, &str); 5] = [
          log_time apply group status lease_reads requests",
     ),
     ("router", "peers queue forward_ids clients forward router"),
-    ("frontend", "limits metrics pause sockets replies context pipeline connection"),
+    (
+        "frontend",
+        "limits metrics pause worker sockets replies context pipeline encryption connection",
+    ),
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call strings keys eval \

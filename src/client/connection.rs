@@ -9,12 +9,13 @@ use std::io::{Error, ErrorKind, Result};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
-use tokio::io::Interest;
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 use crate::protocol::binary::{Awaited, decode_reply, encode_request};
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{Reply, Request};
+use crate::tls::{Session, Trust};
 
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 16 << 10;
@@ -26,6 +27,8 @@ const IDLE_TIME: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Connection {
     stream: TcpStream,
+    /// The TLS session, and the encrypted bytes that aren't written yet.
+    tls: Option<(Session, BytesMut)>,
     input: BytesMut,
     output: BytesMut,
     awaited: VecDeque<Awaited>,
@@ -33,11 +36,35 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str) -> Result<Self> {
+    pub(super) async fn open(address: &str, trust: Option<&Trust>) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (input, output) = (BytesMut::new(), BytesMut::new());
-        Ok(Self { stream, input, output, awaited: VecDeque::new(), last_used_at: Instant::now() })
+        let tls = trust.map(|trust| trust.begin(address)).transpose()?;
+        let tls = tls.map(|session| (session, BytesMut::new()));
+        let (awaited, last_used_at) = (VecDeque::new(), Instant::now());
+        let mut connection = Self { stream, tls, input, output, awaited, last_used_at };
+        connection.shake_hands().await.map_err(|error| {
+            let tip = match error.kind() {
+                ErrorKind::InvalidData => "",
+                _ => "; was it started with --tls-cert?",
+            };
+            Error::new(error.kind(), format!("the TLS handshake failed: {error}{tip}"))
+        })?;
+        Ok(connection)
+    }
+
+    /// Completes the handshake before any request is sent, so that a failure leaves no doubt about
+    /// the outcome of a write.
+    async fn shake_hands(&mut self) -> Result<()> {
+        while self.tls.as_ref().is_some_and(|(session, _)| session.is_handshaking()) {
+            let result = self.exchange().await;
+            let Some((session, unsent)) = &mut self.tls else { break };
+            // After a failure, this tells the node the reason.
+            session.encrypt(&[], unsent)?;
+            result.and(self.stream.write_all_buf(unsent).await)?;
+        }
+        Ok(())
     }
 
     /// Whether the connection can be used for a new request: no reply is missing, and the node
@@ -84,20 +111,32 @@ impl Connection {
 
     /// Writes what the socket accepts, and reads what has arrived.
     async fn exchange(&mut self) -> Result<()> {
-        let interest = if self.output.is_empty() {
+        let mut output = &mut self.output;
+        if let Some((session, unsent)) = &mut self.tls {
+            session.encrypt(output, unsent)?;
+            output.clear();
+            output = unsent;
+        }
+        let interest = if output.is_empty() {
             Interest::READABLE
         } else {
             Interest::READABLE | Interest::WRITABLE
         };
         let ready = self.stream.ready(interest).await?;
-        if ready.is_writable() && !self.output.is_empty() {
-            let written = unless_blocked(self.stream.try_write(&self.output))?;
-            self.output.advance(written.unwrap_or(0));
+        if ready.is_writable() && !output.is_empty() {
+            let written = unless_blocked(self.stream.try_write(output))?;
+            output.advance(written.unwrap_or(0));
         }
         if ready.is_readable() {
             self.input.reserve(READ_BYTES);
+            let before = self.input.len();
             if unless_blocked(self.stream.try_read_buf(&mut self.input))? == Some(0) {
                 return Err(Error::new(ErrorKind::UnexpectedEof, "the node closed the connection"));
+            }
+            if let Some((session, _)) = &mut self.tls {
+                let received = self.input[before..].to_vec();
+                self.input.truncate(before);
+                session.decrypt(&received, &mut self.input)?;
             }
         }
         Ok(())

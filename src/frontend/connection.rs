@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::{Buf, BytesMut};
 
 use super::context::Context;
+use super::encryption::Encryption;
 use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
 
@@ -25,8 +26,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// much again, if it looks for a reply only after it has sent a file that is too large.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
 
-/// Maximum time from the first byte of a client until it is clear which protocol it speaks. A
-/// client that sends nothing has no such limit.
+/// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
+/// includes a TLS handshake. A client that sends nothing has no such limit.
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time that a client may neither send nor close after it was sent its last reply. A
@@ -42,6 +43,8 @@ pub struct Connection {
     /// The socket of the client.
     pub socket: Box<dyn Socket>,
     ready: Readiness,
+    /// `None` once it is clear that nothing has to be encrypted or decrypted.
+    tls: Option<Box<Encryption>>,
     /// The requests and replies.
     pub pipeline: Pipeline,
     /// Whether the connection has to be closed now.
@@ -72,9 +75,10 @@ struct Waits {
 
 impl Connection {
     /// Creates a connection that was just accepted.
-    pub fn new(socket: Box<dyn Socket>) -> Self {
+    pub fn new(socket: Box<dyn Socket>, tls: Option<Box<Encryption>>) -> Self {
         Self {
             socket,
+            tls,
             ready: Readiness::default(),
             pipeline: Pipeline::default(),
             has_ended: false,
@@ -100,6 +104,10 @@ impl Connection {
         self.pipeline.is_closing |= cx.common.is_stopping;
         // If the process was paused, the awaited bytes may have arrived without a report.
         self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
+        if let Some(tls) = &mut self.tls {
+            tls.resume(&mut self.pipeline, cx)?;
+            self.note_tls_end();
+        }
         self.write(cx)?;
         // Requests in the buffer come first. Otherwise a read could find the end of the input and
         // close the connection before they are executed.
@@ -115,7 +123,7 @@ impl Connection {
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
         let delayed_until = self.pipeline.release_delayed(cx);
-        if self.pipeline.is_finished() {
+        if self.pipeline.is_finished() && self.close_tls(cx)? {
             self.has_ended = self.is_input_over || cx.common.is_stopping;
             if !self.has_ended && self.lingering.is_none() {
                 // This frees the buffers and the codec.
@@ -137,20 +145,43 @@ impl Connection {
 
     /// Whether another round would make progress, given a budget.
     pub fn has_work(&self, cx: &Context) -> bool {
-        (self.ready.is_writable && self.pipeline.has_unsent())
+        (self.ready.is_writable && self.has_unsent())
             || self.pipeline.can_encode(&cx.common.limits)
             || ((self.ready.is_readable || self.pipeline.has_requests) && self.wants_input(cx))
     }
 
     fn wants_input(&self, cx: &Context) -> bool {
-        self.lingering.is_some() || self.pipeline.has_room(&cx.common.limits)
+        let is_at_worker = self.tls.as_ref().is_some_and(|tls| tls.is_at_worker());
+        self.lingering.is_some() || (self.pipeline.has_room(&cx.common.limits) && !is_at_worker)
+    }
+
+    fn has_unsent(&self) -> bool {
+        self.pipeline.has_unsent() || self.tls.as_ref().is_some_and(|tls| !tls.output.is_empty())
+    }
+
+    /// Treats a client that has ended TLS like one that has closed its sending side.
+    fn note_tls_end(&mut self) {
+        if self.tls.as_ref().is_some_and(|tls| tls.has_client_closed()) {
+            self.note_readiness(Readiness { has_hung_up: true, ..Readiness::default() });
+        }
+    }
+
+    /// Ends TLS after the last reply. Returns whether all encrypted bytes are written.
+    fn close_tls(&mut self, cx: &mut Context) -> io::Result<bool> {
+        let Some(tls) = &mut self.tls else { return Ok(true) };
+        tls.close()?;
+        self.write(cx)?;
+        Ok(self.tls.take_if(|tls| tls.output.is_empty()).is_some())
     }
 
     fn read(&mut self, cx: &mut Context) -> io::Result<()> {
         let input = &mut self.pipeline.input;
         input.reserve(BUFFER_BYTES);
         let room = (input.capacity() - input.len()).min(CHUNK_BYTES);
-        let count = unless_blocked(self.socket.receive(input, room))?;
+        let count = match &self.tls {
+            Some(tls) if tls.has_client_closed() => Some(0),
+            _ => unless_blocked(self.socket.receive(input, room))?,
+        };
         // A short read has emptied the socket, but the end of the input takes a read of its own.
         self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
         let Some(count) = count else { return Ok(()) };
@@ -165,7 +196,13 @@ impl Connection {
             self.is_input_over = *discarded_bytes >= MAX_DISCARDED_BYTES;
             self.waits.input = None;
         } else {
-            self.pipeline.has_requests = true;
+            if let Some(tls) = &mut self.tls {
+                match tls.receive(&mut self.pipeline, count, cx)? {
+                    true => self.note_tls_end(),
+                    false => self.tls = None,
+                }
+            }
+            self.pipeline.has_requests = !self.pipeline.input.is_empty();
             self.decode(cx);
         }
         // Only small replies wait for the second half of the round.
@@ -180,11 +217,16 @@ impl Connection {
 
     /// Encodes and writes replies, as far as the socket and the budget allow.
     fn write(&mut self, cx: &mut Context) -> io::Result<()> {
-        if !self.pipeline.has_unsent() || !cx.has_budget() {
+        if !self.has_unsent() || !cx.has_budget() {
             return Ok(());
         }
         self.pipeline.encode(cx);
-        let output = &mut self.pipeline.output;
+        let mut output = &mut self.pipeline.output;
+        if let Some(tls) = &mut self.tls {
+            tls.encrypt(output)?;
+            free_if_large(output);
+            output = &mut tls.output;
+        }
         if self.ready.is_writable && !output.is_empty() {
             let count = unless_blocked(self.socket.send(&output[..output.len().min(CHUNK_BYTES)]))?;
             self.ready.is_writable = count.is_some();
@@ -193,9 +235,7 @@ impl Connection {
             output.advance(count);
             self.waits.output = None;
         }
-        if output.is_empty() && output.capacity() > BUFFER_BYTES {
-            *output = BytesMut::new();
-        }
+        free_if_large(output);
         Ok(())
     }
 
@@ -204,6 +244,7 @@ impl Connection {
     /// exceed theirs.
     fn count_buffers(&mut self, cx: &mut Context) {
         let (bytes, limits) = (self.pipeline.buffered_bytes(), &cx.common.limits);
+        let bytes = bytes + self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
         let before = std::mem::replace(&mut self.buffered_bytes, bytes);
         cx.common.buffered_bytes = cx.common.buffered_bytes + bytes - before;
         let has_grown = bytes > before.max(BUFFER_BYTES);
@@ -230,7 +271,9 @@ impl Connection {
         };
         let output_timeout =
             if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
-        let is_partial = !pipeline.input.is_empty() && pipeline.has_room(limits);
+        let is_partial = (!pipeline.input.is_empty() && pipeline.has_room(limits))
+            || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
+        let has_unsent = self.has_unsent();
         let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
         // While the connection waits for a new budget, the client isn't to blame.
         let is_served = cx.has_budget() || !self.has_work(cx);
@@ -240,9 +283,16 @@ impl Connection {
             deadline = earlier(deadline, since.map(|since| since + timeout));
         };
         wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
-        wait(&mut self.waits.output, pipeline.has_unsent(), output_timeout);
+        wait(&mut self.waits.output, has_unsent, output_timeout);
         wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
         deadline
+    }
+}
+
+/// Frees an empty buffer that is larger than an idle client needs.
+fn free_if_large(buffer: &mut BytesMut) {
+    if buffer.is_empty() && buffer.capacity() > BUFFER_BYTES {
+        *buffer = BytesMut::new();
     }
 }
 

@@ -32,15 +32,18 @@
 //! | `limits` | lists what one client, and all of them together, may demand |
 //! | `metrics` | counts requests and writes `/metrics` |
 //! | `pause` | implements CLIENT PAUSE |
+//! | `worker` | runs slow jobs of connections on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
 //! | `context` | holds what connections have in common, for INFO, CLIENT LIST and SLOWLOG |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
+//! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
 //! | `connection` | reads and writes one socket, and enforces timeouts and limits on memory |
 //! | this one | accepts clients and runs the rounds |
 
 mod connection;
 mod context;
+mod encryption;
 mod limits;
 mod metrics;
 mod pause;
@@ -49,9 +52,11 @@ mod replies;
 mod sockets;
 #[cfg(test)]
 mod tests;
+mod worker;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -60,11 +65,14 @@ pub use context::Host;
 pub use limits::ClientLimits;
 pub use metrics::Metrics;
 pub use sockets::{LISTENERS, Readiness, Socket, Sockets, TcpSockets};
+pub use worker::{Job, Worker};
 
 use crate::group::{Counts, Input, Ticket};
 use crate::request::{MemoryLimit, Reply};
+use crate::tls::Tls;
 use connection::{Connection, earlier};
 use context::{ByConnection, Common, Context};
+use encryption::{Acceptor, Encryption};
 use replies::SlotReply;
 
 /// Pause after a connection could not be accepted, usually because the process has no file
@@ -113,13 +121,27 @@ pub struct Frontend<S = TcpSockets> {
     next_id: u64,
     /// The time of the next attempt to accept clients. `None` if no client waits.
     accept_at: Option<Instant>,
+    /// `None` if the node has no certificate.
+    acceptor: Option<Arc<Acceptor>>,
 }
 
 impl<S: Sockets> Frontend<S> {
     /// Creates a front end without clients. INFO and CONFIG GET show `port` and `memory`.
     pub fn new(sockets: S, limits: ClientLimits, port: u16, memory: MemoryLimit) -> Self {
         let common = Common::new(limits, port, memory);
-        Self { sockets, common, connections: Connections::default(), next_id: 1, accept_at: None }
+        Self {
+            sockets,
+            common,
+            connections: Connections::default(),
+            next_id: 1,
+            accept_at: None,
+            acceptor: None,
+        }
+    }
+
+    /// Lets new clients use TLS. Their handshakes run on `worker`.
+    pub fn offer_tls(&mut self, tls: Arc<Tls>, worker: Worker) {
+        self.acceptor = Some(Arc::new(Acceptor::new(tls, worker)));
     }
 
     /// Finds the sockets that have become ready, and runs a round.
@@ -225,7 +247,10 @@ impl<S: Sockets> Frontend<S> {
                 ),
                 Ok(addresses) => {
                     self.common.add_client(self.next_id, addresses, now);
-                    self.connections.open.insert(self.next_id, Box::new(Connection::new(socket)));
+                    let tls = self.acceptor.clone().map(Encryption::new);
+                    self.connections
+                        .open
+                        .insert(self.next_id, Box::new(Connection::new(socket, tls)));
                     self.next_id += 1;
                 }
             }

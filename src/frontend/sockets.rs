@@ -2,12 +2,18 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Registry, Token};
+use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use socket2::SockRef;
+
+use super::worker::Worker;
+
+/// The token with which workers announce that they have finished jobs.
+const WORKERS: Token = Token(usize::MAX);
 
 /// The number under which all listeners are reported. Connections are numbered from 1.
 pub const LISTENERS: u64 = 0;
@@ -67,6 +73,9 @@ pub struct TcpSockets {
     poll: Poll,
     events: Events,
     listeners: Vec<TcpListener>,
+    waker: Arc<Waker>,
+    /// Connections whose jobs are done. Each poll empties this queue.
+    finished: (mpsc::Sender<u64>, mpsc::Receiver<u64>),
 }
 
 impl TcpSockets {
@@ -77,7 +86,16 @@ impl TcpSockets {
         for listener in &mut listeners {
             poll.registry().register(listener, Token(LISTENERS as usize), Interest::READABLE)?;
         }
-        Ok(Self { poll, events: Events::with_capacity(64), listeners })
+        let (waker, finished) = (Arc::new(Waker::new(poll.registry(), WORKERS)?), mpsc::channel());
+        Ok(Self { poll, events: Events::with_capacity(64), listeners, waker, finished })
+    }
+
+    /// Starts a worker that first calls `prepare`. When it has finished a job, [`Sockets::poll`]
+    /// reports the job's connection.
+    pub fn start_worker(&self, name: &str, prepare: fn()) -> io::Result<Worker> {
+        let (waker, finished) = (Arc::clone(&self.waker), self.finished.0.clone());
+        // These calls fail only if the front end is gone.
+        Worker::start(name, prepare, move |id| drop((finished.send(id), waker.wake())))
     }
 
     /// Returns a descriptor that becomes readable when [`Sockets::poll`] has something to report.
@@ -94,6 +112,10 @@ impl Sockets for TcpSockets {
                 other => other?,
             }
             for event in &self.events {
+                if event.token() == WORKERS {
+                    self.finished.1.try_iter().for_each(|id| report(id, Readiness::default()));
+                    continue;
+                }
                 let readiness = Readiness {
                     is_readable: event.is_readable(),
                     is_writable: event.is_writable(),

@@ -2,6 +2,7 @@
 //! `tests/connections.rs` has those that need real sockets.
 
 mod closing;
+mod encrypted;
 mod fake;
 mod outputs;
 mod serving;

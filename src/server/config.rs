@@ -5,6 +5,7 @@
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::builder::{FalseyValueParser, PossibleValuesParser, Resettable, TypedValueParser};
@@ -16,6 +17,7 @@ use crate::client::without_scheme;
 use crate::format::LONG_VERSION;
 use crate::raft::{Membership, ReadMode};
 use crate::request::{EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
+use crate::tls::{Tls, TlsFlags};
 use crate::units;
 
 const ENVIRONMENT: &str = "\
@@ -36,7 +38,7 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
 /// replies to a write once the write is on disk. Clients can connect to any node.
 ///
-/// There is no authentication and no TLS yet: listen only on loopback, or on a
+/// There is no authentication yet: listen only on loopback, or on a
 /// network that you trust.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
@@ -142,6 +144,10 @@ pub struct Flags {
     #[arg(long, env = "CACHED_SNAPSHOT_LOG_BYTES", default_value = "64mb",
           value_name = "BYTES", value_parser = size(1..=u64::MAX))]
     pub snapshot_log_bytes: u64,
+
+    /// The certificate, and whether clients have to use TLS.
+    #[command(flatten)]
+    pub tls: TlsFlags,
 
     /// The least important messages that are logged.
     #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
@@ -294,6 +300,8 @@ pub struct ServerConfig {
     pub rebuild: bool,
     /// Whether a node with an empty data directory may create a new cluster.
     pub bootstrap: bool,
+    /// The certificate of the node, if it has one.
+    pub tls: Option<Arc<Tls>>,
     /// The directory for everything that is durable.
     pub data_dir: PathBuf,
     /// How reads are made linearizable.
@@ -353,6 +361,7 @@ impl TryFrom<Flags> for ServerConfig {
             join,
             rebuild: flags.rebuild,
             bootstrap: flags.bootstrap == BootstrapFlag::Auto,
+            tls: Tls::load(flags.tls).map_err(|error| format!("cannot use TLS: {error}"))?,
             data_dir: flags.data_dir,
             read_mode: match flags.read_mode {
                 ReadModeFlag::Lease => ReadMode::Lease,

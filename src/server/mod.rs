@@ -50,6 +50,7 @@
 //! |---|---|
 //! | [`config`] | turns flags and environment variables into settings |
 //! | [`start`] | opens the data directory and builds the replica |
+//! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
@@ -74,6 +75,7 @@ pub mod journal;
 pub mod links;
 pub mod listen;
 pub mod memory;
+pub mod modes;
 pub mod os;
 pub mod peers;
 pub mod start;
@@ -293,7 +295,13 @@ impl EventLoop {
         // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
         let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
         let port = address::port_of(&config.advertise);
-        let frontend = Frontend::new(sockets, limits, port, config.memory);
+        let handshakes =
+            config.tls.clone().map(|tls| (tls, sockets.start_worker("tls", os::lower_priority)));
+        let mut frontend = Frontend::new(sockets, limits, port, config.memory);
+        if let Some((tls, worker)) = handshakes {
+            tls.watch()?;
+            frontend.offer_tls(tls, worker?);
+        }
         let sync_duration = frontend.metrics().sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports_in, sync_duration));
         if let Some(wal) = started.journal {

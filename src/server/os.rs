@@ -136,6 +136,23 @@ pub fn limit_unacknowledged(_: &SockRef<'_>, _: Duration) -> io::Result<()> {
     Ok(())
 }
 
+/// Lets the other threads go first when the processors are busy. Linux keeps a priority for each
+/// thread. Other systems would slow the whole process down, so this does nothing there.
+pub fn lower_priority() {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::nice(10);
+}
+
+/// The numbers of the user and of the group as which this process acts.
+pub fn user_and_group() -> (u32, u32) {
+    // SAFETY: every Unix has these calls, which take nothing and can't fail.
+    unsafe extern "C" {
+        safe fn geteuid() -> u32;
+        safe fn getegid() -> u32;
+    }
+    (geteuid(), getegid())
+}
+
 /// Waits until the process is asked to stop, by SIGTERM or Ctrl-C.
 pub async fn stop_signal() -> io::Result<()> {
     use tokio::signal::unix::{SignalKind, signal};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::config::ServerConfig;
 use super::journal::{Unjoined, wal_config};
-use super::{StartError, os};
+use super::{StartError, modes, os};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
@@ -42,6 +42,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     }
     let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
     let identity = load_identity(config, &disk)?;
+    modes::restrict(&config.data_dir);
     let own = Peer {
         node: identity.node,
         cluster: identity.cluster,
@@ -232,6 +233,7 @@ fn set_aside(dir: &Path) -> io::Result<()> {
         true => move_aside(dir),
         false => rename_aside(dir).or_else(|_| move_aside(dir)),
     }?;
+    modes::restrict(&old);
     log::warn!(
         "the old data directory is now {}; delete it when the rebuilt node works",
         old.display()

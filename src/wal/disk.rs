@@ -16,7 +16,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -131,9 +131,7 @@ impl StdDisk {
     pub fn open_with(root: impl AsRef<Path>, calls: SystemCalls) -> io::Result<Self> {
         let root = root.as_ref().to_path_buf();
         create_durably(&root, |directory| File::open(directory)?.sync_all())?;
-        let path = root.join(Self::LOCK);
-        let lock =
-            OpenOptions::new().create(true).truncate(false).read(true).write(true).open(path)?;
+        let lock = create_private(&root, Self::LOCK, false)?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -154,6 +152,19 @@ impl StdDisk {
     }
 }
 
+/// Opens or creates a file for its owner alone, or also for a group with rights to the directory.
+fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.create(true).truncate(truncate).read(true).write(true).mode(0o600);
+    let (file, directory) = (options.open(root.join(name))?, root.metadata()?);
+    let of_group = directory.mode() & 0o060;
+    if of_group != 0 && file.metadata()?.gid() == directory.gid() {
+        // The file may belong to another user of the group, and some file systems have no modes.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o600 | of_group));
+    }
+    Ok(file)
+}
+
 /// Creates a directory and its parents, and makes their names durable. Each name is synced in the
 /// directory that holds it. Without this, a power cut could remove the directory with all that is
 /// in it. Names that exist already are synced, too, because someone may have created them a moment
@@ -161,7 +172,8 @@ impl StdDisk {
 ///
 /// This stops at a mount point, whose name belongs to another file system.
 fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    fs::create_dir_all(path)?;
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let path = path.canonicalize()?;
     let device = path.metadata()?.dev();
     for parent in path.ancestors().skip(1) {
@@ -225,10 +237,7 @@ impl Disk for StdDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<StdFile> {
-        let path = self.shared.root.join(name);
-        let mut options = OpenOptions::new();
-        let file = options.create(true).truncate(true).read(true).write(true).open(path)?;
-        Ok(self.file(file))
+        Ok(self.file(create_private(&self.shared.root, name, true)?))
     }
 
     fn open(&self, name: &str) -> io::Result<StdFile> {

@@ -1,15 +1,18 @@
 //! The command line: options, commands and their help. The prompt takes the same commands.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::builder::{OsStringValueParser, StyledStr, TypedValueParser};
+use clap::builder::{FalseyValueParser, OsStringValueParser, StyledStr, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, Args as Group, FromArgMatches, Parser, Subcommand, ValueEnum};
-use raftcache::client::without_scheme;
+use raftcache::client::{Trust, without_scheme};
 use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
 use raftcache::units::{self, duration};
+
+use crate::cert::Cert;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -35,8 +38,16 @@ pub struct Args {
     pub command: Option<Command>,
 }
 
+/// Returns the rest of an address whose scheme asks for TLS.
+pub fn without_tls_scheme(text: &str) -> Option<&str> {
+    text.strip_prefix("rediss://").or(text.strip_prefix("https://"))
+}
+
 /// Reads `HOST:PORT`, `HOST`, `:PORT`, or a URL of one of them.
 fn address(text: &str) -> Result<String, String> {
+    if let Some(rest) = without_tls_scheme(text) {
+        return Ok(format!("rediss://{}", address(rest)?));
+    }
     let host = without_scheme(text);
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let has_none = !host.is_empty() && (!host.contains(':') || host.ends_with(']'));
@@ -75,6 +86,15 @@ pub struct Options {
     /// The database, 0 to 15
     #[arg(long, global = true, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..16))]
     pub db: u8,
+    /// Use TLS, and trust the authorities of this system. rediss:// or https:// implies it
+    #[arg(long, global = true, env = "CACHECLI_TLS", value_parser = FalseyValueParser::new())]
+    pub tls: bool,
+    /// Use TLS, and trust only the authorities in this PEM file
+    #[arg(long, global = true, env = "CACHECLI_TLS_CA", value_name = "FILE")]
+    pub tls_ca: Option<PathBuf>,
+    /// The authorities that the options above ask for. `None` without TLS.
+    #[arg(skip)]
+    pub trust: Option<Trust>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -231,6 +251,8 @@ pub enum Command {
     },
     /// Measure throughput and latency, and verify the values that are read
     Bench(Bench),
+    /// Make an authority and TLS certificates for nodes, or add and renew certificates
+    Cert(Cert),
 }
 
 /// The name and the arguments of a command that [`operation`] declares. Each is a subcommand.

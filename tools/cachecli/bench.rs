@@ -9,6 +9,7 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::dialled;
 use raftcache::server::os;
+use raftcache::tls::Session;
 use serde_json::{Value, json};
 
 use crate::args::{Bench, Options, Protocol};
@@ -16,7 +17,7 @@ use crate::commands::{Failure, Outcome};
 use crate::load::binary::Binary;
 use crate::load::resp::Resp;
 use crate::load::wire::Wire;
-use crate::load::{self, Order, Plan, Tally, Work, histogram, values};
+use crate::load::{self, BeginTls, Cipher, Order, Plan, Tally, Work, histogram, values};
 use crate::output::Shown;
 
 /// `bench`
@@ -28,7 +29,13 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
         Protocol::Resp => &Resp { db, stale },
     };
     let addresses = options.addr.iter().map(|address| resolve(address, options.timeout()));
+    let begin_tls = options.trust.as_ref().map(|trust| {
+        move |index: usize| -> io::Result<Box<dyn Cipher>> {
+            Ok(Box::new(trust.begin(&dialled(&options.addr[index]))?))
+        }
+    });
     let load = Plan {
+        tls: begin_tls.as_ref().map(|begin| begin as BeginTls),
         wire,
         addresses: addresses.collect::<Result<_, _>>()?,
         timeout: options.timeout(),
@@ -57,6 +64,16 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     match &tally.last_error {
         Some(error) if tally.done() == 0 => Err(Failure::Load(error.clone())),
         _ => Ok(report(plan, &tally)),
+    }
+}
+
+impl Cipher for Session {
+    fn decrypt(&mut self, received: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+        Session::decrypt(self, received, plain)
+    }
+
+    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<()> {
+        Session::encrypt(self, plain, output)
     }
 }
 

@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::client::{Client, Error, SetOutcome};
+use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
 use raftcache::request::{
     self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
-use crate::args::{Command, Options, Output, Words};
+use crate::args::{Command, Options, Output, Words, without_tls_scheme};
 use crate::output::{self, Shown, item_json};
-use crate::{bench, diagnosis, load, seed, status, upgrade};
+use crate::{bench, cert, diagnosis, load, seed, status, upgrade};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -33,6 +33,12 @@ pub enum Failure {
     /// No request of a benchmark succeeded.
     #[error(transparent)]
     Load(load::tally::Error),
+}
+
+impl From<TlsError> for Failure {
+    fn from(error: TlsError) -> Self {
+        Self::Usage(error.to_string())
+    }
 }
 
 impl Failure {
@@ -97,7 +103,7 @@ pub struct Session {
 impl Session {
     /// Creates the client. It connects when the first command needs a connection.
     pub fn new(options: &Options) -> Self {
-        let client = client_of(&options.addr, options.timeout());
+        let client = options.client(&options.addr);
         Self { options: options.clone(), client: client.with_session() }
     }
 
@@ -110,7 +116,8 @@ impl Session {
     pub async fn run(&mut self, command: Command) -> Outcome {
         let outcome = self.execute(command).await;
         if let Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))) = outcome
-            && let Some(tip) = diagnosis::explain_silence(self.client.address()).await
+            && let Some(tip) =
+                diagnosis::explain_silence(&self.options, self.client.address()).await
         {
             eprintln!("cachecli: {tip}");
         }
@@ -166,6 +173,7 @@ impl Session {
             Command::Runset => seed::run_set(self).await,
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
+            Command::Cert(plan) => cert::run(&plan),
             Command::Status => status::show(self).await,
             Command::Upgrade { check } => upgrade::run(self, check).await,
             Command::Members => status::members(self).await,
@@ -267,11 +275,27 @@ impl Options {
     pub fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }
-}
 
-/// Creates a client without a session.
-pub fn client_of<A: AsRef<str>>(addresses: &[A], timeout: Duration) -> Client {
-    Client::new(addresses).with_timeout(timeout)
+    /// Loads the authorities if an option or the scheme of an address asks for TLS.
+    pub fn prepare_tls(&mut self) -> Result<(), Failure> {
+        for address in &mut self.addr {
+            if let Some(rest) = without_tls_scheme(address) {
+                (*address, self.tls) = (rest.to_owned(), true);
+            }
+        }
+        let named = self.tls_ca.as_ref().map(Trust::authority);
+        self.trust = named.or_else(|| self.tls.then(Trust::system)).transpose()?;
+        Ok(())
+    }
+
+    /// Creates a client without a session.
+    pub fn client<A: AsRef<str>>(&self, addresses: &[A]) -> Client {
+        let client = Client::new(addresses).with_timeout(self.timeout());
+        match &self.trust {
+            Some(trust) => client.with_tls(trust.clone()),
+            None => client,
+        }
+    }
 }
 
 fn consistency(stale: bool) -> Consistency {

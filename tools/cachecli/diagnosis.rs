@@ -7,19 +7,20 @@ use std::time::Duration;
 use raftcache::server::join::speaks_resp;
 use tokio::time::timeout;
 
-use crate::commands::client_of;
+use crate::args::Options;
 
 /// How long to wait for each answer. What is at the address may answer nothing.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns a sentence about what is at this address, or `None` if it is a node, or if that can't be
 /// found out.
-pub async fn explain_silence(address: &str) -> Option<String> {
-    if client_of(&[address], PROBE_TIMEOUT).ping().await.is_ok() {
+pub async fn explain_silence(options: &Options, address: &str) -> Option<String> {
+    if options.client(&[address]).with_timeout(PROBE_TIMEOUT).ping().await.is_ok() {
         return None;
     }
     match timeout(PROBE_TIMEOUT, speaks_resp(address)).await.ok()? {
-        Ok(true) => Some(format!(
+        // After a failed handshake, a node would answer this probe just as Redis does.
+        Ok(true) if options.trust.is_none() => Some(format!(
             "{address} is a Redis server, not a node of raftcache; name a node with --addr"
         )),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Some(format!(

@@ -7,6 +7,7 @@
 
 mod args;
 mod bench;
+mod cert;
 mod commands;
 mod diagnosis;
 mod load;
@@ -24,7 +25,13 @@ use args::Args;
 
 fn main() -> ExitCode {
     env_logger::init();
-    let args = Args::try_parse().unwrap_or_else(|error| args::with_tip(error).exit());
+    let mut args = Args::try_parse().unwrap_or_else(|error| args::with_tip(error).exit());
+    // `cert` may be about to make the file that CACHECLI_TLS_CA names.
+    if !matches!(args.command, Some(args::Command::Cert(_)))
+        && let Err(failure) = args.options.prepare_tls()
+    {
+        return failure.print(args.options.output);
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

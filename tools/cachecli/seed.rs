@@ -11,7 +11,7 @@ use raftcache::request::{Answer, Batch, Command, Consistency, Key, Reply, Reques
 use serde_json::json;
 
 use crate::args::Many;
-use crate::commands::{Failure, Outcome, Session, client_of};
+use crate::commands::{Failure, Outcome, Session};
 use crate::load::values;
 use crate::output::Shown;
 use crate::status;
@@ -117,7 +117,7 @@ pub async fn read(session: &mut Session, many: &Many) -> Outcome {
 /// Executes `runset`: writes K_0 = V_0 to K_9 = V_9 through the leader.
 pub async fn run_set(session: &mut Session) -> Outcome {
     let (name, address) = find(session, RoleName::Leader).await?;
-    let mut client = client_of(&[&address], session.options.timeout()).with_session();
+    let mut client = session.options.client(&[&address]).with_session();
     let mut pairs = Vec::new();
     for number in 0..10 {
         let (key, value) = (format!("K_{number}"), format!("V_{number}"));
@@ -134,7 +134,7 @@ pub async fn run_get(session: &mut Session) -> Outcome {
         Err(Failure::Condition(_)) => find(session, RoleName::Leader).await?,
         found => found?,
     };
-    let mut client = client_of(&[&address], session.options.timeout());
+    let mut client = session.options.client(&[&address]);
     let mut pairs = Vec::new();
     for number in 0..10 {
         let key = format!("K_{number}");

@@ -13,7 +13,7 @@ use raftcache::request::{MemberInfo, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::commands::{Outcome, Session, client_of};
+use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
 use crate::upgrade::version_at;
 
@@ -57,10 +57,10 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     let timeout = session.options.timeout().min(PATIENCE);
     let mut asked = JoinSet::new();
     for member in members {
+        let connect = || session.options.client(&[&member.client_address]).with_timeout(timeout);
+        let (mut client, second) = (connect(), connect());
         asked.spawn(async move {
-            let mut client = client_of(&[&member.client_address], timeout);
-            let (status, version) =
-                tokio::join!(client.status(), version_at(&member.client_address, timeout));
+            let (status, version) = tokio::join!(client.status(), version_at(second));
             Node { member, status, version }
         });
     }

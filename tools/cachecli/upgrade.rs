@@ -1,19 +1,16 @@
 //! `upgrade`, and finding out which version a node runs.
 
-use std::time::Duration;
-
-use raftcache::client::Error;
+use raftcache::client::{Client, Error};
 use raftcache::format::{Format, Program};
 use raftcache::request::{ErrorKind, Upgrade, Version};
 use serde_json::json;
 
-use crate::commands::{Outcome, Session, client_of};
+use crate::commands::{Outcome, Session};
 use crate::output::Shown;
 use crate::status::ask_all;
 
 /// Asks a node for its version. `None` if it doesn't answer.
-pub async fn version_at(address: &str, timeout: Duration) -> Option<Version> {
-    let mut client = client_of(&[address], timeout);
+pub async fn version_at(mut client: Client) -> Option<Version> {
     match client.version().await {
         // Version 0.1 closes the connection at this request, but answers others.
         Err(Error::Unreachable(reason)) if reason.contains("closed the connection") => {
@@ -48,7 +45,7 @@ async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     };
     session.client.ping().await?;
     let address = session.client.address().to_owned();
-    if !is_first(&version_at(&address, session.options.timeout()).await) {
+    if !is_first(&version_at(session.options.client(&[&address])).await) {
         return Ok(());
     }
     let old = ask_all(session).await?.into_iter().filter(|node| is_first(&node.version));

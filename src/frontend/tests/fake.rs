@@ -57,9 +57,13 @@ impl End {
 
     /// Takes the replies that have arrived. The node hears of it only if the socket was full.
     pub fn read(&self) -> String {
+        String::from_utf8(self.read_bytes()).unwrap()
+    }
+
+    pub fn read_bytes(&self) -> Vec<u8> {
         let mut wire = self.wire();
         wire.has_changed |= wire.replies.len() == SOCKET_BYTES;
-        String::from_utf8(std::mem::take(&mut wire.replies)).unwrap()
+        std::mem::take(&mut wire.replies)
     }
 
     /// Closes the sending side.

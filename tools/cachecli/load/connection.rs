@@ -10,7 +10,7 @@ use mio::{Interest, Registry, Token};
 use super::requests::{Operation, Requests};
 use super::tally::{Error, Tally};
 use super::wire::Reply;
-use super::{PAUSE, Plan};
+use super::{Cipher, PAUSE, Plan};
 
 /// State that all connections share.
 pub(super) struct Shared<'a> {
@@ -40,6 +40,8 @@ pub(super) struct Connection {
     /// Number of connections lost. With the token, it selects the next address.
     losses: usize,
     stream: Option<TcpStream>,
+    /// The TLS session, and the number of output bytes that are encrypted already.
+    tls: Option<(Box<dyn Cipher>, usize)>,
     /// Whether the server has accepted the connection.
     is_open: bool,
     /// When the connection was started or lost.
@@ -59,6 +61,7 @@ impl Connection {
             is_active,
             losses: 0,
             stream: None,
+            tls: None,
             is_open: false,
             since: Instant::now(),
             input: Vec::new(),
@@ -141,6 +144,10 @@ impl Connection {
             return Ok(false);
         }
         stream.set_nodelay(true)?;
+        if let Some(begin) = shared.plan.tls {
+            self.tls =
+                Some((begin((self.token.0 + self.losses) % shared.plan.addresses.len())?, 0));
+        }
         let replies = shared.plan.wire.put_setup(&mut self.output);
         let flight = Flight { sent: Instant::now(), operation: None };
         self.flights.extend(std::iter::repeat_n(flight, replies));
@@ -165,7 +172,11 @@ impl Connection {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error.to_string()),
             };
-            self.take_replies(count, shared)?;
+            if let Some((cipher, _)) = &mut self.tls {
+                let result = cipher.decrypt(&shared.scratch[..count], &mut self.input);
+                result.map_err(|error| error.to_string())?;
+            }
+            self.take_replies(if self.tls.is_some() { 0 } else { count }, shared)?;
             if count < shared.scratch.len() && !is_closed {
                 return Ok(());
             }
@@ -202,6 +213,10 @@ impl Connection {
     }
 
     fn send(&mut self, stream: &mut TcpStream) -> IoResult<()> {
+        if let Some((cipher, encrypted)) = &mut self.tls {
+            cipher.encrypt(&self.output.split_off(*encrypted), &mut self.output)?;
+            *encrypted = self.output.len();
+        }
         while self.written < self.output.len() {
             match stream.write(&self.output[self.written..]) {
                 Ok(count) => self.written += count,
@@ -212,6 +227,9 @@ impl Connection {
         }
         self.output.clear();
         self.written = 0;
+        if let Some((_, encrypted)) = &mut self.tls {
+            *encrypted = 0;
+        }
         Ok(())
     }
 

@@ -94,12 +94,23 @@ pub fn filling(keys: Range<u64>, value_bytes: usize) -> Work {
     }
 }
 
+/// The TLS session of one connection. Both methods append to their second argument.
+pub trait Cipher {
+    fn decrypt(&mut self, received: &[u8], plain: &mut Vec<u8>) -> io::Result<()>;
+    fn encrypt(&mut self, plain: &[u8], output: &mut Vec<u8>) -> io::Result<()>;
+}
+
+/// Begins a TLS session with the address at this index.
+pub type BeginTls<'a> = &'a dyn Fn(usize) -> io::Result<Box<dyn Cipher>>;
+
 /// The servers of a run, and how to talk to them.
 #[derive(Clone)]
 pub struct Plan<'a> {
     pub wire: &'a dyn Wire,
     /// Connections are spread over these addresses. If one fails, the next is tried.
     pub addresses: Vec<SocketAddr>,
+    /// `None` without TLS.
+    pub tls: Option<BeginTls<'a>>,
     /// How long to wait for a connection, and for each reply.
     pub timeout: Duration,
     pub work: Work,

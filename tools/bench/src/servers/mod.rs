@@ -78,7 +78,7 @@ fn run_from(
         Speaks::Etcd => return etcd::run(addresses, work, begin),
     };
     let (addresses, work) = (addresses.to_vec(), work.clone());
-    let plan = Plan { wire, addresses, timeout: Duration::from_secs(5), work };
+    let plan = Plan { wire, addresses, tls: None, timeout: Duration::from_secs(5), work };
     let watch = |elapsed: Duration, _| {
         if elapsed.is_zero() {
             begin();

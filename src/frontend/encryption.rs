@@ -1,0 +1,200 @@
+//! TLS between the socket of a client and its pipeline.
+//!
+//! The connection reads as it does without TLS, and all that it has read is then replaced by the
+//! data in it. So no request is left behind where the socket's readiness wouldn't show it. Replies
+//! are encrypted a piece at a time, when the last piece is sent.
+//!
+//! Each step of a handshake runs on a [`Worker`]. The socket isn't read meanwhile.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, BytesMut};
+use rustls::ServerConnection;
+
+use super::context::Context;
+use super::pipeline::Pipeline;
+use super::worker::{Job, Worker};
+use crate::protocol::binary::{BinaryCodec, encode_request};
+use crate::protocol::{Codec, Limits, Protocol, Recognition, recognise};
+use crate::request::{ErrorKind, Reply, Request};
+use crate::tls::{FIRST_BYTE, Session, Tls};
+
+/// Bytes of replies that are encrypted at a time.
+const PIECE_BYTES: usize = 128 << 10;
+
+/// Minimum time between two warnings about refused clients.
+const WARNING_INTERVAL: Duration = Duration::from_secs(1);
+
+const ONLY_TLS: &str = "this node accepts only TLS: connect with --tls, rediss:// or https://";
+
+/// The parts that all connections of a node with a certificate share.
+pub struct Acceptor {
+    tls: Arc<Tls>,
+    worker: Worker,
+    warned_at: Mutex<Option<Instant>>,
+}
+
+impl Acceptor {
+    pub fn new(tls: Arc<Tls>, worker: Worker) -> Self {
+        Self { tls, worker, warned_at: Mutex::default() }
+    }
+
+    fn log_refusal(&self, reason: &str, cx: &Context) {
+        let mut warned_at = self.warned_at.lock().expect("only one thread takes this lock");
+        let mut level = log::Level::Debug;
+        if warned_at.is_none_or(|at| at + WARNING_INTERVAL <= cx.now) {
+            (*warned_at, level) = (Some(cx.now), log::Level::Warn);
+        }
+        log::log!(level, "TLS with {cx} failed: {reason}");
+    }
+}
+
+enum State {
+    /// No byte has arrived.
+    Unknown,
+    Open(Session),
+    /// The worker has the session. It returns it with the data that followed the handshake.
+    AtWorker(Job<(Session, io::Result<Vec<u8>>)>),
+    Closed,
+}
+
+/// The encryption of one connection.
+pub struct Encryption {
+    acceptor: Arc<Acceptor>,
+    state: State,
+    /// Bytes that were received for an incomplete handshake.
+    handshake_bytes: usize,
+    /// Encrypted bytes that aren't written to the socket yet.
+    pub output: BytesMut,
+}
+
+impl Encryption {
+    pub fn new(acceptor: Arc<Acceptor>) -> Box<Self> {
+        let output = BytesMut::new();
+        Box::new(Self { acceptor, state: State::Unknown, handshake_bytes: 0, output })
+    }
+
+    /// Decrypts the last `count` bytes of the input. Returns false if the client doesn't use TLS.
+    pub fn receive(
+        &mut self,
+        pipeline: &mut Pipeline,
+        count: usize,
+        cx: &Context,
+    ) -> io::Result<bool> {
+        let input = &mut pipeline.input;
+        let mut session = match std::mem::replace(&mut self.state, State::Closed) {
+            State::Open(session) => session,
+            State::Unknown if input.starts_with(&[FIRST_BYTE]) => {
+                let connection = ServerConnection::new(self.acceptor.tls.accept_clients());
+                Session::new(connection.map_err(io::Error::other)?)
+            }
+            State::Unknown => {
+                if self.acceptor.tls.is_only() {
+                    self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
+                    refuse(&std::mem::take(input), &mut pipeline.output);
+                    pipeline.is_closing = true;
+                }
+                return Ok(false);
+            }
+            State::AtWorker(_) | State::Closed => return Err(io::ErrorKind::NotConnected.into()),
+        };
+        let received = input[input.len() - count..].to_vec();
+        input.truncate(input.len() - count);
+        if !session.is_handshaking() {
+            session.decrypt(&received, input)?;
+            self.state = State::Open(session);
+            return Ok(true);
+        }
+        self.handshake_bytes += count;
+        let step = move || {
+            let mut data = Vec::new();
+            let result = session.decrypt(&received, &mut data);
+            (session, result.map(|()| data))
+        };
+        let Some(job) = self.acceptor.worker.submit(cx.id, step) else {
+            self.acceptor.log_refusal("too many handshakes wait; clients should use pools", cx);
+            return Err(io::ErrorKind::ResourceBusy.into());
+        };
+        self.state = State::AtWorker(job);
+        self.resume(pipeline, cx).map(|()| true)
+    }
+
+    /// Continues the handshake, if the worker has finished a step of it.
+    pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &Context) -> io::Result<()> {
+        let State::AtWorker(job) = &mut self.state else { return Ok(()) };
+        let Some((mut session, result)) = job.take() else { return Ok(()) };
+        session.encrypt(&[], &mut self.output)?;
+        match result {
+            Ok(data) => {
+                pipeline.input.extend_from_slice(&data);
+                pipeline.has_requests = !data.is_empty();
+                if !session.is_handshaking() {
+                    self.handshake_bytes = 0;
+                }
+                self.state = State::Open(session);
+            }
+            Err(error) => {
+                self.acceptor.log_refusal(&error.to_string(), cx);
+                (self.state, pipeline.is_closing) = (State::Closed, true);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes the next piece off the replies, unless the last one is still unsent.
+    pub fn encrypt(&mut self, replies: &mut BytesMut) -> io::Result<()> {
+        if let (State::Open(session), true) = (&mut self.state, self.output.is_empty()) {
+            let count = replies.len().min(PIECE_BYTES);
+            session.encrypt(&replies[..count], &mut self.output)?;
+            replies.advance(count);
+        }
+        Ok(())
+    }
+
+    /// Queues the notice that no more replies follow, once.
+    pub fn close(&mut self) -> io::Result<()> {
+        match std::mem::replace(&mut self.state, State::Closed) {
+            State::Open(session) => session.close(&mut self.output),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn is_at_worker(&self) -> bool {
+        matches!(self.state, State::AtWorker(_))
+    }
+
+    pub fn is_handshaking(&self) -> bool {
+        self.handshake_bytes > 0
+    }
+
+    /// Whether the client has announced the end of its input. The socket may stay open.
+    pub fn has_client_closed(&self) -> bool {
+        matches!(&self.state, State::Open(session) if session.has_peer_closed())
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.handshake_bytes + self.output.len()
+    }
+}
+
+/// Tells a client in its own protocol that it has to use TLS.
+fn refuse(input: &[u8], output: &mut BytesMut) {
+    let text = match recognise(input) {
+        Recognition::Protocol(Protocol::Binary) => {
+            // The client's request may be incomplete, so this replies to a ping in its place.
+            let (limits, mut ping) = (Limits::default(), BytesMut::new());
+            let mut codec = BinaryCodec::new(limits);
+            encode_request(&Request::Ping, &limits, &mut ping).expect("a ping is small");
+            codec.decode(&mut ping).expect("a ping is valid");
+            codec.encode(&Reply::Error(ErrorKind::NotServing, ONLY_TLS.to_owned()), output);
+            return;
+        }
+        Recognition::Protocol(Protocol::Http) => {
+            format!("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n{ONLY_TLS}\n")
+        }
+        _ => format!("-ERR {ONLY_TLS}\r\n"),
+    };
+    output.extend_from_slice(text.as_bytes());
+}

@@ -1,0 +1,67 @@
+//! TLS on sockets that fill up at a known byte, and with a clock that the test moves.
+
+use std::fs;
+
+use super::fake::{End, RESP_PING, Server};
+use crate::frontend::connection::FIRST_LINE_TIMEOUT;
+use crate::frontend::{ClientLimits, Worker};
+use crate::tls::{Session, Tls, TlsFlags, TlsMode, Trust};
+
+fn start() -> (Server, Trust) {
+    let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
+    let path = || Some(file.path().to_owned());
+    let flags = TlsFlags { tls_cert: path(), tls_key: path(), tls_ca: None, tls: TlsMode::Only };
+    let mut server = Server::start();
+    server.frontend.offer_tls(Tls::load(flags).unwrap().unwrap(), Worker::default());
+    (server, Trust::authority(&file).unwrap())
+}
+
+/// Sends requests together with the last message of the handshake.
+fn connect(server: &mut Server, trust: &Trust, requests: &str) -> (End, Session) {
+    let (mut session, mut hello, mut rest) = (trust.begin("node:1").unwrap(), vec![], vec![]);
+    session.encrypt(&[], &mut hello).unwrap();
+    let client = server.connect(hello);
+    server.settle();
+    session.decrypt(&client.read_bytes(), &mut vec![]).unwrap();
+    session.encrypt(format!("{RESP_PING}{requests}").as_bytes(), &mut rest).unwrap();
+    client.write(rest);
+    (client, session)
+}
+
+#[test]
+fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
+    let (mut server, trust) = start();
+    server.set("k", 1 << 20);
+    for (requests, end) in [("GET k\r\n", "v\r\n"), ("GET k\r\nQUIT\r\n", "v\r\n+OK\r\n")] {
+        let ((client, mut session), mut data) = (connect(&mut server, &trust, requests), vec![]);
+        for is_full in [true, false] {
+            server.settle();
+            assert_eq!(server.frontend.common.buffered_bytes > 0, is_full);
+            session.decrypt(&client.read_bytes(), &mut data).unwrap();
+        }
+        assert!(data.len() > 1 << 20 && data.ends_with(end.as_bytes()));
+        assert_eq!(session.has_peer_closed(), requests.contains("QUIT"));
+    }
+}
+
+#[test]
+fn requests_before_the_end_of_tls_are_executed() {
+    let (mut server, trust) = start();
+    let (client, session) = connect(&mut server, &trust, &"SET k v\r\n".repeat(3000));
+    session.close(&mut client.wire().requests).unwrap();
+    server.assert_all_closed();
+    assert!(server.executed >= 3000);
+}
+
+#[test]
+fn stalled_handshakes_and_slow_readers_time_out() {
+    let (mut server, trust) = start();
+    let client = server.connect([0x16, 3, 1]);
+    server.assert_closes_after(&client, FIRST_LINE_TIMEOUT);
+    server.set("k", 1 << 20);
+    let (client, _) = connect(&mut server, &trust, "GET k\r\n");
+    server.assert_closes_after(&client, ClientLimits::default().slow_reader_timeout);
+    server.assert_all_closed();
+}

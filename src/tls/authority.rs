@@ -1,0 +1,82 @@
+//! A certificate authority for one cluster.
+//!
+//! Strict verifiers, such as Python's, demand key identifiers and key usages, so all certificates
+//! have them.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::KeyUsagePurpose::{CrlSign, DigitalSignature, KeyCertSign};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
+
+use super::credentials::Files;
+use super::pem::{PemFile, parse};
+use super::{DAY_S, NODE_MARK, TlsError, now_s};
+
+const AUTHORITY_DAYS: u16 = 7300;
+
+/// A new certificate and its key.
+pub struct Issued {
+    /// The certificate as PEM.
+    pub certificate: String,
+    /// The private key as PEM.
+    pub key: String,
+}
+
+/// An authority with its private key.
+pub struct Authority(pub(super) Issuer<'static, KeyPair>);
+
+impl From<rcgen::Error> for TlsError {
+    fn from(error: rcgen::Error) -> Self {
+        Self(format!("cannot make a certificate: {error}"))
+    }
+}
+
+impl Authority {
+    /// Makes the files of a new authority.
+    pub fn create() -> Result<Issued, TlsError> {
+        let key = KeyPair::generate()?;
+        // The number tells the authorities of two clusters apart.
+        let name = format!("raftcache authority {:08x}", crc32fast::hash(key.public_key_raw()));
+        let mut params = params(&name, &[], AUTHORITY_DAYS)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyCertSign, CrlSign];
+        Ok(Issued { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    }
+
+    /// Reads an authority from its files.
+    pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
+        let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
+        let files = Files { certificate, key, authorities: None };
+        let own = &files.certified_key()?.cert[0];
+        let end = parse(own).filter(|own| own.is_ca()).map(|own| own.validity().not_after);
+        if end.is_none_or(|end| end.timestamp() < now_s()) {
+            return Err(files.certificate.error("has expired or is no authority: make a new one"));
+        }
+        let key = KeyPair::try_from(&files.key.key()?)
+            .map_err(|_| files.key.error("isn't PKCS#8: convert it with `openssl pkey`"))?;
+        Ok(Self(Issuer::from_ca_cert_der(own, key)?))
+    }
+
+    /// Issues the certificate of a node that clients reach at these host names and IP addresses.
+    pub fn issue(&self, name: &str, hosts: &[String], days: u16) -> Result<Issued, TlsError> {
+        let (key, mut params) = (KeyPair::generate()?, params(name, hosts, days)?);
+        params.subject_alt_names.push(SanType::URI(NODE_MARK.try_into()?));
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.key_usages = vec![DigitalSignature];
+        params.extended_key_usages = vec![ServerAuth, ClientAuth];
+        Ok(Issued { certificate: params.signed_by(&key, &self.0)?.pem(), key: key.serialize_pem() })
+    }
+}
+
+fn params(name: &str, hosts: &[String], days: u16) -> Result<CertificateParams, TlsError> {
+    let (now, day) = (SystemTime::now(), Duration::from_secs(DAY_S.unsigned_abs()));
+    let mut params = CertificateParams::new(hosts)?;
+    params.distinguished_name.push(DnType::CommonName, name);
+    // The clock of another machine may be behind.
+    params.not_before = (now - day).into();
+    params.not_after = (now + day * days.into()).into();
+    params.use_authority_key_identifier_extension = true;
+    Ok(params)
+}

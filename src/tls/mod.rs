@@ -1,0 +1,219 @@
+//! TLS: the certificate of a node, the checks of other certificates, and encryption.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `pem` | reads certificates and keys from files |
+//! | `verify` | checks that a certificate is that of a node, and explains refusals |
+//! | `session` | encrypts and decrypts the bytes of one connection |
+//! | `trust` | holds the authorities that a client trusts |
+//! | `credentials` | turns the files of a node into settings for rustls |
+//! | `authority` | issues certificates, for `cachecli cert` |
+//! | this one | has the flags, and reads the files again when they change |
+//!
+#![doc = include_str!("../docs/tls.md")]
+
+mod authority;
+mod credentials;
+mod pem;
+mod session;
+#[cfg(test)]
+mod tests;
+mod trust;
+mod verify;
+
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::{ClientConfig, ServerConfig};
+
+pub use authority::{Authority, Issued};
+use credentials::{Credentials, Files};
+pub use session::Session;
+pub use trust::Trust;
+pub use verify::{NODE_MARK, explain};
+
+/// The first byte of every TLS connection.
+pub const FIRST_BYTE: u8 = 0x16;
+
+/// The log warns daily once a certificate has at most this many days left.
+pub const WARNING_DAYS: i64 = 30;
+
+/// Time between two looks at the files.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+const DAY_S: i64 = 24 * 60 * 60;
+
+/// A problem with a certificate or a key, as a sentence for the operator.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TlsError(String);
+
+/// The flags of `cached` for TLS.
+#[derive(Debug, Clone, clap::Args)]
+pub struct TlsFlags {
+    /// The certificate of this node as PEM, followed by any intermediate ones. With it,
+    /// clients can use TLS on the usual port. It is read again when it changes.
+    #[arg(long, env = "CACHED_TLS_CERT", value_name = "FILE", requires = "tls_key")]
+    #[arg(required_if_eq("tls", "only"))]
+    pub tls_cert: Option<PathBuf>,
+
+    /// The private key of the certificate as PEM, without a passphrase.
+    #[arg(long, env = "CACHED_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
+    pub tls_key: Option<PathBuf>,
+
+    /// The authorities that issue the certificates of nodes, as PEM. Without it, the
+    /// certificate serves only clients.
+    #[arg(long, env = "CACHED_TLS_CA", value_name = "FILE", requires = "tls_cert")]
+    pub tls_ca: Option<PathBuf>,
+
+    /// Whether clients have to use TLS.
+    #[arg(long, env = "CACHED_TLS", value_name = "MODE", default_value = "optional")]
+    pub tls: TlsMode,
+}
+
+/// Whether clients have to use TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum TlsMode {
+    /// Clients may connect with TLS or without.
+    Optional,
+    /// A client without TLS gets an error.
+    Only,
+}
+
+/// The current certificate of a node. Ask it for settings anew for each connection.
+pub struct Tls {
+    flags: TlsFlags,
+    current: RwLock<Arc<Credentials>>,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.flags.fmt(f)
+    }
+}
+
+impl Tls {
+    /// Reads and checks the files. Returns `None` if the flags name no certificate.
+    pub fn load(flags: TlsFlags) -> Result<Option<Arc<Self>>, TlsError> {
+        if flags.tls_cert.is_none() && flags.tls == TlsMode::Optional {
+            return Ok(None);
+        }
+        let current = RwLock::new(Arc::new(Credentials::new(Files::read(&flags)?)?));
+        Ok(Some(Arc::new(Self { flags, current })))
+    }
+
+    fn current(&self) -> Arc<Credentials> {
+        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether clients without TLS are refused.
+    pub fn is_only(&self) -> bool {
+        self.flags.tls == TlsMode::Only
+    }
+
+    /// Whether the certificate is also for the links between nodes. This never changes.
+    pub fn serves_nodes(&self) -> bool {
+        self.flags.tls_ca.is_some()
+    }
+
+    /// Whole days until the certificate or one of its authorities expires. Negative afterwards.
+    pub fn days_left(&self) -> i64 {
+        (self.current().expires_at_s - now_s()).div_euclid(DAY_S)
+    }
+
+    /// The settings for accepting a client.
+    pub fn accept_clients(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.current().accept_clients)
+    }
+
+    /// The settings for accepting another node, if the certificate serves nodes.
+    pub fn accept_nodes(&self) -> Option<Arc<ServerConfig>> {
+        Some(Arc::clone(&self.current().nodes.as_ref()?.0))
+    }
+
+    /// The settings for connecting to another node, if the certificate serves nodes. The name is
+    /// only there because rustls needs one: it is neither sent nor checked.
+    pub fn dial_nodes(&self) -> Option<(Arc<ClientConfig>, ServerName<'static>)> {
+        let name = std::net::Ipv4Addr::UNSPECIFIED.into();
+        Some((Arc::clone(&self.current().nodes.as_ref()?.1), name))
+    }
+
+    /// Starts a thread that loads changed files and warns of expiry, until this value is dropped.
+    pub fn watch(self: &Arc<Self>) -> io::Result<()> {
+        let (weak, mut watch) = (Arc::downgrade(self), Watch::default());
+        let run = move || {
+            while let Some(tls) = weak.upgrade() {
+                for warning in [watch.reload(&tls), watch.expiry(&tls)].into_iter().flatten() {
+                    log::warn!("{warning}");
+                }
+                thread::sleep(WATCH_INTERVAL);
+            }
+        };
+        thread::Builder::new().name("certificates".to_owned()).spawn(run).map(drop)
+    }
+}
+
+/// The state of the thread that watches the files. Its methods return a warning if one is due.
+#[derive(Default)]
+struct Watch {
+    /// The result of the last look. Comparing contents also notices a link that was replaced.
+    seen: Option<Result<Files, TlsError>>,
+    has_warned_of_files: bool,
+    days_left: Option<i64>,
+}
+
+impl Watch {
+    fn reload(&mut self, tls: &Tls) -> Option<String> {
+        let files = Files::read(&tls.flags);
+        // Files count only if two looks find them the same, because they may be half written.
+        if self.seen.as_ref() != Some(&files) {
+            (self.seen, self.has_warned_of_files) = (Some(files), false);
+            return None;
+        }
+        if files.as_ref() == Ok(&tls.current().files) {
+            return None;
+        }
+        let problem = match files.and_then(Credentials::new) {
+            Ok(new) if (new.begins_at_s..=new.expires_at_s).contains(&now_s()) => {
+                *tls.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+                log::info!("loaded the new TLS certificate; days left: {}", tls.days_left());
+                return None;
+            }
+            Ok(_) => "the new one has expired or isn't valid yet".to_owned(),
+            Err(error) => error.0,
+        };
+        let is_news = !std::mem::replace(&mut self.has_warned_of_files, true);
+        is_news.then(|| format!("keeping the old TLS certificate: {problem}"))
+    }
+
+    fn expiry(&mut self, tls: &Tls) -> Option<String> {
+        let days = tls.days_left();
+        let is_new_day = self.days_left.replace(days) != Some(days);
+        let state = match days {
+            _ if !is_new_day || days > WARNING_DAYS => return None,
+            ..0 => "has expired".to_owned(),
+            0 | 1 => "expires within 48 hours".to_owned(),
+            _ => format!("expires in {days} days"),
+        };
+        let names = &tls.current().first_to_expire;
+        Some(format!("the TLS certificate ({names}) {state}: replace its file with a new one"))
+    }
+}
+
+/// The cryptography for rustls.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but is much quicker to build"
+)]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Seconds since 1970.
+fn now_s() -> i64 {
+    UnixTime::now().as_secs().cast_signed()
+}

@@ -1,0 +1,68 @@
+//! The encryption of one connection: bytes in and bytes out, without a socket.
+
+use std::io::{self, BufRead, ErrorKind, Write};
+
+use bytes::BufMut;
+
+use super::verify::reason;
+
+/// One end of a TLS connection. After the handshake, it keeps only an incomplete record between
+/// calls, so the caller's limits on its own buffers also limit this memory.
+#[derive(Debug)]
+pub struct Session {
+    connection: Box<rustls::Connection>,
+    has_peer_closed: bool,
+}
+
+impl Session {
+    /// Wraps a new connection of a client or a server.
+    pub fn new(connection: impl Into<rustls::Connection>) -> Self {
+        let mut connection = Box::new(connection.into());
+        connection.set_buffer_limit(None);
+        Self { connection, has_peer_closed: false }
+    }
+
+    /// Whether the handshake is incomplete.
+    pub fn is_handshaking(&self) -> bool {
+        self.connection.is_handshaking()
+    }
+
+    /// Whether the other side has announced that it will send no more.
+    pub fn has_peer_closed(&self) -> bool {
+        self.has_peer_closed
+    }
+
+    /// Takes all received bytes, and appends the data in them to `plain`.
+    pub fn decrypt(&mut self, mut received: &[u8], plain: &mut impl BufMut) -> io::Result<()> {
+        while !received.is_empty() && !self.has_peer_closed {
+            self.connection.read_tls(&mut received)?;
+            let state = self.connection.process_new_packets();
+            let state =
+                state.map_err(|why| io::Error::new(ErrorKind::InvalidData, reason(&why)))?;
+            self.has_peer_closed = state.peer_has_closed();
+            let mut reader = self.connection.reader();
+            while let Ok(data @ [_, ..]) = reader.fill_buf() {
+                let count = data.len();
+                plain.put_slice(data);
+                reader.consume(count);
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes all of `plain`, which may be empty, and appends what has to be sent to `output`. That
+    /// includes alerts and messages of the handshake. Data waits for the end of the handshake.
+    pub fn encrypt(&mut self, plain: &[u8], output: &mut impl BufMut) -> io::Result<()> {
+        self.connection.writer().write_all(plain)?;
+        while self.connection.wants_write() {
+            self.connection.write_tls(&mut (&mut *output).writer())?;
+        }
+        Ok(())
+    }
+
+    /// Appends the notice that no more data follows.
+    pub fn close(mut self, output: &mut impl BufMut) -> io::Result<()> {
+        self.connection.send_close_notify();
+        self.encrypt(&[], output)
+    }
+}

@@ -1,0 +1,53 @@
+//! The authorities that a client trusts.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::ServerName;
+use rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+use super::pem::PemFile;
+use super::{Session, TlsError, provider};
+
+/// The authorities whose certificates a client accepts. Clones are cheap.
+#[derive(Debug, Clone)]
+pub struct Trust(Arc<ClientConfig>);
+
+impl Trust {
+    /// Trusts only the authorities in a PEM file, such as the `ca.crt` of `cachecli cert`.
+    pub fn authority(file: impl AsRef<Path>) -> Result<Self, TlsError> {
+        PemFile::read(file.as_ref())?.authorities().map(Self::of)
+    }
+
+    /// Trusts the authorities that the operating system trusts.
+    pub fn system() -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        match roots.is_empty() {
+            true => Err(TlsError("this system trusts no authority: name one (--tls-ca)".into())),
+            false => Ok(Self::of(roots)),
+        }
+    }
+
+    fn of(roots: RootCertStore) -> Self {
+        let builder = ClientConfig::builder_with_provider(provider());
+        let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
+        Self(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+    }
+
+    /// Begins a session with the server at `HOST:PORT`. Its certificate has to name that host.
+    pub fn begin(&self, address: &str) -> io::Result<Session> {
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());
+        let name = name.map_err(|_| io::Error::other(format!("{host:?} is no host name")))?;
+        ClientConnection::new(Arc::clone(&self.0), name).map(Session::new).map_err(io::Error::other)
+    }
+}
+
+/// Uses the caller's own settings for rustls.
+impl From<Arc<ClientConfig>> for Trust {
+    fn from(config: Arc<ClientConfig>) -> Self {
+        Self(config)
+    }
+}

@@ -1,0 +1,95 @@
+//! `cert`: makes an authority and the certificates of nodes. It talks to no cluster.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use raftcache::tls::{Authority, Issued};
+use rustls::pki_types::ServerName;
+use serde_json::json;
+
+use crate::commands::{Failure, Outcome};
+use crate::output::Shown;
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Cert {
+    /// Each node, with the host names and IP addresses at which clients reach it, such as
+    /// node1=cache1.example.com,10.0.0.1. Its name and loopback are always included
+    #[arg(required = true, value_name = "NAME[=HOST,…]", value_parser = node)]
+    nodes: Vec<Node>,
+    /// The directory for the files. An authority in it is used again
+    #[arg(long, default_value = "certs")]
+    dir: PathBuf,
+    /// Days until the certificates of the nodes expire
+    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u16).range(1..=7300))]
+    days: u16,
+}
+
+#[derive(Debug, Clone)]
+struct Node {
+    name: String,
+    hosts: Vec<String>,
+}
+
+fn node(text: &str) -> Result<Node, String> {
+    let (name, hosts) = text.split_once('=').unwrap_or((text, ""));
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !is_plain || name.is_empty() || name.eq_ignore_ascii_case("ca") {
+        return Err("a name consists of letters, digits, '-', '_' and '.', and isn't 'ca'".into());
+    }
+    let is_host = |host: &&str| ServerName::try_from(host.trim_start_matches("*.")).is_ok();
+    let mut hosts: Vec<_> = hosts.split_terminator(',').collect();
+    if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
+        return Err(format!("{wrong:?} is no host name or IP address; write it without a port"));
+    }
+    hosts.extend([name, "localhost", "127.0.0.1", "::1"].into_iter().filter(is_host));
+    hosts.sort_unstable();
+    hosts.dedup();
+    Ok(Node { name: name.to_owned(), hosts: hosts.into_iter().map(str::to_owned).collect() })
+}
+
+/// Executes `cert`.
+pub fn run(Cert { nodes, dir, days }: &Cert) -> Outcome {
+    let failed = |error| Failure::Usage(format!("cannot write to {}: {error}", dir.display()));
+    let paths = |name: &str| ["crt", "key"].map(|kind| dir.join(format!("{name}.{kind}")));
+    let shown = |name: &str| paths(name).map(|path| path.display().to_string());
+    fs::create_dir_all(dir).map_err(failed)?;
+    let own = paths("ca");
+    let is_new = !own.iter().any(|path| path.exists());
+    if is_new {
+        create(&own, &Authority::create()?).map_err(failed)?;
+    }
+    let authority = Authority::load(&own[0], &own[1])?;
+    let ([ca, ca_key], verb) = (shown("ca"), if is_new { "Made" } else { "Used" });
+    let mut text = format!("{verb} the authority {ca}. Keep {ca_key} secret; no node needs it.\n");
+    let mut listed = Vec::new();
+    for Node { name, hosts } in nodes {
+        replace(&paths(name), &authority.issue(name, hosts, *days)?).map_err(failed)?;
+        let [cert, key] = shown(name);
+        text += &format!("\n{name}, valid for {}:\n", hosts.join(", "));
+        text += &format!("  cached --tls-cert {cert} --tls-key {key} --tls-ca {ca}\n");
+        listed.push(json!({ "id": name, "hosts": hosts, "cert": cert, "key": key }));
+    }
+    text += &format!("\nClients:\n  cachecli --tls-ca {ca} status");
+    Ok(Shown::text(text, json!({ "ca": ca, "nodes": listed })))
+}
+
+/// Writes a certificate and its key. Fails if one of the files exists.
+fn create([certificate, key]: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
+    let write = |path: &Path, text: &str, mode| {
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+        file.write_all(text.as_bytes()).and_then(|()| file.sync_all())
+    };
+    write(key, &issued.key, 0o600)?;
+    write(certificate, &issued.certificate, 0o644)
+}
+
+/// Replaces the files of a node once the new ones are complete, so a full disk destroys nothing.
+fn replace(paths: &[PathBuf; 2], issued: &Issued) -> io::Result<()> {
+    let new = paths.each_ref().map(|path| path.with_added_extension("tmp"));
+    // An interrupted run may have left these files.
+    new.iter().for_each(|path| drop(fs::remove_file(path)));
+    create(&new, issued)?;
+    new.iter().zip(paths).try_for_each(|(new, path)| fs::rename(new, path))
+}
