@@ -94,12 +94,15 @@ impl PendingCall {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
             Request::Upgrade { check } => !check,
+            Request::Secure(_) => true,
             // Opening a session doesn't count as a write, because an unused one expires by itself.
             Request::Ping
             | Request::OpenSession
             | Request::Members
             | Request::Status
             | Request::Version
+            | Request::Login { .. }
+            | Request::Security
             | Request::AwaitDurable { .. }
             | Request::Usage(_) => false,
         }

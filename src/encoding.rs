@@ -187,6 +187,13 @@ pub trait Wire: Sized {
     /// Appends the encoding.
     fn encode(&self, buffer: &mut Vec<u8>);
 
+    /// Returns the encoding.
+    fn encoded(&self) -> Vec<u8> {
+        let mut buffer = Vec::new();
+        self.encode(&mut buffer);
+        buffer
+    }
+
     /// Reads what [`Wire::encode`] wrote.
     fn decode(reader: &mut Reader) -> Result<Self, Malformed>;
 }
@@ -243,17 +250,33 @@ impl Wire for Bytes {
     }
 }
 
-/// A flag, then the bytes if the flag is 1.
-impl Wire for Option<Bytes> {
+impl Wire for String {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        self.is_some().encode(buffer);
-        self.iter().for_each(|bytes| bytes.encode(buffer));
+        put_bytes(buffer, self.as_bytes());
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        if reader.bool()? { reader.bytes().map(Some) } else { Ok(None) }
+        reader.string()
     }
 }
+
+macro_rules! wire_options {
+    ($($type:ident)+) => { $(
+        /// A flag, then the value if the flag is 1.
+        impl Wire for Option<$type> {
+            fn encode(&self, buffer: &mut Vec<u8>) {
+                self.is_some().encode(buffer);
+                self.iter().for_each(|value| value.encode(buffer));
+            }
+
+            fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+                reader.bool()?.then(|| $type::decode(reader)).transpose()
+            }
+        }
+    )+ };
+}
+
+wire_options!(Bytes String i64);
 
 /// An enum whose encoding is a number and then its fields. `wire_enum!` implements it.
 pub trait WireEnum: Sized {

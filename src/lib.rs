@@ -13,6 +13,7 @@
 //! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
 //! | [`format`](mod@format) | the cluster format, and which versions read it; every module below may import it | `encoding` |
 //! | [`request`] | what a client can ask, and the replies: the same for every protocol | `encoding` |
+//! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
@@ -65,6 +66,7 @@
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How does a node join, move or leave? | `group/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
+//! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
 //! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
 //! | How do I add a command? | [`request::operation`] |
 //!
@@ -96,6 +98,7 @@ extern crate self as raftcache;
 #[path = "../tests/faulty_disk/mod.rs"]
 mod faulty_disk;
 
+pub mod acl;
 pub mod address;
 pub mod client;
 pub mod encoding;

@@ -2,10 +2,19 @@
 
 use std::process::ExitCode;
 
+use clap::Parser;
 use raftcache::server::config::EXIT_WITH_STDIN;
+use raftcache::server::password_reset::{self, ResetPassword};
 use raftcache::server::{Flags, ServerConfig, os, run};
 
 fn main() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|word| word == password_reset::NAME) {
+        match ResetPassword::parse_from(std::env::args_os().skip(1)).run() {
+            Ok(next_step) => println!("{next_step}"),
+            Err(reason) => return fail(&reason),
+        }
+        return ExitCode::SUCCESS;
+    }
     os::return_freed_blocks();
     let flags = Flags::of_process();
     end_with_stdin();

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use raftcache::acl::Claim;
 use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
 use raftcache::group::{Input, ReadPermit, Ticket};
 use raftcache::request::{Answer, Item, MemoryLimit, Reply, Request};
@@ -50,11 +51,15 @@ impl Host for Follower {
         1
     }
 
+    fn is_caught_up(&self) -> bool {
+        true
+    }
+
     fn resident_bytes(&self) -> u64 {
         0
     }
 
-    fn read(&mut self, _: &mut ReadPermit, _: u64, _: &Request) -> Option<Reply> {
+    fn read(&mut self, _: &mut ReadPermit, _: u64, _: &Request, _: &Claim) -> Option<Reply> {
         None
     }
 }
@@ -84,7 +89,7 @@ impl Server {
     /// Runs the front end until it has requests.
     async fn next_requests(&self) -> Vec<(Ticket, Request)> {
         let request = |input| match input {
-            Input::Request { ticket, request } => Some((ticket, request)),
+            Input::Request { ticket, request, .. } => Some((ticket, request)),
             _ => None,
         };
         loop {

@@ -10,11 +10,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 12] = [
+const PURE: [&str; 13] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
     "src/request",
+    "src/acl",
     "src/raft",
     "src/fsm",
     "src/wal",
@@ -45,19 +46,20 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 12] = [
+const LAYERS: [(&str, &str); 13] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
     ("request", "encoding format"),
+    ("acl", "encoding request"),
     ("raft", "encoding format"),
-    ("fsm", "encoding format request"),
+    ("fsm", "encoding format request acl"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format request raft fsm"),
-    ("router", "request raft group"),
-    ("protocol", "encoding format units request"),
+    ("group", "encoding format request acl raft fsm"),
+    ("router", "format request acl raft group"),
+    ("protocol", "encoding format units request acl"),
     ("storage", "encoding format request raft fsm wal group"),
-    ("frontend", "address format request group protocol tls"),
+    ("frontend", "address format request acl group protocol tls"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
@@ -65,19 +67,19 @@ const LAYERS: [(&str, &str); 12] = [
 const FOLDERS: [(&str, &str); 5] = [
     (
         "group",
-        "clock config pending snapshot_jobs messages turn usage eviction reads writes core \
-         stopping await_durable upgrade admin agreement own_snapshots snapshots admission streams \
-         log_time apply group status lease_reads requests",
+        "clock config pending snapshot_jobs messages turn usage eviction reads writes \
+         early_users core passwords stopping await_durable upgrade admin agreement own_snapshots \
+         snapshots admission streams log_time apply group status lease_reads requests",
     ),
     ("router", "peers queue forward_ids clients forward router"),
     (
         "frontend",
-        "limits metrics pause worker sockets replies context pipeline encryption connection",
+        "limits metrics pause worker sockets replies gate context pipeline encryption connection",
     ),
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call strings keys eval \
-         connection clients server info config slow table transaction",
+         connection clients server info config slow acl table transaction",
     ),
     ("protocol/resp/scripts", "lua reply known"),
 ];

@@ -186,7 +186,9 @@ impl Connection {
         self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
         let Some(count) = count else { return Ok(()) };
         cx.spend(0, count);
-        cx.client().last_active_at = cx.read_clock();
+        let now = cx.read_clock();
+        let client = cx.client();
+        (client.last_active_at, client.gate.is_caught_up) = (now, None);
         if count == 0 {
             // The client will send no more, but it may still read its replies.
             (self.is_input_over, self.pipeline.is_closing) = (true, true);

@@ -4,16 +4,26 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use super::gate::{Gate, Judge, Logins};
 use super::limits::ClientLimits;
 use super::metrics::Metrics;
 use super::pause::ClientPause;
+use crate::acl::{Claim, Denial, Login, Users};
 use crate::group::{Counts, Input, ReadPermit};
-use crate::protocol::node_context::{ClientDescription, ClientInfo, NodeContext, NodeInfo, Pause};
+use crate::protocol::denial_log::{DenialLog, LoggedDenial};
+use crate::protocol::http::HttpSettings;
+use crate::protocol::node_context::{
+    Check, ClientDescription, ClientInfo, Judgement, LoginScope, NodeContext, NodeInfo, Pause,
+    Verdict,
+};
 use crate::protocol::slow_log::{SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
-use crate::request::{Answer, Expected, MemoryLimit, Reply, Request, Status};
+use crate::request::{Answer, Expected, MemoryLimit, Reply, Request, Security, Status};
+use crate::tls::Tls;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
 pub const BYTES_PER_COMMAND: usize = 1 << 10;
@@ -29,7 +39,7 @@ pub trait Host {
     /// Reads the clock for timeouts and statistics. Leases don't depend on it.
     fn now(&self) -> Instant;
 
-    /// Returns a random number, as the seed of a codec.
+    /// Returns a random number that is fit for secrets.
     fn seed(&self) -> u64;
 
     /// The memory that the process occupies in bytes, 0 if unknown.
@@ -38,7 +48,16 @@ pub trait Host {
     /// Serves a read of connection `id` without a turn, or returns `None` if it has to wait for
     /// one. No other request of the connection is pending. A `permit` is shared only by requests
     /// that had arrived before its first use, and never lasts until a turn.
-    fn read(&mut self, permit: &mut ReadPermit, id: u64, request: &Request) -> Option<Reply>;
+    fn read(
+        &mut self,
+        permit: &mut ReadPermit,
+        id: u64,
+        request: &Request,
+        claim: &Claim,
+    ) -> Option<Reply>;
+
+    /// Whether the node is sure that it has applied all committed entries.
+    fn is_caught_up(&self) -> bool;
 
     /// Loads keys into the processor's caches, because the next requests will use them.
     fn prefetch(&self, _keys: &Expected) {}
@@ -55,6 +74,8 @@ pub struct Client {
     command: &'static str,
     /// The name, library and state of the client.
     pub description: ClientDescription,
+    /// The login of the client.
+    pub gate: Gate,
 }
 
 /// The state of a front end that belongs to no single connection.
@@ -88,6 +109,13 @@ pub struct Common {
     counts_at_reset: Counts,
     /// Settings and counts for INFO. Some counts are filled in only when INFO reads them.
     info: NodeInfo,
+    /// The users, and the counts of logins.
+    pub logins: Logins,
+    /// The settings for HTTP.
+    pub http: Arc<HttpSettings>,
+    /// The certificate of the node, if it has one.
+    pub tls: Option<Arc<Tls>>,
+    denials: DenialLog,
     slow_log: SlowLog,
     ignored_settings: BTreeMap<&'static str, String>,
 }
@@ -107,6 +135,7 @@ impl Common {
             connected_at: now,
             last_active_at: now,
             command: "",
+            gate: Gate::default(),
             description: ClientDescription::default(),
         };
         self.clients.insert(id, client);
@@ -152,7 +181,11 @@ impl Common {
 
 /// Seconds since 1970.
 fn now_s() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+    now_ms() / 1000
+}
+
+fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 /// Everything outside a connection that the connection and its codec can use.
@@ -214,7 +247,36 @@ impl Context<'_> {
         }
     }
 
+    /// Whether the client has logged in, or needn't, by the users that the node has now.
+    pub fn has_login(&mut self) -> bool {
+        let login = self.client().gate.login;
+        self.common.logins.users().user_of(login).is_ok()
+    }
+
+    fn judge<T>(&mut self, decide: impl FnOnce(&mut Judge) -> T) -> T {
+        let Common { clients, logins, inputs, .. } = &mut *self.common;
+        let gate = &mut clients.get_mut(&self.id).expect("a killed client isn't served").gate;
+        let has_lease = &|| self.host.is_caught_up();
+        decide(&mut Judge { id: self.id, now: self.now, gate, logins, inputs, has_lease })
+    }
+
+    /// Counts a denial, and adds it to ACL LOG. `name` is the user of a login.
+    fn note_verdict(&mut self, verdict: Verdict, name: Option<&[u8]>) -> Verdict {
+        const SHOWN_NAME_BYTES: usize = 256;
+        let Poll::Ready(Err(denial)) = &verdict else { return verdict };
+        self.common.metrics.count_refused(denial.kind());
+        if *denial != Denial::NoLogin
+            && let Some(client) = self.own_client()
+        {
+            let name = name.unwrap_or(client.user.as_bytes());
+            let name = String::from_utf8_lossy(&name[..name.len().min(SHOWN_NAME_BYTES)]);
+            self.common.denials.add(denial.clone(), name.into_owned(), client, now_ms());
+        }
+        verdict
+    }
+
     fn client_info(&self, id: u64) -> Option<ClientInfo> {
+        let name_of = |id| self.common.logins.users().get(id).map(|user| user.name.clone());
         self.common.clients.get(&id).map(|client| ClientInfo {
             id,
             address: client.address.to_string(),
@@ -222,6 +284,7 @@ impl Context<'_> {
             age_s: (self.now - client.connected_at).as_secs(),
             idle_s: (self.now - client.last_active_at).as_secs(),
             command: client.command,
+            user: name_of(client.gate.login.user).unwrap_or_default(),
             description: client.description.clone(),
         })
     }
@@ -249,6 +312,69 @@ impl NodeContext for Context<'_> {
             expired: common.counts.expired.saturating_sub(common.counts_at_reset.expired),
             ..common.info
         }
+    }
+
+    fn users(&self) -> Arc<Users> {
+        Arc::clone(self.common.logins.users())
+    }
+
+    fn catch_up(&mut self) -> Poll<()> {
+        self.judge(|judge| judge.catch_up()).map(drop)
+    }
+
+    fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
+        if self.common.clients[&self.id].gate.admits_at_once(&mut self.common.logins, judgement) {
+            return Poll::Ready(Ok(()));
+        }
+        let verdict = self.judge(|judge| judge.authorize(judgement, check));
+        self.note_verdict(verdict, None)
+    }
+
+    fn check_login(&mut self) -> Verdict {
+        if self.has_login() {
+            return Poll::Ready(Ok(()));
+        }
+        ready!(self.catch_up());
+        self.note_verdict(Poll::Ready(Err(Denial::NoLogin)), None)
+    }
+
+    fn log_in(&mut self, user: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
+        let verdict = self.judge(|judge| judge.log_in(user, password, scope));
+        self.note_verdict(verdict, Some(user))
+    }
+
+    fn log_out(&mut self) {
+        self.client().gate.set_login(Login::ANONYMOUS);
+    }
+
+    fn denials(&self) -> (Vec<LoggedDenial>, u64) {
+        (self.common.denials.entries.clone().into(), now_ms())
+    }
+
+    fn clear_denials(&mut self) {
+        self.common.denials.entries.clear();
+    }
+
+    fn security(&self) -> Security {
+        let Common { logins, clients, tls, .. } = &*self.common;
+        let users = logins.users();
+        // A client may have logged in with the password before the cluster had it.
+        let is_anonymous = |Client { gate, .. }: &&Client| {
+            gate.is_anonymous
+                && users.user_of(gate.login).is_ok_and(|user| !gate.login.is_proved_for(user))
+        };
+        Security {
+            login: users.login_mode(),
+            anonymous_clients: clients.values().filter(is_anonymous).count() as u64,
+            anonymous_requests: logins.anonymous_requests,
+            failed_logins: logins.failed,
+            requires_tls: users.requires_tls,
+            certificate_days_left: tls.as_ref().map(|tls| tls.days_left()),
+        }
+    }
+
+    fn random(&self) -> Option<u64> {
+        Some(self.host.seed())
     }
 
     fn clients(&mut self) -> Vec<ClientInfo> {
@@ -300,7 +426,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn metrics(&self, status: &Status) -> String {
-        self.common.metrics.text(status, &self.node_info(), &self.common.counts)
+        self.common.metrics.text(status, &self.node_info(), &self.common.counts, &self.security())
     }
 
     fn reset_counts(&mut self) {

@@ -23,6 +23,7 @@ use crate::format::{Format, VERSION};
 use crate::group::Counts;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeInfo;
+use crate::request::security::{LoginMode, Security};
 use crate::request::{ErrorKind, RoleName, Status};
 
 type Counters<K> = HashMap<K, u64, FixedState>;
@@ -121,11 +122,18 @@ impl Metrics {
     }
 
     /// Returns all metrics, including the state of the node.
-    pub fn text(&self, status: &Status, node_info: &NodeInfo, counts: &Counts) -> String {
+    pub fn text(
+        &self,
+        status: &Status,
+        node_info: &NodeInfo,
+        counts: &Counts,
+        security: &Security,
+    ) -> String {
         let mut registry = Registry::with_prefix("raftcache");
         self.register_requests(&mut registry);
         register_node(&mut registry, status, node_info);
         register_counts(&mut registry, counts);
+        register_security(&mut registry, security);
         register_peers(&mut registry, status);
         let mut text = String::new();
         // Writing into a string can't fail.
@@ -217,6 +225,19 @@ fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo)
     seconds(registry, "clock_offset", help, status.clock_offset_ms as f64 / 1000.0);
 }
 
+fn register_security(registry: &mut Registry, security: &Security) {
+    let is_required = security.login == LoginMode::Required;
+    gauge(registry, "login_required", "1 if clients need a password", is_required.into());
+    let help = "Connected clients that are served without a valid password";
+    gauge(registry, "anonymous_clients", help, security.anonymous_clients);
+    let help = "Requests that were served without a valid password";
+    registry.register("anonymous_requests", help, ConstCounter::new(security.anonymous_requests));
+    if let Some(days) = security.certificate_days_left {
+        let help = "Days until this node's certificate or its authority expires";
+        registry.register("certificate_days_left", help, ConstGauge::new(days));
+    }
+}
+
 fn register_counts(registry: &mut Registry, counts: &Counts) {
     for (name, help, value) in [
         ("elections", "Elections that this node has started", counts.elections),
@@ -285,7 +306,12 @@ mod tests {
             metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
             metrics.sync.observe(Duration::from_nanos(ns).as_secs_f64());
         }
-        let text = metrics.text(&Status::default(), &NodeInfo::default(), &Counts::default());
+        let text = metrics.text(
+            &Status::default(),
+            &NodeInfo::default(),
+            &Counts::default(),
+            &Security::default(),
+        );
         let expected: Vec<_> =
             text.lines().filter(|line| line.contains("sync_duration_seconds_bucket")).collect();
         assert_eq!(expected.len(), BUCKETS + 1);
@@ -313,7 +339,7 @@ mod tests {
             ..Status::default()
         };
         let counts = Counts { evicted: 4, ..Counts::default() };
-        let text = metrics.text(&status, &NodeInfo::default(), &counts);
+        let text = metrics.text(&status, &NodeInfo::default(), &counts, &Security::default());
         for line in [
             "raftcache_requests_total{protocol=\"resp\",command=\"get\"} 3",
             "raftcache_refused_total{reason=\"out_of_memory\"} 1",

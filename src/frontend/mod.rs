@@ -35,6 +35,7 @@
 //! | `worker` | runs slow jobs of connections on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
+//! | `gate` | logs a client in, and checks its rights |
 //! | `context` | holds what connections have in common, for INFO, CLIENT LIST and SLOWLOG |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
@@ -44,6 +45,7 @@
 mod connection;
 mod context;
 mod encryption;
+mod gate;
 mod limits;
 mod metrics;
 mod pause;
@@ -60,6 +62,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use siphasher::sip128::SipHasher13;
 
 pub use context::Host;
 pub use limits::ClientLimits;
@@ -67,7 +70,10 @@ pub use metrics::Metrics;
 pub use sockets::{LISTENERS, Readiness, Socket, Sockets, TcpSockets};
 pub use worker::{Job, Worker};
 
+use crate::acl::Users;
 use crate::group::{Counts, Input, Ticket};
+use crate::protocol::Protocol;
+use crate::protocol::http::HttpSettings;
 use crate::request::{MemoryLimit, Reply};
 use crate::tls::Tls;
 use connection::{Connection, earlier};
@@ -103,6 +109,8 @@ pub enum Output {
     MemoryLimit(MemoryLimit),
     /// The counts of the replica and the cluster format, for INFO and `/metrics`.
     Counts(Counts),
+    /// The users have changed.
+    Users(Arc<Users>),
     /// The duration of a turn of the event loop.
     TurnTook(Duration),
     /// The time that the replica took for a turn in which it applied entries.
@@ -141,7 +149,15 @@ impl<S: Sockets> Frontend<S> {
 
     /// Lets new clients use TLS. Their handshakes run on `worker`.
     pub fn offer_tls(&mut self, tls: Arc<Tls>, worker: Worker) {
+        self.common.tls = Some(Arc::clone(&tls));
         self.acceptor = Some(Arc::new(Acceptor::new(tls, worker)));
+    }
+
+    /// Prepares for logins. Passwords are hashed on `worker`, and `key` is a random number.
+    pub fn set_up_logins(&mut self, worker: Worker, key: u128, http: HttpSettings) {
+        self.common.logins.worker = worker;
+        self.common.logins.tagger = SipHasher13::new_with_key(&key.to_le_bytes());
+        self.common.http = Arc::new(http);
     }
 
     /// Finds the sockets that have become ready, and runs a round.
@@ -176,6 +192,7 @@ impl<S: Sockets> Frontend<S> {
                         common.woken.push(id);
                     }
                 }
+                Output::Users(users) => self.connections.set_users(users, common),
                 Output::Kill(id) => common.kill(id),
                 Output::MemoryLimit(limit) => common.show_memory_limit(limit),
                 Output::Counts(counts) => common.counts = counts,
@@ -274,8 +291,30 @@ struct Connections {
 }
 
 impl Connections {
+    /// Closes the connections of deleted users after their last replies, as Redis does.
+    fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
+        for (id, client) in &common.clients {
+            if users.get(client.gate.login.user).is_none()
+                && let Some(connection) = self.open.get_mut(id)
+                // The next request over HTTP may be of another user.
+                && !matches!(connection.pipeline.codec, Some((Protocol::Http, _)))
+            {
+                connection.pipeline.is_closing = true;
+                common.woken.push(*id);
+            }
+        }
+        common.logins.set_users(users);
+    }
+
     fn set_replies(&mut self, replies: Vec<(Ticket, Reply)>, common: &mut Common) {
         for (ticket, reply) in replies {
+            if ticket.connection == Ticket::CATCH_UP {
+                if let Some(client) = common.clients.get_mut(&ticket.number) {
+                    client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
+                    common.woken.push(ticket.number);
+                }
+                continue;
+            }
             common.count_reply(&reply);
             // The client may have disconnected.
             if let Some(connection) = self.open.get_mut(&ticket.connection) {

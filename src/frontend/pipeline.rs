@@ -4,31 +4,41 @@
 //! It answers a read at once if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
+use std::sync::Arc;
+use std::task::{Poll, ready};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
 use super::context::{BYTES_PER_COMMAND, Common, Context};
+use super::gate::Wait;
 use super::limits::ClientLimits;
 use super::replies::{ReplyQueue, SlotReply};
+use crate::acl::{Calls, Claim, User};
 use crate::address;
 use crate::group::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol::binary::BinaryCodec;
 use crate::protocol::http::HttpCodec;
-use crate::protocol::node_context::NodeContext;
+use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
+use crate::request::security::DEFAULT_USER;
 use crate::request::{Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
 pub const BUFFER_BYTES: usize = 16 << 10;
 
+/// The maximum size of an incomplete request of a client that still has to log in.
+const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+
 /// The last decoded request, if it can't be executed or answered yet.
 enum Delayed {
     /// A request that waits for the end of a CLIENT PAUSE.
-    Request(Request),
+    Request(Request, Claim),
+    /// A request whose verdict is pending. It has no slot yet.
+    Verdict,
     /// The reply to DEBUG SLEEP, which is sent at this time.
     Reply(Bytes, Instant),
 }
@@ -51,6 +61,8 @@ pub struct Pipeline {
     /// Pushed messages that wait until all replies are encoded. No request is decoded meanwhile.
     pushed: Vec<u8>,
     delayed: Option<Delayed>,
+    /// The request whose verdict is pending, unless the codec keeps it.
+    held: Option<Box<Request>>,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
 }
@@ -73,7 +85,10 @@ impl Pipeline {
             }
             let decoded = self.decode_one(cx);
             self.has_requests = decoded.is_some() && !self.input.is_empty();
-            let Some(decoded) = decoded else { break };
+            let Some(decoded) = decoded else {
+                self.wait_for_more(cx);
+                break;
+            };
             self.handle(decoded, &mut permit, cx);
             count += 1;
         }
@@ -100,25 +115,60 @@ impl Pipeline {
         let codec: Box<dyn Codec + Send> = match protocol {
             Protocol::Binary => Box::new(BinaryCodec::new(limits)),
             Protocol::Resp => Box::new(RespCodec::new(limits, cx.id, cx.host.seed())),
-            Protocol::Http => Box::new(HttpCodec::new(limits)),
+            Protocol::Http => {
+                let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
+                Box::new(HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback))
+            }
             Protocol::Text => Box::new(TextCodec::new(limits)),
         };
         cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
         (self.codec, self.replies) = (Some((protocol, codec)), ReplyQueue::new(limits.reply_bytes));
     }
 
-    /// Takes one request off the input. Returns `None` if it is incomplete or invalid.
+    /// Waits for a verdict, or for the rest of a request.
+    fn wait_for_more(&mut self, cx: &mut Context) {
+        let size = self.input.len();
+        if cx.client().gate.wait.is_some() {
+            self.delayed = Some(Delayed::Verdict);
+        } else if size > BYTES_BEFORE_LOGIN && !self.is_closing && !cx.has_login() {
+            let (what, limit) = ("unauthenticated request", BYTES_BEFORE_LOGIN);
+            self.farewell = Some(ProtocolError::OverLimit { what, size, limit });
+            self.is_closing = true;
+        }
+    }
+
+    /// Takes one request off the input. Returns `None` if it is incomplete or invalid, or if its
+    /// verdict is pending.
     fn decode_one(&mut self, cx: &mut Context) -> Option<Decoded> {
         let (protocol, codec) = self.codec.as_mut()?;
         let before = self.input.len();
-        let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
-            log::info!("closing the connection of {cx}: {error}");
-            (self.farewell, self.is_closing) = (Some(error), true);
-            None
-        })?;
+        let mut decoded = match self.held.take() {
+            Some(request) => Decoded::Request(*request),
+            None => {
+                let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
+                    log::info!("closing the connection of {cx}: {error}");
+                    (self.farewell, self.is_closing) = (Some(error), true);
+                    None
+                })?;
+                cx.spend(1, before - self.input.len());
+                cx.count_request(*protocol, &decoded);
+                decoded
+            }
+        };
+        // The codec of RESP asks for the verdict itself, because it executes many commands.
+        if *protocol != Protocol::Resp
+            && let Decoded::Request(request) = &mut decoded
+        {
+            match judge(request, &codec.calls(), cx) {
+                Poll::Ready(None) => {}
+                Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
+                Poll::Pending => {
+                    self.held = Some(Box::new(std::mem::replace(request, Request::Ping)));
+                    return None;
+                }
+            }
+        }
         self.is_closing |= codec.ends_connection();
-        cx.spend(1, before - self.input.len());
-        cx.count_request(*protocol, &decoded);
         Some(decoded)
     }
 
@@ -152,6 +202,8 @@ impl Pipeline {
             Request::Join { peer_address, .. } => {
                 *peer_address = address::with_host(peer_address, cx.client().address.ip());
             }
+            // The next request has to be judged by the changed rights.
+            Request::Secure(_) => cx.client().gate.is_caught_up = None,
             _ => {}
         }
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();
@@ -161,18 +213,21 @@ impl Pipeline {
             false => cx.common.blocked.remove(&cx.id),
         };
         let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
-        let requested_at = (!is_blocked).then(|| cx.client().last_active_at);
+        let client = cx.client();
+        let requested_at = (!is_blocked).then_some(client.last_active_at);
+        let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
+        let claim = Claim { login: client.gate.login, calls };
         let number = self.replies.add_slot(Some(&request), requested_at);
         if is_paused {
-            self.delayed = Some(Delayed::Request(request));
-        } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request) {
+            self.delayed = Some(Delayed::Request(request, claim));
+        } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
             // Encoding the reply now frees its memory for the next one.
             self.encode(cx);
         } else {
             let ticket = Ticket { connection: cx.id, number };
-            cx.common.inputs.push(Input::Request { ticket, request });
+            cx.common.inputs.push(Input::Request { ticket, request, claim });
         }
     }
 
@@ -198,15 +253,17 @@ impl Pipeline {
     /// returns when it will be.
     pub fn release_delayed(&mut self, cx: &mut Context) -> Option<Instant> {
         let until = match self.delayed.as_ref()? {
-            Delayed::Request(request) => cx.common.pause.holds_until(request, cx.now),
+            Delayed::Verdict => return self.await_verdict(cx),
+            Delayed::Request(request, _) => cx.common.pause.holds_until(request, cx.now),
             // If the node stops, the reply is due at once.
             Delayed::Reply(_, at) => (cx.now < *at && !self.is_closing).then_some(*at),
         };
         if until.is_none() {
             let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
             match self.delayed.take()? {
-                Delayed::Request(request) => {
-                    cx.common.inputs.push(Input::Request { ticket, request })
+                Delayed::Verdict => {}
+                Delayed::Request(request, claim) => {
+                    cx.common.inputs.push(Input::Request { ticket, request, claim })
                 }
                 Delayed::Reply(bytes, _) => {
                     self.set_reply(ticket, SlotReply::Encoded(bytes), cx.common)
@@ -214,6 +271,17 @@ impl Pipeline {
             }
         }
         until
+    }
+
+    /// Lets decoding go on once the gate has stopped waiting. Returns the end of a delay.
+    fn await_verdict(&mut self, cx: &mut Context) -> Option<Instant> {
+        let now = cx.now;
+        let gate = &mut cx.client().gate;
+        gate.update_wait(now);
+        if gate.wait.is_none() {
+            (self.delayed, self.has_requests) = (None, true);
+        }
+        if let Some(Wait::Delay(until)) = gate.wait { Some(until) } else { None }
     }
 
     /// Encodes the replies that are next, until the output is so large that decoding pauses.
@@ -306,9 +374,35 @@ impl Pipeline {
     pub fn buffered_bytes(&self) -> usize {
         let in_codec = self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes());
         let delayed = self.delayed.as_ref().map_or(0, |delayed| match delayed {
-            Delayed::Request(request) => request.size_bytes(),
+            Delayed::Verdict => self.held.as_ref().map_or(0, |request| request.size_bytes()),
+            Delayed::Request(request, _) => request.size_bytes(),
             Delayed::Reply(bytes, _) => bytes.len(),
         });
         self.input.len() + self.unsent_bytes() + in_codec + delayed
     }
+}
+
+/// Checks the rights to a request. Returns its reply if it is denied, or is for the front end.
+fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<Reply>> {
+    let check = &|user: &User| user.check_request(calls, request);
+    let verdict = match request {
+        _ if matches!(calls, Calls::Exempt) => return Poll::Ready(None),
+        Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
+        Request::Login { user, password } => {
+            let user = if user.is_empty() { DEFAULT_USER } else { user };
+            cx.log_in(user.as_bytes(), &password.0, LoginScope::Connection)
+        }
+        Request::Security => cx.authorize(Judgement::Admin, check),
+        _ => cx.authorize(Judgement::Final, check),
+    };
+    Poll::Ready(match (ready!(verdict), request) {
+        (Err(denial), _) => Some(denial.into()),
+        (Ok(()), Request::Login { .. }) => Some(Reply::Done),
+        (Ok(()), Request::Security) => {
+            // Counting the anonymous clients visits all of them.
+            cx.spend(cx.common.clients.len() / 64, 0);
+            Some(Reply::Security(Box::new(cx.security())))
+        }
+        (Ok(()), _) => None,
+    })
 }

@@ -18,7 +18,7 @@ use super::sessions::SessionDecision;
 use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::{Batch, Command, ErrorKind, Reply, SessionStamp};
+use crate::request::{Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp};
 
 /// An entry that is applied in part.
 #[derive(Debug)]
@@ -65,6 +65,10 @@ impl Fsm {
                     Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
                 }
             }
+            Action::Secure { change, .. } => {
+                self.advance_log_time(proposal.stamp_ms);
+                self.change_users(index, change)
+            }
             Action::Tick => {
                 self.advance_log_time(proposal.stamp_ms);
                 Reply::Done
@@ -104,6 +108,17 @@ impl Fsm {
         if secret.is_some() {
             self.store.set_hasher(Hasher::new(secret));
         }
+    }
+
+    fn change_users(&mut self, index: u64, change: &SecurityChange) -> Reply {
+        // A change encodes and hashes all users.
+        let count = self.users.iter().len();
+        self.last_work_bytes += self.users.size_bytes() + count * COMMAND_COST_BYTES;
+        match self.users.changed(index, change) {
+            Ok(users) => self.users = users.into(),
+            Err(reason) => return Reply::Error(ErrorKind::Invalid, reason),
+        }
+        Reply::Answers(vec![Answer::Integer(count.saturating_sub(self.users.iter().len()) as i64)])
     }
 
     /// Advances log time, and removes some of the keys and sessions that have expired.

@@ -10,6 +10,7 @@
 //!             1 run            batch
 //!             2 run            session u64, sequence u64, batch
 //!             3 open session
+//!             4 secure         change, optional name of its author (format 2)
 //! ```
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
@@ -20,11 +21,12 @@ use bytes::{BufMut, Bytes};
 use super::item::OVERHEAD_BYTES;
 use super::limits::GROWN_VALUE_BYTES;
 use super::sessions::SESSION_BYTES;
-use crate::encoding::{Malformed, Reader};
+use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
-use crate::request::{Batch, Command, SessionStamp};
+use crate::request::{Batch, Command, SecurityChange, SessionStamp};
 
 const VERSION: u8 = 1;
+const SECURE: u8 = 4;
 
 /// The latest possible log time and deadline. It is the largest number of a signed 64-bit clock.
 pub const MAX_TIME_MS: u64 = i64::MAX as u64;
@@ -49,6 +51,13 @@ pub enum Action {
     },
     /// Opens a session.
     OpenSession,
+    /// Changes users or the security between nodes.
+    Secure {
+        /// The change.
+        change: SecurityChange,
+        /// The user who made it; `None` if a node did.
+        by: Option<String>,
+    },
 }
 
 impl Action {
@@ -56,7 +65,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
-            Self::Tick | Self::OpenSession => 0,
+            Self::Tick | Self::OpenSession | Self::Secure { .. } => 0,
         }
     }
 
@@ -64,7 +73,7 @@ impl Action {
     /// are not included, because their size isn't known here.
     pub fn growth_bytes(&self) -> u64 {
         match self {
-            Self::Tick => 0,
+            Self::Tick | Self::Secure { .. } => 0,
             Self::Run { batch, .. } => growth_bytes(batch),
             Self::OpenSession => SESSION_BYTES,
         }
@@ -134,6 +143,12 @@ impl Proposal {
         Some((db, name.get(..u32::from_le_bytes([a, b, c, d]) as usize)?))
     }
 
+    /// Finds the change of security in an encoded proposal, without decoding any other action.
+    pub fn security_change(encoded: &Bytes) -> Option<SecurityChange> {
+        let &[VERSION, _, _, _, _, _, _, _, _, SECURE, ..] = &encoded[..] else { return None };
+        Wire::decode(&mut Reader::new(encoded.slice(10..))).ok()
+    }
+
     /// Appends the encoding to a buffer.
     pub fn encode_to(&self, buffer: &mut Vec<u8>) {
         buffer.reserve(64 + self.action.size_bytes());
@@ -151,6 +166,11 @@ impl Proposal {
                 encode_batch(buffer, batch);
             }
             Action::OpenSession => buffer.put_u8(3),
+            Action::Secure { change, by } => {
+                buffer.put_u8(SECURE);
+                change.encode(buffer);
+                by.encode(buffer);
+            }
         }
     }
 
@@ -179,6 +199,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             Action::Run { batch: decode_batch(reader)?, session: Some(stamp) }
         }
         3 => Action::OpenSession,
+        SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })
 }

@@ -89,12 +89,15 @@ pub use limits::{Limits, SessionLimits};
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
 
+use std::sync::Arc;
+
 use apply::Unfinished;
 use estimate::WorkEstimate;
 use execute::View;
 use sessions::Sessions;
 use store::Store;
 
+use crate::acl::Users;
 use crate::format::Format;
 use crate::request::{Batch, Command, Expected, Key, Reply};
 
@@ -120,6 +123,7 @@ pub struct Fsm {
     log_time_ms: u64,
     store: Store,
     sessions: Sessions,
+    users: Arc<Users>,
     unfinished: Option<Unfinished>,
     last_work_bytes: usize,
     last_expired_count: usize,
@@ -135,6 +139,7 @@ impl Fsm {
             log_time_ms: 0,
             store: Store::default(),
             sessions: Sessions::default(),
+            users: Arc::default(),
             unfinished: None,
             last_work_bytes: 0,
             last_expired_count: 0,
@@ -144,6 +149,11 @@ impl Fsm {
     /// The cluster format at the last applied entry.
     pub fn format(&self) -> Format {
         self.format
+    }
+
+    /// The users at the last applied entry.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
     }
 
     /// How long the last entry, or its last part, took to apply, given as the number of bytes that
@@ -287,12 +297,12 @@ impl Fsm {
         self.limits.check_altered(altered)
     }
 
-    /// The hash of all keys, sessions, log time, the cluster format and the secret.
+    /// The hash of all keys, sessions, users, log time, the cluster format and the secret.
     pub fn contents_hash(&self) -> u64 {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
-        let keys = self.store.totals().hash ^ self.store.hasher().salt();
+        let keys = self.store.totals().hash ^ self.store.hasher().salt() ^ self.users.hash();
         hash::words([keys, self.sessions.state_hash(), self.log_time_ms, self.format.0.into()])
     }
 

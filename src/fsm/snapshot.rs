@@ -8,6 +8,7 @@
 //! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
+//!          | from format 2 on, if they were ever changed: users |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
 //!          | length u32 | name … | length u32 | value … |
@@ -21,6 +22,8 @@
 //!
 //! Files, checksums and the transfer to other nodes are the tasks of `wal` and `group`.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, Bytes};
 
 use super::command::MAX_TIME_MS;
@@ -30,7 +33,8 @@ use super::sessions::Sessions;
 use super::store::Totals;
 use super::walk::{Piece, SnapshotProgress};
 use super::{Fsm, Limits};
-use crate::encoding::{Malformed, Reader};
+use crate::acl::Users;
+use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::DATABASES;
@@ -49,6 +53,7 @@ pub struct SnapshotHead {
     pub contents_hash: u64,
     totals: [Totals; DATABASES as usize],
     sessions: Sessions,
+    users: Arc<Users>,
 }
 
 impl SnapshotHead {
@@ -67,6 +72,9 @@ impl SnapshotHead {
             buffer.put_u64_le(totals.hash);
         }
         self.sessions.encode(buffer);
+        if !self.users.is_initial() {
+            self.users.encode(buffer);
+        }
     }
 
     /// Reads what [`SnapshotHead::encode`] wrote.
@@ -81,11 +89,13 @@ impl SnapshotHead {
             *totals = Totals { keys, memory_bytes, hash };
         }
         let sessions = Sessions::decode(&mut reader)?;
+        let has_users = format >= Format::V2 && reader.remaining() > 0;
+        let users = if has_users { Users::decode(&mut reader)?.into() } else { Arc::default() };
         reader.finish()?;
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
-        Ok(Self { format, secret, applied, log_time_ms, contents_hash, totals, sessions })
+        Ok(Self { format, secret, applied, log_time_ms, contents_hash, totals, sessions, users })
     }
 }
 
@@ -135,6 +145,7 @@ impl Fsm {
             },
             contents_hash: self.contents_hash(),
             totals,
+            users: Arc::clone(&self.users),
             sessions: match mutants::on(Mutant::SnapshotWithoutSessions) {
                 false => self.sessions.clone(),
                 true => Sessions::default(),
@@ -190,6 +201,7 @@ impl Restore {
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
+        fsm.users = Arc::clone(&head.users);
         fsm.log_time_ms = head.log_time_ms;
         if !mutants::on(Mutant::SessionsNotRestored) {
             fsm.sessions = head.sessions.clone();
@@ -248,7 +260,7 @@ impl Restore {
             }
         }
         if self.fsm.contents_hash() != self.head.contents_hash {
-            return mismatch("sessions or log time");
+            return mismatch("users, sessions or log time");
         }
         Ok(self.fsm)
     }

@@ -65,6 +65,7 @@ impl Applier {
             let entry = core.raft.next_committed().expect("the entry was just applied");
             work_bytes += entry.size() + core.fsm.last_work_bytes();
             core.applied = entry.id;
+            core.early_users.take_if(|early| early.are_outdated(&core.raft));
             core.counts.expired += core.fsm.last_expired_count() as u64;
             core.evictions.on_applied(entry.id, &reply);
             if let Payload::Membership(membership) = &entry.payload {
@@ -112,6 +113,11 @@ impl Applier {
         if let Action::Run { batch, .. } = &proposal.action {
             let end = core.fsm.finished_commands().unwrap_or(batch.commands.len());
             core.evictions.note_use(&batch.commands[first..end], &core.fsm, now.time);
+        }
+        if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (&proposal.action, &reply)
+        {
+            let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
+            log::info!("{}: at index {}, {author} {change}", core.config.name, id.index.0);
         }
         if reply.is_none() {
             self.unfinished = Some(proposal);

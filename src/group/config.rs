@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::format::Program;
 use crate::raft::ClusterId;
 use crate::request::MemoryLimit;
+use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
 
 /// The settings of a replica.
 #[derive(Debug, Clone)]
@@ -38,6 +39,8 @@ pub struct Config {
     /// The memory limit of the data set, and what happens when it is reached. It applies while this
     /// node leads.
     pub memory: MemoryLimit,
+    /// The user and the password that the node was started with.
+    pub credentials: Option<(String, PasswordHash)>,
 }
 
 impl Config {
@@ -47,6 +50,7 @@ impl Config {
             program: Program::current(),
             name: name.into(),
             cluster: None,
+            credentials: None,
             request_timeout: Duration::from_secs(3),
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,
@@ -56,5 +60,13 @@ impl Config {
             max_pending_bytes: 64 << 20,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
         }
+    }
+
+    /// The changes that close a new cluster with the credentials of this node.
+    pub fn founding_changes(&self) -> Vec<SecurityChange> {
+        let Some((name, password)) = &self.credentials else { return Vec::new() };
+        let mut names = vec![DEFAULT_USER, name];
+        names.dedup();
+        names.into_iter().map(|name| SecurityChange::administrator(name, *password)).collect()
     }
 }

@@ -1,15 +1,18 @@
 //! The state that all parts of a group share: consensus, the data set and log time.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{LogClock, Now};
 use super::config::Config;
+use super::early_users::EarlyUsers;
 use super::eviction::Evictions;
 use super::messages::{PeerMessage, Probe};
 use super::pending::Ticket;
 use super::turn::{Effects, Outcome, Output};
 use super::writes::Writes;
+use crate::acl::Users;
 use crate::encoding::Arena;
 use crate::format::{Format, Program};
 use crate::fsm::{Action, Fsm, Proposal};
@@ -49,6 +52,7 @@ pub struct Core {
     /// The last entry that was applied to `fsm`.
     pub applied: EntryId,
     pub clock: LogClock,
+    pub early_users: Option<EarlyUsers>,
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
     pub evictions: Evictions,
@@ -74,6 +78,7 @@ impl Core {
         assert_eq!(applied.index.0, fsm.applied(), "Raft and the state start from one snapshot");
         Self {
             applied,
+            early_users: EarlyUsers::at_start(&config, &raft, &fsm),
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
             writes: Writes::default(),
@@ -94,6 +99,18 @@ impl Core {
     /// The current log time, by this node's estimate. It is never before the last applied stamp.
     pub fn log_time_ms(&self, now: Now) -> u64 {
         self.clock.estimate_ms(now).unwrap_or(0).max(self.fsm.log_time_ms())
+    }
+
+    /// The users by which this node judges requests.
+    pub fn users(&self) -> &Arc<Users> {
+        self.early_users.as_ref().map_or(self.fsm.users(), |early| &early.users)
+    }
+
+    /// Whether this member has a leader, and has applied the entries of all earlier ones.
+    pub fn is_current(&self) -> bool {
+        self.raft.leader().is_some()
+            && self.applied.term == self.raft.term()
+            && self.raft.membership().contains(self.raft.id())
     }
 
     /// The format that the cluster has once this node's whole log is applied.

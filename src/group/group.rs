@@ -7,6 +7,7 @@ use super::clock::Now;
 use super::config::Config;
 use super::core::Core;
 use super::messages::PeerMessage;
+use super::passwords::Passwords;
 use super::snapshot_jobs::SnapshotInfo;
 use super::snapshots::Snapshots;
 use super::stopping::Stopping;
@@ -26,6 +27,7 @@ pub struct Group {
     pub(super) streams: Streams,
     pub(super) tasks: Tasks,
     pub(super) snapshots: Snapshots,
+    pub(super) passwords: Passwords,
     agreement: Agreement,
     applier: Applier,
     stopping: Option<Stopping>,
@@ -50,6 +52,7 @@ impl Group {
             streams: Streams::default(),
             tasks: Tasks::default(),
             snapshots,
+            passwords: Passwords::default(),
             applier: Applier::default(),
             stopping: None,
         }
@@ -59,13 +62,18 @@ impl Group {
     pub(crate) fn step(&mut self, now: Now, input: Input) {
         let core = &mut self.core;
         match input {
-            Input::Request { .. } => unreachable!("the router submits requests"),
+            Input::Request { .. } | Input::CatchUp { .. } => {
+                unreachable!("the router submits requests")
+            }
             Input::ConnectionClosed { connection } => {
                 self.streams.active.remove(&connection);
                 self.tasks.drop_waits(connection);
             }
             Input::PeerConnected(node, program) => upgrade::note_program(core, node, Some(program)),
-            Input::PeerDisconnected(node) => upgrade::note_program(core, node, None),
+            Input::PeerDisconnected(node) => {
+                self.passwords.tags.remove(&node);
+                upgrade::note_program(core, node, None);
+            }
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::LinkLost(node) => core.raft.link_lost(node),
             Input::Durable { seq, journal_bytes, room_bytes } => {
@@ -124,6 +132,9 @@ impl Group {
                 self.agreement.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
             }
+            PeerMessage::PasswordTag(tag) => {
+                self.passwords.tags.insert(from, tag);
+            }
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
                 unreachable!("the router handles forwarding")
             }
@@ -168,6 +179,7 @@ impl Group {
             stopping.advance(core, now.time);
         }
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
+        self.passwords.advance(core, now);
         log_time::tick(core, &self.streams.reads, now);
         let has_more_work = admission::evict(core, now);
         Turn { ready: core.raft.ready(now.time), has_more_work }
@@ -180,6 +192,7 @@ impl Group {
             snapshots.restore(core, meta.last);
             streams.on_restored(core);
             agreement.on_state_replaced(core);
+            core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
         turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
         if core.fault.is_none() {

@@ -10,6 +10,7 @@
 
 use super::clock::Now;
 use super::group::Group;
+use crate::acl::Claim;
 use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Reply};
 
@@ -54,14 +55,16 @@ impl Group {
         view: LeaseView,
         connection: u64,
         batch: &Batch,
+        claim: &Claim,
     ) -> Option<Reply> {
         let LeaseView { now, at_ms, is_due } = view;
         let stream = self.streams.active.get(&connection);
         let is_next = stream.is_none_or(|stream| stream.is_idle(self.core.applied));
         // An expired key is deleted by the log. Until then, reads of that key have to wait.
         let waits = !is_next || (is_due && self.core.fsm.has_deadline_by(batch, at_ms));
-        let is_valid =
-            self.core.fsm.check(batch).is_ok() && batch.format() <= self.core.fsm.format();
+        let is_valid = self.core.fsm.check(batch).is_ok()
+            && batch.format() <= self.core.fsm.format()
+            && claim.check_batch(self.core.users(), batch).is_ok();
         if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || !is_valid {
             return None;
         }

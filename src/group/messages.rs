@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::clock::ClockReading;
 use super::snapshot_jobs::SnapshotMessage;
+use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
 use crate::request::{Reply, Request};
@@ -22,6 +23,8 @@ pub enum PeerMessage {
     Snapshot(SnapshotMessage),
     /// A message of a state check.
     State(StateMessage),
+    /// Identifies the password that the sender was started with, while the cluster has none.
+    PasswordTag(u64),
     /// A client's request that a follower forwards to the leader. The receiver never forwards it
     /// again.
     Forward(Forward),
@@ -58,6 +61,8 @@ pub struct Forward {
     pub connection: u64,
     /// The request itself.
     pub request: Request,
+    /// The client and its commands; `None` in format 1, which has no users.
+    pub claim: Option<Claim>,
 }
 
 /// What a node at an address has told about itself.

@@ -23,7 +23,8 @@
 //! | [`agreement`] | checking that all replicas have the same state |
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
-//! | `core` | the state that these parts share |
+//! | `passwords` | comparing the password that a node was started with to the replicated users |
+//! | `core`, `early_users` | the state that these parts share; the users until the log is replayed |
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
 //! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
@@ -38,6 +39,7 @@ mod await_durable;
 pub mod clock;
 mod config;
 mod core;
+mod early_users;
 pub mod eviction;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
@@ -45,6 +47,7 @@ mod lease_reads;
 mod log_time;
 mod messages;
 mod own_snapshots;
+mod passwords;
 pub(crate) mod pending;
 mod reads;
 mod requests;

@@ -1,5 +1,6 @@
 //! Requests without a reply: their tickets, their deadlines, and where they go next.
 
+use crate::acl::Claim;
 use crate::raft::{NodeId, Time};
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
@@ -16,6 +17,13 @@ pub struct Ticket {
     pub connection: u64,
     /// Counts the requests of the connection upwards.
     pub number: u64,
+}
+
+impl Ticket {
+    /// The stream of the reads by which a node catches up for its connections.
+    pub const CATCH_UP: u64 = 1 << 62;
+    /// The stream of the requests that a node makes itself.
+    pub const OWN: u64 = Self::CATCH_UP + 1;
 }
 
 /// A lower bound for the deadlines of a set of requests.
@@ -55,6 +63,8 @@ pub struct PendingRequest {
     pub ticket: Ticket,
     /// The request itself.
     pub request: Request,
+    /// The client and its commands.
+    pub claim: Claim,
     /// When the client is told that the request had no effect.
     pub deadline: Time,
     /// The earliest time to dispatch the request. It is in the future if the leader has just
@@ -64,8 +74,8 @@ pub struct PendingRequest {
 
 impl PendingRequest {
     /// A request that can be dispatched at once.
-    pub fn new(ticket: Ticket, request: Request, deadline: Time) -> Self {
-        Self { ticket, request, deadline, not_before: Time::ZERO }
+    pub fn new(ticket: Ticket, request: Request, claim: Claim, deadline: Time) -> Self {
+        Self { ticket, request, claim, deadline, not_before: Time::ZERO }
     }
 }
 

@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::pending::{EarliestDeadline, Ticket};
+use crate::acl::Claim;
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::Batch;
 
@@ -25,6 +26,8 @@ pub struct Read {
     pub ticket: Ticket,
     /// The commands, none of which writes.
     pub batch: Batch,
+    /// The client and its commands.
+    pub claim: Claim,
     /// The id under which Raft confirms the read index; `None` if the read may be stale.
     pub read_id: Option<ReadId>,
     /// The last write of the read's connection. This entry, or a later one, has to be applied

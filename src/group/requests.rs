@@ -4,11 +4,13 @@ use super::admission::{explain, reserve_space};
 use super::clock::Now;
 use super::group::Group;
 use super::messages::PeerMessage;
-use super::pending::{PendingRequest, Route, Ticket, is_retryable};
+use super::pending::{PendingRequest, Route, Ticket, is_retryable, reads_of};
 use super::reads::Read;
 use super::turn::Output;
 use super::upgrade;
 use super::writes::PendingWrite;
+use crate::acl::{Calls, Users};
+use crate::format::Format;
 use crate::fsm::Action;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
@@ -39,6 +41,9 @@ impl Group {
         match request {
             Request::Run { batch, .. } => {
                 self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Secure(change) => {
+                Users::check_size(change).map_err(|reason| (ErrorKind::Invalid, reason))
             }
             Request::Leave { name } if name.is_empty() => {
                 Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
@@ -75,7 +80,19 @@ impl Group {
         match raft.leader() {
             // During a leadership transfer, requests wait for the next leader.
             _ if raft.is_transferring() => Route::Queue,
-            Some(leader) if leader == raft.id() => Route::Local,
+            // A new leader may not have applied the last change of rights yet.
+            Some(leader) if leader == raft.id() => {
+                let is_new = self.core.applied.term < raft.term();
+                if is_new && self.core.latest_format() >= Format::V2 {
+                    Route::Queue
+                } else {
+                    Route::Local
+                }
+            }
+            // In format 1, the request would travel without its login.
+            _ if self.core.early_users.is_some() && self.core.fsm.format() < Format::V2 => {
+                Route::Queue
+            }
             Some(leader) if self.can_take_back_reads(pending.ticket) => Route::Leader(leader),
             _ => Route::Queue,
         }
@@ -94,9 +111,14 @@ impl Group {
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
         let stream = self.streams.active.get_mut(&ticket.connection);
         let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
-        let to_request = |Read { ticket, batch, deadline, .. }| {
+        let to_request = |Read { ticket, batch, claim, deadline, .. }| {
             let (consistency, session) = (Consistency::Linearizable, None);
-            PendingRequest::new(ticket, Request::Run { batch, consistency, session }, deadline)
+            PendingRequest::new(
+                ticket,
+                Request::Run { batch, consistency, session },
+                claim,
+                deadline,
+            )
         };
         self.streams.reads.take_last(count as usize).into_iter().map(to_request).collect()
     }
@@ -113,15 +135,34 @@ impl Group {
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest) {
         let PendingRequest { ticket, deadline, .. } = pending;
+        // A read is judged when it is served.
+        let is_read = reads_of(&pending.request).is_some();
+        if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
+            return self.core.reply(ticket, denial.into());
+        }
         match pending.request {
-            Request::Run { batch, consistency, .. } if !batch.is_write() => {
-                self.streams.start_read(&mut self.core, ticket, batch, consistency, deadline);
+            Request::Run { batch, consistency, .. } if is_read => {
+                self.streams.start_read(
+                    &mut self.core,
+                    ticket,
+                    batch,
+                    pending.claim,
+                    consistency,
+                    deadline,
+                );
             }
             Request::Run { batch, session, .. } => {
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
             Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
             Request::OpenSession => self.propose_write(now, ticket, Action::OpenSession, deadline),
+            Request::Secure(change) => {
+                let user = self.core.users().get(pending.claim.login.user);
+                let by = user
+                    .filter(|_| pending.claim.calls != Calls::Exempt)
+                    .map(|user| user.name.clone());
+                self.propose_write(now, ticket, Action::Secure { change, by }, deadline);
+            }
             _ => self.tasks.start(&self.core, now.time, pending),
         }
     }

@@ -1,10 +1,13 @@
 //! What a group tells about itself: status, members, warnings and counters.
 
+use std::sync::Arc;
+
 use super::clock::Now;
 use super::config::Config;
 use super::core::Counts;
 use super::group::Group;
 use super::upgrade::explain_too_old;
+use crate::acl::Users;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Raft, Role};
 use crate::request::{Answer, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version};
@@ -35,6 +38,11 @@ impl Group {
     /// The state machine, read-only.
     pub fn fsm(&self) -> &Fsm {
         &self.core.fsm
+    }
+
+    /// The users by which this node judges requests.
+    pub fn users(&self) -> &Arc<Users> {
+        self.core.users()
     }
 
     /// The counters since the start, with the router's.
@@ -124,6 +132,7 @@ impl Group {
         }
         let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
         warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
+        warnings.extend(self.passwords.warning(&self.core));
         warnings
     }
 

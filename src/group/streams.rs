@@ -11,6 +11,7 @@ use super::core::Core;
 use super::pending::{NO_LEADER, Ticket};
 use super::reads::{Read, Reads};
 use super::turn::Outcome;
+use crate::acl::Claim;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::{Batch, Consistency, ErrorKind, Reply};
@@ -72,6 +73,7 @@ impl Streams {
         core: &mut Core,
         ticket: Ticket,
         batch: Batch,
+        claim: Claim,
         level: Consistency,
         deadline: Time,
     ) {
@@ -84,7 +86,7 @@ impl Streams {
         let after = stream.last_write;
         let read_id = uses_read_index.then(|| core.raft.read());
         let bytes = batch.size_bytes();
-        let read = Read { ticket, batch, read_id, after, stamp_ms: 0, deadline, bytes };
+        let read = Read { ticket, batch, claim, read_id, after, stamp_ms: 0, deadline, bytes };
         if uses_read_index {
             self.reads.wait_for_read_index(read);
         } else {
@@ -160,6 +162,10 @@ impl Streams {
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
+        if let Err(denial) = read.claim.check_batch(core.users(), &read.batch) {
+            self.end_read(core, read.ticket, Outcome::Reply(denial.into()));
+            return 0;
+        }
         core.evictions.note_use(&read.batch.commands, &core.fsm, now.time);
         let reply = core.fsm.query(&read.batch, at_ms);
         let reply_bytes = reply.size_bytes();

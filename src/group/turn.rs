@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pending::{PendingRequest, Ticket};
 use super::snapshot_jobs::{SnapshotJob, SnapshotReport};
+use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::{MemoryLimit, Reply, Request};
@@ -18,6 +19,14 @@ pub enum Input {
         ticket: Ticket,
         /// The request.
         request: Request,
+        /// The client and its commands.
+        claim: Claim,
+    },
+    /// A connection waits until this node has applied all that is committed by now. The reply has
+    /// the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in time.
+    CatchUp {
+        /// The number of the connection, which becomes the number of the ticket.
+        connection: u64,
     },
     /// A connection is closed. Its queued requests are dropped. Those that have started may still
     /// take effect, and the caller ignores their replies.

@@ -81,13 +81,10 @@ pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<Stri
 /// request can take its usual route.
 pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     match request {
-        Request::Run { batch, .. } if batch.format() > core.fsm.format() => {
-            let (needed, format) = (batch.format(), core.fsm.format());
+        _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
+            let (needed, format) = (request.format(), core.fsm.format());
             // A node that has just started or joined may not have applied the cluster's format yet.
-            let is_current = core.raft.leader().is_some()
-                && core.applied.term == core.raft.term()
-                && core.raft.membership().contains(core.raft.id());
-            if needed <= core.latest_format() || !is_current {
+            if needed <= core.latest_format() || !core.is_current() {
                 return Some(Route::Queue);
             }
             Some(Route::Refused(format!(

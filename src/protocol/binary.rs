@@ -63,6 +63,9 @@ mod op {
     pub const STATUS: u8 = 0x07;
     pub const VERSION: u8 = 0x08;
     pub const UPGRADE: u8 = 0x09;
+    pub const AUTH: u8 = 0x0a;
+    pub const SECURITY: u8 = 0x0b;
+    pub const SECURE: u8 = 0x0c;
 }
 
 /// The status codes of replies.
@@ -83,7 +86,13 @@ mod status {
     pub const NOT_AN_INTEGER: u8 = 14;
     pub const OVERFLOW: u8 = 15;
     pub const INVALID_EXPIRY: u8 = 16;
+    pub const NO_AUTH: u8 = 17;
+    pub const WRONG_PASSWORD: u8 = 18;
+    pub const NO_PERMISSION: u8 = 19;
 }
+
+/// The maximum size of the fields of SECURE. They take up to forty times as much once decoded.
+const MAX_CHANGE_BYTES: usize = 16 << 10;
 
 /// The database number with which CLEAR clears all databases.
 const ALL_DATABASES: u8 = 0xff;

@@ -6,6 +6,7 @@
 //! | `body` | collects the body, by its length or in chunks |
 //! | `query` | decodes paths and parameters |
 //! | `routes` | finds the request that a method and a path stand for |
+//! | `access` | checks the credentials, and the name under which a browser has come |
 //! | `reply` | turns the reply of the node into a response |
 //! | `response` | writes a response |
 //! | `json` | reads and writes JSON |
@@ -14,6 +15,7 @@
 //!
 #![doc = include_str!("../docs/http.md")]
 
+mod access;
 mod body;
 mod head;
 mod json;
@@ -25,18 +27,21 @@ mod routes;
 mod tests;
 
 use std::collections::VecDeque;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
+use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub use access::HttpSettings;
 pub use json::result as result_json;
 
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
+use crate::acl::Calls;
 use crate::request::{Reply, Request};
 use body::Body;
 use head::{Framing, Head, end_of_head};
-use reply::ReplyFormat;
+use reply::{ReplyFormat, error_response};
 use response::{ConnectionHeader, Response, ResponseOptions};
 use routes::Route;
 
@@ -100,8 +105,14 @@ struct PartialRequest {
 }
 
 /// The node's side of an HTTP connection.
+#[derive(Default)]
 pub struct HttpCodec {
     limits: Limits,
+    settings: Arc<HttpSettings>,
+    /// Whether the client has connected over loopback.
+    is_loopback: bool,
+    /// Whether the last request needs no login.
+    is_public: bool,
     /// How to write the responses that are still missing, the oldest first.
     reply_formats: VecDeque<(ReplyFormat, ResponseOptions)>,
     /// Number of input bytes that are known not to contain the end of the head.
@@ -114,15 +125,35 @@ pub struct HttpCodec {
 impl HttpCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
-        let (reply_formats, scanned_bytes, partial, is_closing) = Default::default();
-        Self { limits, reply_formats, scanned_bytes, partial, is_closing }
+        Self { limits, ..Self::default() }
     }
 
-    /// Decodes the head at the front of `input`. Returns `None` while it is incomplete.
-    fn decode_head(&mut self, input: &mut BytesMut) -> Result<Option<PartialRequest>, Response> {
+    /// Creates a codec for a client of a node.
+    pub fn of_client(limits: Limits, settings: Arc<HttpSettings>, is_loopback: bool) -> Self {
+        Self { settings, is_loopback, ..Self::new(limits) }
+    }
+
+    /// Decodes the head at the front of `input`. Returns `None` while it is incomplete, or while
+    /// its credentials are checked.
+    fn decode_head(
+        &mut self,
+        input: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Result<Option<PartialRequest>, Response> {
         skip_empty_lines(input);
         let Some(end) = end_of_head(input, &mut self.scanned_bytes)? else { return Ok(None) };
-        Head::parse(&input[..end], |head| PartialRequest::new(&head, end, &self.limits)).map(Some)
+        Head::parse(&input[..end], |head| {
+            if self.is_loopback {
+                self.settings.check_host(&head)?;
+            }
+            self.is_public = self.settings.is_public(&head);
+            let route = match (!self.is_public).then(|| access::log_in(&head, node)) {
+                Some(Poll::Pending) => return Ok(None),
+                Some(Poll::Ready(Err(why))) => Err(error_response(why.kind(), &why.to_string())),
+                _ => Route::find(&head, &self.limits),
+            };
+            PartialRequest::new(&head, end, route, &self.limits).map(Some)
+        })
     }
 
     fn finish(&mut self, partial: PartialRequest, body: Bytes) -> Decoded {
@@ -147,11 +178,11 @@ impl Codec for HttpCodec {
     fn decode_with(
         &mut self,
         input: &mut BytesMut,
-        _: &mut dyn NodeContext,
+        node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
         let mut partial = match self.partial.take() {
             Some(partial) => partial,
-            None => match self.decode_head(input) {
+            None => match self.decode_head(input, node) {
                 Ok(Some(partial)) => partial,
                 Ok(None) => return Ok(None),
                 Err(response) => return Ok(Some(self.answer(&response, ResponseOptions::CLOSE))),
@@ -186,6 +217,10 @@ impl Codec for HttpCodec {
         None
     }
 
+    fn calls(&self) -> Calls {
+        if self.is_public { Calls::Exempt } else { Calls::Implied }
+    }
+
     fn ends_connection(&self) -> bool {
         self.is_closing
     }
@@ -193,12 +228,16 @@ impl Codec for HttpCodec {
 
 impl PartialRequest {
     /// Creates a request from its head, which takes `bytes` of the input.
-    fn new(head: &Head, bytes: usize, limits: &Limits) -> Result<Self, Response> {
+    fn new(
+        head: &Head,
+        bytes: usize,
+        route: Result<Route, Response>,
+        limits: &Limits,
+    ) -> Result<Self, Response> {
         head.check_host()?;
         head.check_origin()?;
         let framing = head.framing()?;
         let expects = head.expects_continue()?;
-        let route = Route::find(head, limits);
         let limit = route.as_ref().map_or(MAX_SMALL_BODY_BYTES, |route| route.body_limit(limits));
         let (length, body) = match framing {
             Framing::Chunked => (0, Body::chunked(bytes, limit)),

@@ -24,6 +24,7 @@
 //! protocol takes part by implementing `Client` in `tests/protocols/client.rs`.
 
 pub mod binary;
+pub mod denial_log;
 pub mod http;
 pub mod node_context;
 pub mod peer;
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::acl::Calls;
 use crate::encoding::Malformed;
 use crate::request::{Expected, Reply, Request};
 use node_context::{NoNode, NodeContext};
@@ -127,9 +129,9 @@ pub enum Decoded {
 
 /// The server's side of one connection.
 pub trait Codec {
-    /// Takes one request off the front of `input`, or returns `None` if it is incomplete. Keys and
-    /// values share the memory of `input`. Copy a small one that you keep for long, or it keeps the
-    /// whole buffer alive.
+    /// Takes one request off the front of `input`, or returns `None` if it is incomplete or its
+    /// [verdict](node_context::Verdict) is pending. Keys and values share the memory of `input`.
+    /// Copy a small one that you keep for long, or it keeps the whole buffer alive.
     ///
     /// After an error, the connection still answers the earlier requests. Then it sends what
     /// [`Codec::farewell`] writes, and closes.
@@ -163,6 +165,11 @@ pub trait Codec {
     /// Like [`Codec::encode_with`], for a codec that no node serves.
     fn encode(&mut self, reply: &Reply, output: &mut BytesMut) -> Option<Request> {
         self.encode_with(reply, output, &mut NoNode::default())
+    }
+
+    /// The commands of which the last request was made. Their rights are checked.
+    fn calls(&self) -> Calls {
+        Calls::Implied
     }
 
     /// Whether the reply to the last request has to be encoded before the next one is decoded.
@@ -233,7 +240,7 @@ pub enum Recognition {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
     /// A TLS ClientHello.
-    #[error("TLS is not supported")]
+    #[error("this node has no certificate: start it with --tls-cert and --tls-key")]
     Tls,
     /// No protocol begins with this byte.
     #[error("unknown protocol")]

@@ -4,10 +4,15 @@
 //! LIST, `/metrics`. A codec borrows a [`NodeContext`] for each call and gets the answers from it,
 //! so it stays pure and shares no state with the node.
 
+use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
+use super::denial_log::LoggedDenial;
 use super::slow_log::SlowLog;
+use crate::acl::{Denial, User, Users};
 use crate::format::Format;
+use crate::request::security::{PasswordHash, Security};
 use crate::request::{MemoryLimit, Status};
 
 /// State of a node that isn't in its [`Status`]: counters and settings, most of them for INFO.
@@ -70,6 +75,8 @@ pub struct ClientInfo {
     pub idle_s: u64,
     /// Name of its last command, empty before the first.
     pub command: &'static str,
+    /// The name of its user.
+    pub user: String,
     /// Name, library and state of the client.
     pub description: ClientDescription,
 }
@@ -91,11 +98,84 @@ pub struct ClientDescription {
     pub queued: Option<usize>,
 }
 
+/// Whether a request or a login is accepted. If that is pending, the codec keeps the request, and
+/// asks again when it is next called.
+pub type Verdict = Poll<Result<(), Denial>>;
+
+/// Checks the rights of a user to a request.
+pub type Check<'a> = &'a dyn Fn(&User) -> Result<(), Denial>;
+
+/// How much depends on the front end's check of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Judgement {
+    /// The group checks the request again.
+    Repeated,
+    /// This is the only check.
+    Final,
+    /// This is the only check of a command for administrators.
+    Admin,
+}
+
+/// The lifetime of a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LoginScope {
+    /// Until the connection ends or logs in again.
+    Connection,
+    /// For one request, as in HTTP.
+    Request,
+}
+
 /// The node that serves a connection, as its codec sees it. Most methods do nothing by default.
 pub trait NodeContext {
     /// State, counters and settings of the node.
     fn node_info(&self) -> NodeInfo {
         NodeInfo::default()
+    }
+
+    /// The users of the cluster, as far as the node knows.
+    fn users(&self) -> Arc<Users> {
+        Arc::default()
+    }
+
+    /// Waits until these users are current, or until it is clear that no leader confirms that.
+    fn catch_up(&mut self) -> Poll<()> {
+        Poll::Ready(())
+    }
+
+    /// Decides whether this connection may make a request.
+    fn authorize(&mut self, _judgement: Judgement, _check: Check<'_>) -> Verdict {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Checks that this connection has a valid login, or needs none.
+    fn check_login(&mut self) -> Verdict {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Logs this connection in.
+    fn log_in(&mut self, user: &[u8], password: &[u8], _scope: LoginScope) -> Verdict {
+        Poll::Ready(self.users().log_in(user, PasswordHash::of(password)).map(drop))
+    }
+
+    /// Ends the login of this connection.
+    fn log_out(&mut self) {}
+
+    /// The entries of ACL LOG, and the current time in milliseconds since 1970.
+    fn denials(&self) -> (Vec<LoggedDenial>, u64) {
+        (Vec::new(), 0)
+    }
+
+    /// Empties ACL LOG.
+    fn clear_denials(&mut self) {}
+
+    /// The state of the node's security.
+    fn security(&self) -> Security {
+        Security::default()
+    }
+
+    /// A random number that is fit for passwords, if the node has a source of them.
+    fn random(&self) -> Option<u64> {
+        None
     }
 
     /// All clients of the node, ordered by connection number.

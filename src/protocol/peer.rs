@@ -52,6 +52,8 @@
 //!        11 timeout now        12 outdated
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
 //!        33 reply to 32         id u64, applied id, reply
+//!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls
+//!        35 password tag        tag u64 (format 2)
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -59,6 +61,7 @@
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
+//!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64
 //! ```
@@ -110,7 +113,7 @@ impl LinkClass {
             },
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => Self::Entries,
             PeerMessage::Snapshot(_) => Self::Snapshot,
-            PeerMessage::State(_) => Self::Urgent,
+            PeerMessage::State(_) | PeerMessage::PasswordTag(_) => Self::Urgent,
         }
     }
 }

@@ -20,6 +20,7 @@
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
 //! | `server`, `info`, `config`, `slow` | commands about the node |
+//! | `acl` | commands about users, and the check of rights |
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `transaction` | queues commands, and writes the reply to `EXEC` |
 //!
@@ -30,6 +31,7 @@
 //!
 #![doc = include_str!("../docs/redis.md")]
 
+mod acl;
 mod call;
 mod clients;
 mod config;
@@ -54,13 +56,15 @@ mod unknown;
 mod write;
 
 use std::collections::VecDeque;
+use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
 
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
+use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Answer, Consistency, Expected, Guard, Reply, Request};
+use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets};
 use pending_commands::{Length, PendingCommands};
@@ -73,6 +77,11 @@ const MAX_IDLE_CAPACITY: usize = 64;
 
 /// Replaces a reply that exceeds the limit. The command has been executed.
 const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
+
+/// Finds the declaration of a command, or of a subcommand such as `client|id`.
+pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
+    table::find(name).map(|spec| &spec.declaration)
+}
 
 /// A request that has no reply yet, and what to do with the reply.
 struct PendingReply {
@@ -97,6 +106,8 @@ pub struct RespCodec {
     awaits_reply: bool,
     /// The last command. Most often the next one is the same, which saves a search.
     last_spec: Option<&'static Spec>,
+    /// The command whose verdict is pending.
+    held: Option<Words>,
 }
 
 impl RespCodec {
@@ -111,29 +122,41 @@ impl RespCodec {
             pending_commands: PendingCommands::default(),
             awaits_reply: false,
             last_spec: None,
+            held: None,
         }
     }
 
-    /// Executes a command that needs no request, or returns its request.
-    fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Decoded {
+    /// Executes a command that needs no request, or returns its request. Returns `None` if the
+    /// verdict on it is pending.
+    fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Option<Decoded> {
         let found = self.look_up(words);
         let name = found.as_ref().map_or("", |spec| spec.declaration.name);
         node.note_command(name);
         let mut call = Call { words, session: &mut self.session, node, limits: &self.limits, name };
-        let plan = match found {
+        let permitted = match found.as_ref().map(|spec| acl::authorize(spec, &mut call)) {
+            Ok(Poll::Pending) => return None,
+            Ok(Poll::Ready(Err(denial))) => Err(denial.into()),
+            _ => found,
+        };
+        let plan = match permitted {
             Ok(spec) if call.session.is_in_transaction() && spec.flags != flags::IMMEDIATE => {
                 transaction::queue(spec, &mut call).unwrap_or_else(error_reply)
             }
-            Ok(spec) => spec.plan(&mut call),
+            Ok(spec) => {
+                call.session.calls = Calls::One(&spec.declaration);
+                spec.plan(&mut call)
+            }
             Err(error) => error_reply(transaction::reject(&mut call, error)),
         };
-        let (wants_reply, resp3) = (self.session.wants_reply(), self.session.resp3);
+        let wants_reply = !matches!(plan, Plan::Pending) && self.session.wants_reply();
+        let resp3 = self.session.resp3;
         let (request, continuation) = match plan {
-            Plan::Reply(bytes) if wants_reply => return Decoded::EncodedReply(bytes),
-            Plan::Reply(_) => return Decoded::NoReply,
+            Plan::Pending => return None,
+            Plan::Reply(bytes) if wants_reply => return Some(Decoded::EncodedReply(bytes)),
+            Plan::Reply(_) => return Some(Decoded::NoReply),
             Plan::DelayedReply(after, bytes) => {
                 let bytes = if wants_reply { bytes } else { Bytes::new() };
-                return Decoded::DelayedReply(after, bytes);
+                return Some(Decoded::DelayedReply(after, bytes));
             }
             Plan::Execute(commands, format) => {
                 let consistency = self.session.settings.consistency;
@@ -146,10 +169,13 @@ impl RespCodec {
             Continuation::Write(_) | Continuation::Status(_) => false,
             _ => true,
         };
-        let shown_length = self.pending_commands.push(words);
+        let shown_length = match request {
+            Request::Secure(_) => self.pending_commands.push_redacted(words),
+            _ => self.pending_commands.push(words),
+        };
         let pending = PendingReply { name, continuation, resp3, wants_reply, shown_length };
         self.pending.push_back(pending);
-        Decoded::Request(request)
+        Some(Decoded::Request(request))
     }
 
     /// Returns the command that these words call, if it exists and takes this number of words.
@@ -248,10 +274,19 @@ impl Codec for RespCodec {
         input: &mut BytesMut,
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
-        let Some(words) = self.parser.next(input, &self.limits)? else { return Ok(None) };
-        let decoded = if words.count() == 0 { Decoded::NoReply } else { self.handle(&words, node) };
-        self.parser.reuse(words);
-        Ok(Some(decoded))
+        let words = if self.held.is_some() {
+            self.held.take()
+        } else {
+            self.parser.next(input, &self.limits)?
+        };
+        let Some(words) = words else { return Ok(None) };
+        let decoded =
+            if words.count() == 0 { Some(Decoded::NoReply) } else { self.handle(&words, node) };
+        match decoded {
+            Some(_) => self.parser.reuse(words),
+            None => self.held = Some(words),
+        }
+        Ok(decoded)
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
@@ -289,6 +324,10 @@ impl Codec for RespCodec {
         None
     }
 
+    fn calls(&self) -> Calls {
+        self.session.calls.clone()
+    }
+
     fn awaits_reply(&self) -> bool {
         self.awaits_reply
     }
@@ -308,7 +347,8 @@ impl Codec for RespCodec {
             Some(Continuation::Then(bytes, _)) => *bytes,
             _ => 0,
         };
-        queued + watched + gathered + self.pending_commands.size_bytes()
+        let held = self.held.as_ref().map_or(0, Words::size_bytes);
+        held + queued + watched + gathered + self.pending_commands.size_bytes()
     }
 
     fn ends_connection(&self) -> bool {

@@ -16,7 +16,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError, is_cross_protocol};
 use crate::encoding::Malformed;
-use crate::request::{Answer, Command, ErrorKind, Expiry, Key, Reply, Request, Ttl};
+use crate::request::{Answer, Command, ErrorKind, Expiry, Key, Password, Reply, Request, Ttl};
 
 /// The longest line, without its `\n`.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -34,6 +34,7 @@ TTL key             show the seconds left; -1: no deadline, -2: no such key
 EXPIRE key seconds  delete the key after this time
 JOIN name address   add a node, by its address for other nodes
 LEAVE name          remove a node for good
+AUTH user password  log in; without a user, as default
 PING HELP QUIT
 ";
 
@@ -173,6 +174,7 @@ impl<'a> Words<'a> {
             b"DEL" => (Request::run(Command::Delete(self.key()?)), ReplyFormat::Success),
             b"TTL" => (Request::run(Command::Ttl(self.key()?)), ReplyFormat::Seconds),
             b"EXPIRE" => (self.expire()?, ReplyFormat::IfPresent),
+            b"AUTH" => (self.auth()?, ReplyFormat::Success),
             b"JOIN" => (self.join()?, ReplyFormat::Success),
             b"LEAVE" => (Request::Leave { name: self.name("name")? }, ReplyFormat::Success),
             b"PING" | b"HELP" | b"QUIT" => return Err(error("too many words")),
@@ -215,6 +217,13 @@ impl<'a> Words<'a> {
         let ms = u64::try_from(seconds.max(0)).unwrap_or(0).checked_mul(1000);
         let expiry = Expiry::AfterMs(ms.ok_or_else(|| error("invalid expire time"))?);
         Ok(Request::run(Command::Expire { key, expiry }))
+    }
+
+    fn auth(&mut self) -> Result<Request, String> {
+        let has_user = self.rest.trim_ascii().iter().any(u8::is_ascii_whitespace);
+        let user = if has_user { self.name("user")? } else { String::new() };
+        let password = self.line.slice_ref(std::mem::take(&mut self.rest).trim_ascii());
+        Ok(Request::Login { user, password: Password(password) })
     }
 
     fn join(&mut self) -> Result<Request, String> {
@@ -274,6 +283,9 @@ fn put_error(output: &mut BytesMut, kind: ErrorKind, why: &str) {
         | ErrorKind::SessionExpired
         | ErrorKind::Refused
         | ErrorKind::NotServing => why,
+        ErrorKind::NoAuth | ErrorKind::WrongPassword | ErrorKind::NoPermission => {
+            &kind.with_word(why)
+        }
     };
     // The reason can quote input, but the reply has to be one line.
     put_line(output, format!("ERR {}", why.replace(['\r', '\n'], " ")));

@@ -91,6 +91,11 @@ impl Raft {
         self.core.log.format()
     }
 
+    /// The entries that are not applied yet, committed or not.
+    pub fn unapplied(&self) -> impl Iterator<Item = &super::Entry> {
+        self.core.log.iter_from(self.core.applied().index.next())
+    }
+
     /// The name of a node for log lines and errors; see
     /// [`Configurations::name_of`](super::membership::Configurations::name_of).
     pub fn name_of(&self, node: NodeId) -> String {

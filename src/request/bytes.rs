@@ -16,6 +16,7 @@
 //!            10 usage          key
 //!            11 version
 //!            12 upgrade        check u8 (only sent to a node that reads format 2)
+//!            13 secure         change (format 2)
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
@@ -114,7 +115,8 @@ const WITH_SESSION: u8 = 2;
 /// Appends a request.
 pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
     match request {
-        Request::Ping => buffer.put_u8(0),
+        // The front end answers the last two itself, so they are never sent to another node.
+        Request::Ping | Request::Login { .. } | Request::Security => buffer.put_u8(0),
         Request::Run { batch, consistency, session } => {
             let stale = if *consistency == Consistency::Stale { STALE } else { 0 };
             let with_session = if session.is_some() { WITH_SESSION } else { 0 };
@@ -149,6 +151,10 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
         }
         Request::Version => buffer.put_u8(11),
         Request::Upgrade { check } => buffer.put_slice(&[12, (*check).into()]),
+        Request::Secure(change) => {
+            buffer.put_u8(13);
+            change.encode(buffer);
+        }
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -176,6 +182,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         10 => Request::Usage(Key::decode(reader)?),
         11 => Request::Version,
         12 => Request::Upgrade { check: reader.bool()? },
+        13 => Request::Secure(Wire::decode(reader)?),
         _ => return Err(Malformed("unknown request")),
     })
 }

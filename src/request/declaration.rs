@@ -18,6 +18,15 @@ pub struct Declaration {
     pub summary: &'static str,
 }
 
+/// Each name is declared only once.
+impl PartialEq for Declaration {
+    fn eq(&self, other: &Self) -> bool {
+        self.name == other.name
+    }
+}
+
+impl Eq for Declaration {}
+
 impl Declaration {
     /// Whether a call can have this many words.
     pub fn fits(&self, words: usize) -> bool {
@@ -99,15 +108,42 @@ pub enum Category {
     Transaction,
     /// Is about scripts.
     Scripting,
+    /// Works on sets.
+    Set,
+    /// Works on sorted sets.
+    SortedSet,
+    /// Works on lists.
+    List,
+    /// Works on hashes.
+    Hash,
+    /// Works on bitmaps.
+    Bitmap,
+    /// Works on HyperLogLogs.
+    HyperLogLog,
+    /// Works on geospatial indexes.
+    Geo,
+    /// Works on streams.
+    Stream,
+    /// Works on channels.
+    PubSub,
 }
 
 impl Category {
     /// All categories with their names, in the order in which Redis lists them.
-    pub const ALL: [(Self, &str); 12] = [
+    pub const ALL: [(Self, &str); 21] = [
         (Self::Keyspace, "@keyspace"),
         (Self::Read, "@read"),
         (Self::Write, "@write"),
+        (Self::Set, "@set"),
+        (Self::SortedSet, "@sortedset"),
+        (Self::List, "@list"),
+        (Self::Hash, "@hash"),
         (Self::String, "@string"),
+        (Self::Bitmap, "@bitmap"),
+        (Self::HyperLogLog, "@hyperloglog"),
+        (Self::Geo, "@geo"),
+        (Self::Stream, "@stream"),
+        (Self::PubSub, "@pubsub"),
         (Self::Admin, "@admin"),
         (Self::Fast, "@fast"),
         (Self::Slow, "@slow"),
@@ -117,6 +153,16 @@ impl Category {
         (Self::Transaction, "@transaction"),
         (Self::Scripting, "@scripting"),
     ];
+
+    /// The name, without `@`.
+    pub fn name(self) -> &'static str {
+        &Self::ALL.iter().find(|it| it.0 == self).expect("every category is listed").1[1..]
+    }
+
+    /// Finds a category by its name without `@`, ignoring case.
+    pub fn find(name: &[u8]) -> Option<Self> {
+        Self::ALL.iter().find(|it| it.1.as_bytes()[1..].eq_ignore_ascii_case(name)).map(|it| it.0)
+    }
 }
 
 /// What a command does to a key, as the flags of a key specification in Redis.

@@ -21,6 +21,7 @@
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
 //! | [`operation`], [`value`] | commands that every protocol offers, and **how to add one** |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
+//! | [`security`] | passwords, and the rules that give users their rights |
 //! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
 //! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
@@ -32,11 +33,14 @@ pub mod bytes;
 pub mod command;
 pub mod decimal;
 pub mod declaration;
+mod error;
 pub mod eviction;
 pub mod expected;
 pub mod glob;
 mod key;
 pub mod operation;
+mod rule;
+pub mod security;
 pub mod syntax;
 pub mod value;
 
@@ -45,9 +49,11 @@ use std::time::Duration;
 pub use answer::{Answer, Failure, Item, Ttl};
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use declaration::{Access, Category, Declaration};
+pub use error::ErrorKind;
 pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 pub use expected::Expected;
 pub use operation::Operation;
+pub use security::{Password, Security, SecurityChange};
 pub use value::Value;
 
 use crate::format::{Format, Program};
@@ -188,6 +194,18 @@ pub enum Request {
         /// Only tells whether the upgrade is possible, and changes nothing.
         check: bool,
     },
+    /// Logs the connection in. Every node answers it itself, with [`Reply::Done`].
+    Login {
+        /// The name of the user; empty for `default`.
+        user: String,
+        /// The password.
+        password: Password,
+    },
+    /// Asks for the state of security. Every node answers it itself, with [`Reply::Security`].
+    Security,
+    /// Changes users or the security between nodes. The answer is an [`Answer::Integer`]: the
+    /// number of users that were deleted.
+    Secure(SecurityChange),
 }
 
 impl Request {
@@ -200,7 +218,10 @@ impl Request {
             Self::Leave { name } => FIXED + name.len(),
             Self::Transfer { to } => FIXED + to.as_ref().map_or(0, String::len),
             Self::Usage(key) => FIXED + key.name.len(),
+            Self::Login { user, password } => FIXED + user.len() + password.0.len(),
+            Self::Secure(change) => FIXED + change.size_bytes(),
             Self::Ping
+            | Self::Security
             | Self::OpenSession
             | Self::Members
             | Self::Status
@@ -228,6 +249,18 @@ impl Request {
             Self::Usage(_) => "usage",
             Self::Version => "version",
             Self::Upgrade { .. } => "upgrade",
+            Self::Login { .. } => "auth",
+            Self::Security => "security",
+            Self::Secure(_) => "secure",
+        }
+    }
+
+    /// The lowest cluster format in which the request may be executed.
+    pub fn format(&self) -> Format {
+        match self {
+            Self::Run { batch, .. } => batch.format(),
+            Self::Secure(_) => Format::V2,
+            _ => Format::V1,
         }
     }
 
@@ -267,6 +300,8 @@ pub enum Reply {
     Version(Box<Version>),
     /// The reply to `Upgrade`.
     Upgrade(Upgrade),
+    /// The reply to `Security`.
+    Security(Box<Security>),
 }
 
 impl Reply {
@@ -278,61 +313,11 @@ impl Reply {
             Self::Answers(answers) => answers.iter().map(Answer::size_bytes).sum(),
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
-            Self::Members(_) | Self::Status(_) | Self::Version(_) | Self::Upgrade(_) => OTHERS,
-        }
-    }
-}
-
-/// Why a request failed, and whether it may have had an effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ErrorKind {
-    /// The request is invalid or exceeds a limit. It had no effect.
-    Invalid,
-    /// No leader was found in time. The request had no effect.
-    NoLeader,
-    /// The request may or may not have been executed.
-    Unknown,
-    /// The data set has reached its memory limit. The request had no effect.
-    OutOfMemory,
-    /// The disk is full or too slow. The request had no effect.
-    DiskFull,
-    /// Too many requests are pending. The request had no effect.
-    Busy,
-    /// The session is unknown or has expired, and the write was not executed now. (If the session
-    /// exists but no longer knows the outcome of an earlier attempt, the kind is `Unknown`.)
-    SessionExpired,
-    /// A rule about members, leadership or the format forbids the request. It had no effect.
-    Refused,
-    /// This node doesn't serve requests, because its state may be wrong. The request had no effect.
-    NotServing,
-}
-
-impl ErrorKind {
-    /// All kinds.
-    pub const ALL: [Self; 9] = [
-        Self::Invalid,
-        Self::NoLeader,
-        Self::Unknown,
-        Self::OutOfMemory,
-        Self::DiskFull,
-        Self::Busy,
-        Self::SessionExpired,
-        Self::Refused,
-        Self::NotServing,
-    ];
-
-    /// The name in scripts and statistics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Invalid => "invalid",
-            Self::NoLeader => "no_leader",
-            Self::Unknown => "unknown",
-            Self::OutOfMemory => "out_of_memory",
-            Self::DiskFull => "disk_full",
-            Self::Busy => "busy",
-            Self::SessionExpired => "session_expired",
-            Self::Refused => "refused",
-            Self::NotServing => "not_serving",
+            Self::Members(_)
+            | Self::Status(_)
+            | Self::Version(_)
+            | Self::Upgrade(_)
+            | Self::Security(_) => OTHERS,
         }
     }
 }

@@ -66,8 +66,9 @@ impl Forwarding {
         if !is_retryable(&request) {
             forwarded.no_retry_before = pending.ticket.number;
         }
+        let claim = Some(pending.claim.clone());
         let id = self.sent.insert(SentForward { pending, to, term, bytes });
-        Forward { id, term, timeout, connection, request }
+        Forward { id, term, timeout, connection, request, claim }
     }
 
     /// Handles the reply to a forwarded request. If the node refused because it doesn't lead, the

@@ -160,7 +160,8 @@ mod tests {
 
     fn sent(term: u64, deadline: u64) -> SentForward {
         let (ticket, deadline) = (Ticket { connection: 1, number: 1 }, Time::from_millis(deadline));
-        let pending = PendingRequest::new(ticket, Request::OpenSession, deadline);
+        let pending =
+            PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
         SentForward { pending, to: NodeId(1), term: Term(term), bytes: 0 }
     }
 

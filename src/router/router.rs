@@ -10,13 +10,19 @@ use std::time::Duration;
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
 use super::forward_ids::SentForwards;
+use crate::acl::Claim;
+use crate::format::Format;
 use crate::group::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
     Counts, Effects, Forward, Group, Input, Now, Outcome, PeerMessage, ReadPermit, Ticket,
 };
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
-use crate::request::{ErrorKind, Reply, Request};
+use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
+
+/// How long a connection waits for its node to catch up. After that, it is judged by the users that
+/// the node has, so that operators can log in to a node without a leader.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A node without its disk, its sockets and its clocks. See the [module](super).
 pub struct Router {
@@ -24,6 +30,7 @@ pub struct Router {
     clients: Clients,
     forwarding: Forwarding,
     inbox: Vec<Input>,
+    leaderless_since: Option<Time>,
 }
 
 impl Router {
@@ -32,7 +39,13 @@ impl Router {
         // The seed is different for each process, and so are the ids of its forwarded requests.
         let sent = SentForwards::starting_at(group.raft().seed());
         let forwarding = Forwarding { sent, ..Forwarding::default() };
-        Self { group, clients: Clients::default(), forwarding, inbox: Vec::new() }
+        Self {
+            group,
+            clients: Clients::default(),
+            forwarding,
+            inbox: Vec::new(),
+            leaderless_since: None,
+        }
     }
 
     /// The group, read-only.
@@ -64,6 +77,8 @@ impl Router {
         self.expire(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
         let mut effects = self.group.end_turn(now, turn);
+        let since = self.leaderless_since.unwrap_or(now.time);
+        self.leaderless_since = self.group.raft().leader().is_none().then_some(since);
 
         let Self { group, clients, forwarding, .. } = self;
         clients.take_outputs(group);
@@ -87,6 +102,7 @@ impl Router {
         permit: &mut ReadPermit,
         connection: u64,
         request: &Request,
+        claim: &Claim,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
         let batch = reads_of(request)?;
@@ -97,12 +113,29 @@ impl Router {
         if self.clients.queue.has(connection) || self.forwarding.has(connection) {
             return None;
         }
-        self.group.try_serve_read(view, connection, batch)
+        self.group.try_serve_read(view, connection, batch, claim)
+    }
+
+    /// Whether this node is sure, without asking another, that it has applied all committed entries.
+    pub fn has_read_lease(&self, now: Now) -> bool {
+        matches!(self.group.read_permit(now), ReadPermit::Granted(_))
+    }
+
+    /// Starts an empty linearizable read, which is never forwarded.
+    fn catch_up(&mut self, now: Now, connection: u64) {
+        let ticket = Ticket { connection: Ticket::CATCH_UP, number: connection };
+        let deadline = self.leaderless_since.unwrap_or(now.time) + CATCH_UP_TIMEOUT;
+        let (batch, consistency) = (Batch::default(), Consistency::Linearizable);
+        let request = Request::Run { batch, consistency, session: None };
+        self.group.submit(now, PendingRequest::new(ticket, request, Claim::OF_NODE, deadline));
     }
 
     fn step(&mut self, now: Now, input: Input) {
         match input {
-            Input::Request { ticket, request } => self.on_request(now, ticket, request),
+            Input::Request { ticket, request, claim } => {
+                self.on_request(now, ticket, request, claim)
+            }
+            Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
@@ -143,7 +176,7 @@ impl Router {
     }
 
     /// Handles a request from a client of this node.
-    fn on_request(&mut self, now: Now, ticket: Ticket, request: Request) {
+    fn on_request(&mut self, now: Now, ticket: Ticket, request: Request, claim: Claim) {
         // Every node answers these itself, even without a leader. During a long entry, `Usage`
         // waits in the queue, which moves only while a leader is known.
         let reply = match request {
@@ -152,7 +185,8 @@ impl Router {
             Request::Members => Reply::Members(self.group.members()),
             Request::Version => Reply::Version(Box::new(self.group.version())),
             Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, &key),
-            _ => return self.accept(now, ticket, request, Duration::MAX),
+            Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),
+            _ => return self.accept(now, ticket, request, claim, Duration::MAX),
         };
         self.clients.reply(&self.group, ticket, reply);
     }
@@ -160,7 +194,7 @@ impl Router {
     /// Handles a request that another node has forwarded: executes it or refuses it.
     fn on_forward(&mut self, now: Now, from: NodeId, forward: Forward) {
         use Request::{Members, Ping, Status, Usage, Version};
-        let Forward { id, term, timeout, connection, request } = forward;
+        let Forward { id, term, timeout, connection, request, claim } = forward;
         if !self.clients.received.note_if_new(from, id) {
             return;
         }
@@ -171,21 +205,28 @@ impl Router {
                 let reason = "this request can't be forwarded: every node answers it itself";
                 Reply::Error(ErrorKind::Invalid, reason.to_owned())
             }
-            _ => return self.accept(now, ticket, request, timeout),
+            _ => return self.accept(now, ticket, request, claim.unwrap_or_default(), timeout),
         };
         self.clients.reply(&self.group, ticket, error);
     }
 
     /// Checks a request and sets its deadline, by the client's `timeout` or by this node's. Then
     /// dispatches it, or queues it if earlier requests of its connection are queued.
-    fn accept(&mut self, now: Now, ticket: Ticket, request: Request, timeout: Duration) {
+    fn accept(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        request: Request,
+        claim: Claim,
+        timeout: Duration,
+    ) {
         let (queue, sent) = (&mut self.clients.queue, &self.forwarding.sent);
         let waiting = (queue.len() + sent.len(), queue.bytes() + sent.bytes());
         if let Err((kind, reason)) = self.group.admit(&request, waiting) {
             return self.clients.reply(&self.group, ticket, Reply::Error(kind, reason));
         }
         let deadline = now.time + timeout.min(self.group.config().request_timeout);
-        let pending = PendingRequest::new(ticket, request, deadline);
+        let pending = PendingRequest::new(ticket, request, claim, deadline);
         if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
     }
 
@@ -199,7 +240,9 @@ impl Router {
             // and a pipeline of alternating reads and writes would take a round trip per request.
             Route::Leader(leader) => {
                 for pending in group.take_back_reads(ticket).into_iter().chain([pending]) {
-                    let forward = forwarding.start(now.time, leader, group.raft().term(), pending);
+                    let mut forward =
+                        forwarding.start(now.time, leader, group.raft().term(), pending);
+                    forward.claim.take_if(|_| group.fsm().format() < Format::V2);
                     if mutants::on(Mutant::ForwardedTwice) {
                         clients.messages.push((leader, PeerMessage::Forward(forward.clone())));
                     }

@@ -12,9 +12,11 @@ use clap::builder::{FalseyValueParser, PossibleValuesParser, Resettable, TypedVa
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
+use super::credentials::{CredentialFlags, Credentials, PASSWORD_VARIABLE};
 use super::os;
 use crate::client::without_scheme;
 use crate::format::LONG_VERSION;
+use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::request::{EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 use crate::tls::{Tls, TlsFlags};
@@ -38,8 +40,8 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
 /// replies to a write once the write is on disk. Clients can connect to any node.
 ///
-/// There is no authentication yet: listen only on loopback, or on a
-/// network that you trust.
+/// Without a password, the cluster is open to every client that reaches it. Set
+/// CACHED_PASSWORD on all nodes to close it. `cached reset-password` replaces a lost one.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
 pub struct Flags {
@@ -149,6 +151,20 @@ pub struct Flags {
     #[command(flatten)]
     pub tls: TlsFlags,
 
+    /// The user and the password.
+    #[command(flatten)]
+    pub credentials: CredentialFlags,
+
+    /// Whether /metrics and /ready are open to all, or need a login like other routes.
+    #[arg(long, env = "CACHED_MONITORING", value_name = "ACCESS", default_value = "closed",
+          value_parser = ["open", "closed"])]
+    pub monitoring: String,
+
+    /// A name under which browsers may reach this node over loopback, such as that of a
+    /// reverse proxy. Can be given several times.
+    #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
+    pub http_host: Vec<String>,
+
     /// The least important messages that are logged.
     #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
           ignore_case = true, value_parser = log_level())]
@@ -189,7 +205,7 @@ impl Flags {
         let is_of_kubernetes =
             |name: &str| name.starts_with("CACHED_SERVICE_") || name.starts_with("CACHED_PORT");
         let is_known = |name: &str| {
-            name == EXIT_WITH_STDIN
+            [EXIT_WITH_STDIN, PASSWORD_VARIABLE].contains(&name)
                 || is_of_kubernetes(name)
                 || known.iter().any(|&env| env == name)
         };
@@ -302,6 +318,10 @@ pub struct ServerConfig {
     pub bootstrap: bool,
     /// The certificate of the node, if it has one.
     pub tls: Option<Arc<Tls>>,
+    /// The user and the password, if a password was given.
+    pub credentials: Option<Credentials>,
+    /// The settings for HTTP.
+    pub http: HttpSettings,
     /// The directory for everything that is durable.
     pub data_dir: PathBuf,
     /// How reads are made linearizable.
@@ -362,6 +382,11 @@ impl TryFrom<Flags> for ServerConfig {
             rebuild: flags.rebuild,
             bootstrap: flags.bootstrap == BootstrapFlag::Auto,
             tls: Tls::load(flags.tls).map_err(|error| format!("cannot use TLS: {error}"))?,
+            credentials: Credentials::load(&flags.credentials)?,
+            http: HttpSettings {
+                is_monitoring_open: flags.monitoring == "open",
+                hosts: flags.http_host,
+            },
             data_dir: flags.data_dir,
             read_mode: match flags.read_mode {
                 ReadModeFlag::Lease => ReadMode::Lease,

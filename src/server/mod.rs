@@ -49,6 +49,8 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`config`] | turns flags and environment variables into settings |
+//! | [`credentials`], [`password_reset`] | read the password of the node; replace a lost one |
+//! | [`own_requests`] | makes requests for tasks of the server |
 //! | [`start`] | opens the data directory and builds the replica |
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
@@ -65,9 +67,11 @@
 #![doc = include_str!("../docs/operations.md")]
 
 pub mod config;
+pub mod credentials;
 pub mod dial;
 pub mod discard;
 pub mod disk;
+mod error;
 pub mod inbox;
 pub mod incoming;
 pub mod join;
@@ -77,6 +81,8 @@ pub mod listen;
 pub mod memory;
 pub mod modes;
 pub mod os;
+pub mod own_requests;
+pub mod password_reset;
 pub mod peers;
 pub mod start;
 pub mod turn_timer;
@@ -85,9 +91,9 @@ use std::cell::RefCell;
 use std::future::{poll_fn, ready};
 use std::io;
 use std::net::TcpListener as StdListener;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::Interest;
@@ -98,20 +104,22 @@ use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
 pub use config::{Flags, ServerConfig};
+pub use error::StartError;
 
+use crate::acl::Claim;
 use crate::address;
 use crate::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
 use crate::group::{Effects, Input, ReadPermit};
-use crate::raft::{ClusterId, Index};
+use crate::raft::Index;
 use crate::request::{Expected, Reply, Request};
 use crate::router::Router;
 use crate::storage::JournalJob;
-use crate::wal::WalError;
 use config::PeerLimits;
 use disk::Report;
 use inbox::Inbox;
 use join::{Joiner, MembershipStatus};
 use journal::Journal;
+use own_requests::OwnRequests;
 use peers::{ForeignClaim, Peers};
 use start::Started;
 use turn_timer::TurnTimer;
@@ -125,80 +133,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// If the last turn began this long ago, the sockets are read again before a timeout is judged.
 const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
-
-/// Why a node didn't start, or had to stop. The operator reads it as the last line of the log.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// An address can't be listened on.
-    #[error("cannot listen on {address} ({flag}): {reason}")]
-    Listen {
-        /// The flag that gave the address.
-        flag: &'static str,
-        /// The address.
-        address: String,
-        /// The error of the system, and what the operator can do.
-        reason: String,
-    },
-    /// The data directory can't be opened.
-    #[error("cannot use the data directory {0}: {1}")]
-    DataDir(PathBuf, io::Error),
-    /// The data directory belongs to a node with another name.
-    #[error("{dir} belongs to node {theirs:?}, not to {ours:?}: is this the right directory?")]
-    OtherName {
-        /// The data directory.
-        dir: PathBuf,
-        /// The name of the node that it belongs to.
-        theirs: String,
-        /// The name that this process was given.
-        ours: String,
-    },
-    /// The data directory is empty, and the node may not create a cluster.
-    #[error(
-        "{0} is empty, and --bootstrap=never forbids to create a new cluster: name a member of \
-         an existing one with --join"
-    )]
-    Empty(PathBuf),
-    /// The data directory contains files, but none that says which node they belong to.
-    #[error(
-        "{0} contains {1:?}, but no identity file of a node: name an empty directory; if a node \
-         used this one, add --rebuild and --join to copy its data from the other members"
-    )]
-    Occupied(PathBuf, String),
-    /// The node has never been a member of a cluster, and there is no `--join`.
-    #[error(
-        "the node of {0} was started to join a cluster and hasn't joined yet: start it with \
-         --join, or name an empty directory to create a new cluster"
-    )]
-    Unjoined(PathBuf),
-    /// The journal can't be used.
-    #[error("{0}{advice}", advice = advice(.0))]
-    Journal(#[from] WalError),
-    /// The node has created a cluster, although a member of another one expects it there.
-    #[error(
-        "this node was started without --join and created a cluster of its own, but node {by:?} \
-         of cluster {cluster} expects it there: start it with --join and an empty data directory"
-    )]
-    Claimed {
-        /// The name of that member.
-        by: String,
-        /// The cluster of that member.
-        cluster: ClusterId,
-    },
-    /// Another error of the system.
-    #[error(transparent)]
-    System(#[from] io::Error),
-}
-
-/// Adds what else helps if the disk is full. The journal can't say this itself, because it doesn't
-/// know the flags.
-fn advice(error: &WalError) -> &'static str {
-    match error {
-        WalError::Full { .. } => {
-            " (the log needs two segments: 128 MiB by default, less with a smaller --segment-bytes)"
-        }
-        _ => "",
-    }
-}
 
 /// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
 /// never freed. The node listens on its addresses before it touches the data directory, so a node
@@ -250,8 +184,18 @@ impl Host for Router {
         os::resident_bytes().unwrap_or(0)
     }
 
-    fn read(&mut self, permit: &mut ReadPermit, id: u64, request: &Request) -> Option<Reply> {
-        self.try_serve_read(permit, id, request, os::now)
+    fn read(
+        &mut self,
+        permit: &mut ReadPermit,
+        id: u64,
+        request: &Request,
+        claim: &Claim,
+    ) -> Option<Reply> {
+        self.try_serve_read(permit, id, request, claim, os::now)
+    }
+
+    fn is_caught_up(&self) -> bool {
+        self.has_read_lease(os::now())
     }
 
     fn prefetch(&self, keys: &Expected) {
@@ -271,6 +215,9 @@ struct EventLoop {
     client_events: AsyncFd<mio::Registry>,
     /// The queue to the front end, which receives it at the end of each turn.
     outputs: Vec<Output>,
+    /// The hash of the users that the front end has.
+    users_hash: u64,
+    own_requests: Rc<OwnRequests>,
     removed: bool,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
@@ -297,7 +244,9 @@ impl EventLoop {
         let port = address::port_of(&config.advertise);
         let handshakes =
             config.tls.clone().map(|tls| (tls, sockets.start_worker("tls", os::lower_priority)));
+        let hasher = sockets.start_worker("passwords", os::lower_priority)?;
         let mut frontend = Frontend::new(sockets, limits, port, config.memory);
+        frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
         if let Some((tls, worker)) = handshakes {
             tls.watch()?;
             frontend.offer_tls(tls, worker?);
@@ -334,6 +283,11 @@ impl EventLoop {
                 MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
             }),
         };
+        let own_requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
+        spawn_local(password_reset::propose_note(
+            config.data_dir.clone(),
+            Rc::clone(&own_requests),
+        ));
         spawn_local(joiner.run());
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
@@ -346,6 +300,8 @@ impl EventLoop {
             frontend,
             client_events: watched.map_err(io::Error::from)?,
             outputs: Vec::new(),
+            users_hash: 0,
+            own_requests,
             removed: false,
             pinned: None,
             turn_timer: TurnTimer::default(),
@@ -472,6 +428,11 @@ impl EventLoop {
         let mut router = self.router.borrow_mut();
         self.outputs.push(Output::MemoryLimit(router.group().memory_limit()));
         self.outputs.push(Output::Counts(router.counts()));
+        let users = router.group().users();
+        if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
+            self.outputs.push(Output::Users(Arc::clone(users)));
+        }
+        self.own_requests.take_replies(&mut effects.replies);
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.frontend.deliver(self.outputs.drain(..), &mut *router);
         Ok(effects)

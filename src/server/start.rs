@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::config::ServerConfig;
+use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
 use super::{StartError, modes, os};
 use crate::address;
@@ -12,6 +13,7 @@ use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, Peer};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
+use crate::request::security::{PasswordHash, SecurityChange};
 use crate::storage;
 use crate::wal::{Disk, Identity, StdDisk, Wal, WalError};
 
@@ -52,10 +54,20 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         member: false,
         program: Program::current(),
     };
+    let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
+    let group_config = group::Config {
+        cluster: own.cluster,
+        request_timeout: config.request_timeout,
+        snapshot_log_bytes: config.snapshot_log_bytes,
+        memory: config.memory,
+        credentials: config.credentials.as_ref().map(hashed),
+        ..group::Config::new(config.name.clone(), config.memory.bytes)
+    };
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
-            let opened = recover(config, &disk, identity, cluster)?;
+            let opened =
+                recover(config, &disk, identity, cluster, group_config.founding_changes())?;
             journal = Some(opened.wal);
             (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
@@ -70,13 +82,6 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let raft_config =
         raft::Config { read_mode: config.read_mode, ..raft::Config::new(own.node, seed) };
     let raft = Raft::new(raft_config, recovered, os::now().time);
-    let group_config = group::Config {
-        cluster: own.cluster,
-        request_timeout: config.request_timeout,
-        snapshot_log_bytes: config.snapshot_log_bytes,
-        memory: config.memory,
-        ..group::Config::new(config.name.clone(), config.memory.bytes)
-    };
     let group = Group::new(group_config, raft, fsm, newest_snapshot);
     if !config.join.is_empty() && is_only_member(&group) {
         log::warn!(
@@ -95,6 +100,7 @@ fn recover(
     disk: &StdDisk,
     mut identity: Identity,
     cluster: ClusterId,
+    users: Vec<SecurityChange>,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
     let journal = wal_config(&identity, cluster, config.segment_bytes);
     let member = || Member {
@@ -107,6 +113,7 @@ fn recover(
         member: member(),
         format: Format::NEWEST,
         secret: Secret(os::random_u128()),
+        users,
     })
 }
 

@@ -1,12 +1,13 @@
 //! Opening the data directory of a member, and turning a new node's directory into one.
 
 use crate::format::{Format, Secret};
-use crate::fsm::{Fsm, Limits};
+use crate::fsm::{Action, Fsm, Limits, Proposal};
 use crate::group::SnapshotInfo;
 use crate::raft::{
     ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, Payload, Recovered,
     Term, WriteSeq,
 };
+use crate::request::SecurityChange;
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
 
 /// The opened data directory of a member.
@@ -29,6 +30,8 @@ pub struct Founding {
     pub format: Format,
     /// The secret, which is ignored in format 1.
     pub secret: Secret,
+    /// The changes that make the first users, which are ignored in format 1.
+    pub users: Vec<SecurityChange>,
 }
 
 /// Opens the journal of a member. If the node founded the cluster and the journal is empty, it gets
@@ -91,13 +94,13 @@ fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, Snapshot
     Ok((fsm, SnapshotInfo { last, size_bytes }))
 }
 
-/// Writes the first entries of a new cluster: its first member, then its format and secret.
+/// Writes the first entries of a new cluster: its first member, then its format, secret and users.
 fn bootstrap<D: Disk>(
     identity: &mut Identity,
     founding: Founding,
     wal: &mut Wal<D>,
 ) -> Result<Recovered> {
-    let Founding { member, format, secret } = founding;
+    let Founding { member, format, secret, users } = founding;
     let mut membership = Membership::default();
     membership.insert(identity.node, member);
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
@@ -108,6 +111,11 @@ fn bootstrap<D: Disk>(
         identity.save(wal.disk())?;
         let payload = Payload::Format { format, secret: Some(secret) };
         entries.push(Entry { id: EntryId::new(1, 2), payload });
+        for (change, index) in users.into_iter().zip(3..) {
+            let proposal = Proposal { stamp_ms: 0, action: Action::Secure { change, by: None } };
+            let payload = Payload::Command(proposal.encode());
+            entries.push(Entry { id: EntryId::new(1, index), payload });
+        }
     }
     let write = DiskWrite { seq: WriteSeq(0), hard_state, base: None, entries: entries.clone() };
     wal.write_and_sync(&[write])?;
@@ -146,7 +154,7 @@ mod tests {
     fn founding() -> Founding {
         let (peer_address, client_address) = ("a:2".to_owned(), "a:1".to_owned());
         let member = Member { name: "a".to_owned(), peer_address, client_address, voter: true };
-        Founding { member, format: Format::V2, secret: Secret(5) }
+        Founding { member, format: Format::V2, secret: Secret(5), users: Vec::new() }
     }
 
     fn start(disk: &FaultyDisk, identity: &mut Identity) -> Result<Opened<FaultyDisk>> {

@@ -175,6 +175,9 @@ impl Fake {
             (Request::Upgrade { .. }, _) => {
                 Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
             }
+            (Request::Login { .. }, _) => Reply::Done,
+            (Request::Security, _) => Reply::Security(Box::default()),
+            (Request::Secure(change), _) => state.apply(Action::Secure { change, by: None }),
             (Request::Members, _) => Reply::Members(state.members.clone()),
             (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
             (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {

@@ -260,7 +260,7 @@ impl Cluster {
     pub fn send(&mut self, node: NodeId, connection: u64, request: Request) -> (NodeId, Ticket) {
         self.last_number += 1;
         let ticket = Ticket { connection, number: self.last_number };
-        let input = Input::Request { ticket, request };
+        let input = Input::Request { ticket, request, claim: Default::default() };
         self.nodes.get_mut(&node).expect("the node runs").inbox.push(input);
         (node, ticket)
     }

@@ -131,7 +131,11 @@ fn a_turn_reads_the_clock_once_after_taking_all_inputs() {
     let remaining = std::cell::Cell::new(3);
     let arrived = std::iter::from_fn(|| {
         remaining.set(remaining.get() - 1);
-        (remaining.get() > 0).then_some(Input::Request { ticket, request: Request::Ping })
+        (remaining.get() > 0).then_some(Input::Request {
+            ticket,
+            request: Request::Ping,
+            claim: Default::default(),
+        })
     });
     let effects = router.turn(arrived, || {
         assert_eq!(remaining.get(), 0, "the clock is read too early");
@@ -164,7 +168,7 @@ fn reply_to_forward(
     number: u64,
 ) -> Reply {
     let (request, timeout) = (increment("n"), Duration::from_secs(3));
-    let forward = Forward { id: number, term, timeout, connection: 1, request };
+    let forward = Forward { id: number, term, timeout, connection: 1, request, claim: None };
     let message = PeerMessage::Forward(forward);
     let now = cluster.now();
     let node = cluster.nodes.get_mut(&to).unwrap();

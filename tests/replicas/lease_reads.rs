@@ -17,7 +17,13 @@ pub fn read_without_turn(
 ) -> Option<String> {
     let now = cluster.now();
     let router = &mut cluster.nodes.get_mut(&node).unwrap().router;
-    let reply = router.try_serve_read(&mut ReadPermit::default(), connection, &get(key), || now);
+    let reply = router.try_serve_read(
+        &mut ReadPermit::default(),
+        connection,
+        &get(key),
+        &Default::default(),
+        || now,
+    );
     reply.map(|reply| value(&reply).unwrap_or_default())
 }
 
@@ -34,7 +40,9 @@ fn only_the_leader_serves_reads_without_a_turn() {
     let now = cluster.now();
     let router = &mut cluster.nodes.get_mut(&leader).unwrap().router;
     let mut is_served = |request: Request| {
-        router.try_serve_read(&mut ReadPermit::default(), 2, &request, || now).is_some()
+        router
+            .try_serve_read(&mut ReadPermit::default(), 2, &request, &Default::default(), || now)
+            .is_some()
     };
     assert!(
         !is_served(set("k", "w")) && !is_served(Request::Status),

@@ -110,7 +110,11 @@ impl Nodes {
 
     fn call(&mut self, node: NodeId, request: Request) -> Reply {
         let ticket = Ticket { connection: 1, number: self.now_ms };
-        self.nodes.get_mut(&node).unwrap().inbox.push(Input::Request { ticket, request });
+        self.nodes.get_mut(&node).unwrap().inbox.push(Input::Request {
+            ticket,
+            request,
+            claim: Default::default(),
+        });
         (0..20_000).find_map(|_| self.run_one_ms()).expect("a reply within 20 s")
     }
 

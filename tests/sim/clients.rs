@@ -588,7 +588,7 @@ impl World {
         let (ticket, request) = (Ticket { connection: it.connection, number }, it.request(&act));
         let (delivered_us, is_retry) = (Some(called_us), false);
         it.waiting = Some(Waiting { ticket, act, called_at, called_us, delivered_us, is_retry });
-        self.input(machine, Input::Request { ticket, request });
+        self.input(machine, Input::Request { ticket, request, claim: Default::default() });
         let until = self.now + 4 * SECOND;
         let is_told = self.run_until(until, |world| world.clients[client].waiting.is_none());
         assert!(is_told, "n{} sends no reply:\n{}", machine + 1, self.states());

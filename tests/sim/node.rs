@@ -207,8 +207,12 @@ pub fn boot(
                 client_address: machine.client_address(),
                 voter: true,
             };
-            let founding =
-                || Founding { member, format: machine.program.reads, secret: Secret(seed.into()) };
+            let founding = || Founding {
+                member,
+                format: machine.program.reads,
+                secret: Secret(seed.into()),
+                users: Vec::new(),
+            };
             let Opened { wal, recovered, fsm, newest_snapshot } =
                 storage::open(&disk, &mut identity, config, founding)?;
             (Some(wal), recovered, fsm, newest_snapshot)

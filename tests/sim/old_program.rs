@@ -11,7 +11,9 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..
         } => append.entries.iter().any(|entry| entry.payload.format().is_some()),
-        PeerMessage::Forward(forward) => matches!(forward.request, Request::Upgrade { .. }),
+        PeerMessage::Forward(forward) => {
+            forward.claim.is_some() || matches!(forward.request, Request::Upgrade { .. })
+        }
         PeerMessage::ForwardReply { answer, .. } => matches!(answer.reply, Reply::Upgrade(_)),
         _ => false,
     }

@@ -902,7 +902,8 @@ impl World {
             self.client_delivered(ticket);
             match self.try_serve_read(machine, ticket, &request) {
                 Some(reply) => self.reply(ticket, reply),
-                None => self.input(machine, Input::Request { ticket, request }),
+                None => self
+                    .input(machine, Input::Request { ticket, request, claim: Default::default() }),
             }
         } else if let Some(client) = self.client_of(ticket) {
             self.client_disconnected(client, ticket);
@@ -925,7 +926,13 @@ impl World {
         let process = machine.process.as_mut().filter(|process| process.paused.is_none())?;
         let (mut permit, connection) = (ReadPermit::default(), ticket.connection);
         let read_clock = || clock::read_by_node(&mut process.last_reading, now);
-        let reply = process.router.try_serve_read(&mut permit, connection, request, read_clock)?;
+        let reply = process.router.try_serve_read(
+            &mut permit,
+            connection,
+            request,
+            &Default::default(),
+            read_clock,
+        )?;
         let applied = process.router.group().fsm().applied();
         self.client_is_told(ticket, &reply, applied);
         self.trace.count("reads between turns");

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
+use crate::acl::Claim;
 use crate::frontend::{
     ClientLimits, Frontend, Host, LISTENERS, Output, Readiness, Socket, Sockets,
 };
@@ -177,11 +178,21 @@ impl Host for FakeHost {
         1
     }
 
+    fn is_caught_up(&self) -> bool {
+        true
+    }
+
     fn resident_bytes(&self) -> u64 {
         0
     }
 
-    fn read(&mut self, permit: &mut ReadPermit, _: u64, request: &Request) -> Option<Reply> {
+    fn read(
+        &mut self,
+        permit: &mut ReadPermit,
+        _: u64,
+        request: &Request,
+        _: &Claim,
+    ) -> Option<Reply> {
         let Request::Run { batch, .. } = request else { return None };
         if batch.is_write() || matches!(permit, ReadPermit::Denied) {
             return None;
@@ -266,7 +277,7 @@ impl Server {
     /// Begins a turn and returns the requests that have arrived.
     pub fn take_requests(&mut self) -> Vec<(Ticket, Request)> {
         let request = |input| match input {
-            Input::Request { ticket, request } => Some((ticket, request)),
+            Input::Request { ticket, request, .. } => Some((ticket, request)),
             _ => None,
         };
         self.frontend.take_inputs().filter_map(request).collect()

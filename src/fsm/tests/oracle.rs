@@ -41,6 +41,7 @@ impl Oracle {
         self.items.retain(|_, item| item.deadline.is_none_or(|deadline| deadline > now));
         match &proposal.action {
             Action::Tick => Reply::Done,
+            Action::Secure { .. } => unreachable!("the oracle has no users"),
             Action::OpenSession => {
                 self.sessions.insert(self.index, Default::default());
                 Reply::SessionOpened { session: self.index }

@@ -5,9 +5,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{ALL_DATABASES, FrameResult, ReplyFormat, has_consistency, op};
-use crate::encoding::{Malformed, Reader};
+use super::{ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, ReplyFormat, has_consistency, op};
+use crate::encoding::{Malformed, Reader, Wire};
 use crate::protocol::{Decoded, Limits, ProtocolError};
+use crate::request::security::{MAX_PASSWORD_BYTES, Password};
 use crate::request::{
     Batch, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key, Operation,
     Reply, Request, SessionStamp,
@@ -53,7 +54,7 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 /// Takes a request with the opcode 0x1F off the front of `input`.
 pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let Some(&opcode) = input.get(1) else { return Ok(None) };
-    if !matches!(opcode, op::SESSION..=op::UPGRADE) {
+    if !matches!(opcode, op::SESSION..=op::SECURE) {
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
@@ -70,6 +71,15 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
         }
         op::VERSION => one(Request::Version),
         op::UPGRADE => one(Request::Upgrade { check: fields.reader.bool()? }),
+        op::AUTH => one(Request::Login {
+            user: fields.name()?,
+            password: Password(fields.bytes("password", MAX_PASSWORD_BYTES)?),
+        }),
+        op::SECURITY => one(Request::Security),
+        op::SECURE => {
+            Limits::check("change", fields.reader.remaining(), MAX_CHANGE_BYTES)?;
+            one(Request::Secure(Wire::decode(&mut fields.reader)?))
+        }
         _ => one(Request::Status),
     };
     fields.reader.finish()?;

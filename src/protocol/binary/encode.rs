@@ -5,9 +5,10 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{ALL_DATABASES, has_consistency, op, reply::Awaited};
-use crate::encoding::put_bytes;
+use super::{ALL_DATABASES, MAX_CHANGE_BYTES, has_consistency, op, reply::Awaited};
+use crate::encoding::{Wire, put_bytes};
 use crate::protocol::{Limits, ProtocolError};
+use crate::request::security::MAX_PASSWORD_BYTES;
 use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
 
 /// Appends a request in the extended form. Returns what is needed to decode its reply. After an
@@ -100,6 +101,16 @@ impl Writer<'_> {
             Request::Upgrade { check } => self.frame(&[op::EXTENDED, op::UPGRADE], |frame| {
                 frame.output.put_u8((*check).into());
                 Ok(())
+            }),
+            Request::Login { user, password } => self.frame(&[op::EXTENDED, op::AUTH], |frame| {
+                frame.name(user)?;
+                frame.bytes("password", &password.0, MAX_PASSWORD_BYTES)
+            }),
+            Request::Security => self.frame(&[op::EXTENDED, op::SECURITY], |_| Ok(())),
+            Request::Secure(change) => self.frame(&[op::EXTENDED, op::SECURE], |frame| {
+                let fields = change.encoded();
+                frame.output.put_slice(&fields);
+                Limits::check("change", fields.len(), MAX_CHANGE_BYTES)
             }),
             Request::AwaitDurable { .. } | Request::Usage(_) => Err(ProtocolError::Unspoken),
         }

@@ -62,6 +62,7 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
         Reply::Upgrade(Upgrade { from, to }) => {
             put_reply(output, status::OK, |output| output.put_slice(&[from.0, to.0]));
         }
+        Reply::Security(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
         Reply::Error(kind, message) => put_error(output, *kind, message),
     }
 }
@@ -109,9 +110,7 @@ fn put_answer(output: &mut BytesMut, answer: &Answer) {
         Answer::Ttl(Ttl::Never) => put_number(output, status::OK, NO_DEADLINE as u64),
         Answer::Ttl(Ttl::Ms(ms)) => put_number(output, status::OK, (*ms).min(i64::MAX as u64)),
         Answer::Value(value) => {
-            let mut payload = Vec::new();
-            value.encode(&mut payload);
-            put_reply(output, status::OK, |output| output.put_slice(&payload));
+            put_reply(output, status::OK, |output| output.put_slice(&value.encoded()));
         }
         Answer::Names { .. } | Answer::Nested(_) => {
             put_message(output, status::ERROR, "this protocol does not support it");
@@ -145,7 +144,7 @@ fn put_error(output: &mut BytesMut, kind: ErrorKind, message: &str) {
 }
 
 /// The status codes of errors.
-const ERRORS: [(ErrorKind, u8); 9] = [
+const ERRORS: [(ErrorKind, u8); 12] = [
     (ErrorKind::Invalid, status::ERROR),
     (ErrorKind::NoLeader, status::NO_LEADER),
     (ErrorKind::Unknown, status::UNKNOWN),
@@ -155,6 +154,9 @@ const ERRORS: [(ErrorKind, u8); 9] = [
     (ErrorKind::SessionExpired, status::SESSION_EXPIRED),
     (ErrorKind::Refused, status::REFUSED),
     (ErrorKind::NotServing, status::NOT_SERVING),
+    (ErrorKind::NoAuth, status::NO_AUTH),
+    (ErrorKind::WrongPassword, status::WRONG_PASSWORD),
+    (ErrorKind::NoPermission, status::NO_PERMISSION),
 ];
 
 fn status_of_error(kind: ErrorKind) -> u8 {
@@ -193,7 +195,7 @@ pub enum Awaited {
     ClassicJoin,
     /// PING.
     Pong,
-    /// JOIN, LEAVE or TRANSFER.
+    /// AUTH, JOIN, LEAVE or TRANSFER.
     Done,
     /// SESSION.
     Session,
@@ -205,6 +207,8 @@ pub enum Awaited {
     Version,
     /// The result of an upgrade.
     Upgrade,
+    /// SECURITY.
+    Security,
     /// A single command.
     One(Form),
     /// MGET, MSET or BATCH, with one form for each command.
@@ -257,6 +261,9 @@ impl Awaited {
             Request::Status => Self::Status,
             Request::Version => Self::Version,
             Request::Upgrade { .. } => Self::Upgrade,
+            Request::Login { .. } => Self::Done,
+            Request::Security => Self::Security,
+            Request::Secure(_) => Self::One(Form::Integer),
             Request::AwaitDurable { .. } | Request::Usage(_) => Self::List(vec![Form::Integer; 2]),
         }
     }
@@ -321,6 +328,9 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
         }
         (status::OK, Awaited::Version) => {
             return Ok(Reply::Version(info::version(payload)?.into()));
+        }
+        (status::OK, Awaited::Security) => {
+            return Ok(Reply::Security(Box::new(Wire::decode(&mut reader)?)));
         }
         (status::OK, Awaited::Upgrade) => {
             Reply::Upgrade(Upgrade { from: Format(reader.u8()?), to: Format(reader.u8()?) })

@@ -8,7 +8,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
 use crate::format::{Format, VERSION};
-use crate::request::{self, MemberInfo, RoleName, Status, operation};
+use crate::request::{self, MemberInfo, RoleName, Security, Status, operation};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
@@ -97,7 +97,7 @@ pub fn max_result_bytes(value: &request::Value) -> usize {
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.
-pub fn status(status: &Status, format: Format) -> Value {
+pub fn status(status: &Status, format: Format, security: &Security) -> Value {
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
@@ -128,6 +128,10 @@ pub fn status(status: &Status, format: Format) -> Value {
         "state_hash": format!("{:016x}", status.state_hash),
         "log_time_ms": status.log_time_ms,
         "clock_offset_ms": status.clock_offset_ms,
+        "login": security.login.name(),
+        "anonymous_clients": security.anonymous_clients,
+        "nodes_require_tls": security.requires_tls,
+        "certificate_days_left": security.certificate_days_left,
     })
 }
 

@@ -55,11 +55,14 @@ impl ReplyFormat {
         node_context: &dyn NodeContext,
     ) -> Response {
         match (self, reply) {
-            (Self::Ready, Reply::Error(_, why)) => Response::unavailable(why),
+            (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {
+                Response::unavailable(why)
+            }
             (_, Reply::Error(kind, why)) => error_response(*kind, why),
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
             (Self::Status, Reply::Status(status)) => {
-                Response::json(200, &json::status(status, node_context.node_info().format))
+                let (format, security) = (node_context.node_info().format, node_context.security());
+                Response::json(200, &json::status(status, format, &security))
             }
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status), *is_open_metrics)
@@ -153,12 +156,18 @@ fn missing_answer() -> Response {
     Response::error(504, "the node gave no valid reply")
 }
 
-fn error_response(kind: ErrorKind, why: &str) -> Response {
+/// The response to a request that has failed.
+pub fn error_response(kind: ErrorKind, why: &str) -> Response {
+    let denial = |status| Response::error(status, &kind.with_word(why));
     match kind {
         ErrorKind::NoLeader | ErrorKind::Busy => Response::unavailable(why),
         ErrorKind::NotServing => Response::error(503, why),
         ErrorKind::Unknown => Response::error(504, why),
         ErrorKind::OutOfMemory | ErrorKind::DiskFull => Response::error(507, why),
+        ErrorKind::NoAuth | ErrorKind::WrongPassword => {
+            denial(401).with_header("WWW-Authenticate", "Basic realm=\"raftcache\"")
+        }
+        ErrorKind::NoPermission => denial(403),
         ErrorKind::Invalid => bad_request(why),
         ErrorKind::Refused | ErrorKind::SessionExpired => Response::error(409, why),
     }

@@ -155,7 +155,7 @@ impl Route {
 
 /// Splits a target into path and query. A client that takes this node for a proxy sends a whole URL,
 /// of which only the part after the host counts.
-fn path_and_query(target: &str) -> (&str, &str) {
+pub fn path_and_query(target: &str) -> (&str, &str) {
     let origin = ["http://", "https://"].into_iter().find_map(|scheme| {
         let start = target.get(..scheme.len())?;
         start.eq_ignore_ascii_case(scheme).then(|| &target[scheme.len()..])

@@ -5,9 +5,11 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
-use crate::encoding::{Malformed, Reader, Wire, WireEnum, wire_enum, wire_structs};
+use crate::acl::{Calls, Claim, Login};
+use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::clock::ClockReading;
 use crate::group::{Forward, LeaderReply, PeerMessage, SnapshotMessage, StateMessage};
+use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
@@ -29,6 +31,8 @@ const DURATION_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
+const FORWARD_WITH_CLAIM: u8 = 34;
+const PASSWORD_TAG: u8 = 35;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -115,12 +119,13 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             });
         }
         PeerMessage::Forward(forward) => {
-            buffer.put_u8(FORWARD);
+            buffer.put_u8(if forward.claim.is_some() { FORWARD_WITH_CLAIM } else { FORWARD });
             forward.id.encode(buffer);
             forward.term.encode(buffer);
             forward.timeout.encode(buffer);
             forward.connection.encode(buffer);
             encode_request(buffer, &forward.request);
+            forward.claim.iter().for_each(|claim| encode_claim(claim, buffer));
         }
         PeerMessage::ForwardReply { id, answer } => {
             buffer.put_u8(FORWARDED);
@@ -128,9 +133,46 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             answer.applied.encode(buffer);
             encode_reply(buffer, &answer.reply);
         }
+        PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
     }
+}
+
+fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>) {
+    (login.user, login.password.map_or(0, u64::from)).encode(buffer);
+    match calls {
+        Calls::Implied => buffer.put_u8(0),
+        Calls::One(command) => {
+            buffer.put_u8(1);
+            put_bytes(buffer, command.name.as_bytes());
+        }
+        Calls::Many(calls) => {
+            (2u8, calls.len() as u32).encode(buffer);
+            for (command, count) in calls.iter() {
+                put_bytes(buffer, command.name.as_bytes());
+                count.encode(buffer);
+            }
+        }
+        Calls::Exempt => buffer.put_u8(3),
+    }
+}
+
+/// If only the sender's version knows a command, the request is judged by its effects.
+fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
+    let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
+    let calls = match reader.u8()? {
+        0 => None,
+        1 => find_declaration(&reader.bytes()?).map(Calls::One),
+        2 => {
+            let calls = Vec::<(bytes::Bytes, u32)>::decode(reader)?.into_iter();
+            let calls = calls.map(|(name, count)| Some((find_declaration(&name)?, count)));
+            calls.collect::<Option<Vec<_>>>().map(|calls| Calls::Many(calls.into()))
+        }
+        3 => Some(Calls::Exempt),
+        _ => return Err(Malformed("unknown kind of calls")),
+    };
+    Ok(Claim { login, calls: calls.unwrap_or(Calls::Implied) })
 }
 
 fn encode_state(said: StateMessage, buffer: &mut Vec<u8>) {
@@ -168,17 +210,19 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        FORWARD => PeerMessage::Forward(Forward {
+        FORWARD | FORWARD_WITH_CLAIM => PeerMessage::Forward(Forward {
             id: Wire::decode(reader)?,
             term: Wire::decode(reader)?,
             timeout: Wire::decode(reader)?,
             connection: Wire::decode(reader)?,
             request: decode_request(reader)?,
+            claim: (kind == FORWARD_WITH_CLAIM).then(|| decode_claim(reader)).transpose()?,
         }),
         FORWARDED => PeerMessage::ForwardReply {
             id: Wire::decode(reader)?,
             answer: LeaderReply { applied: Wire::decode(reader)?, reply: decode_reply(reader)? },
         },
+        PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         STATE_ASK..=STATE_VERDICT => PeerMessage::State(decode_state(kind, reader)?),
         _ => return Err(Malformed("unknown kind of frame")),

@@ -85,7 +85,7 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
         session: None,
     };
     let timeout = Duration::from_secs(3);
-    let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request };
+    let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request, claim: None };
     let item = Item { value: "v".into(), version: 5 };
     let reply = Reply::Answers(vec![Answer::Item(Some(item))]);
     vec![

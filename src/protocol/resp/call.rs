@@ -9,6 +9,7 @@ use super::format::{Format, NO_VALID_REPLY};
 use super::parse::Words;
 use super::session::{Exec, Session};
 use super::write::{Writer, encode_reply};
+use crate::acl::Denial;
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
@@ -102,6 +103,8 @@ pub(super) enum Plan {
     Execute(Vec<Command>, Format),
     /// The command needs another kind of request, or several requests.
     Request(Step),
+    /// The verdict on the command is pending. It had no effect, and is planned again later.
+    Pending,
 }
 
 /// What to do with the reply to a request.
@@ -211,6 +214,12 @@ impl Call<'_> {
 /// Returns the plan of a command that is a single command of the state machine.
 pub(super) fn execute(command: Command, format: Format) -> PlanResult {
     Ok(Plan::Execute(vec![command], format))
+}
+
+impl From<Denial> for CommandError {
+    fn from(denial: Denial) -> Self {
+        denial.kind().with_word(&denial.to_string()).into()
+    }
 }
 
 pub(super) fn error_reply(error: CommandError) -> Plan {

@@ -54,12 +54,13 @@ fn client_list(call: &mut Call<'_>) -> PlanResult {
     call.reply(|out| out.verbatim(&text))
 }
 
-fn client_line(client: &ClientInfo) -> String {
-    let ClientInfo { id, address, local_address, age_s, idle_s, command, description } = client;
+pub(super) fn client_line(client: &ClientInfo) -> String {
+    let ClientInfo { id, address, local_address, age_s, idle_s, command, user, description } =
+        client;
     let multi = description.queued.map_or("-1".to_owned(), |count| count.to_string());
     format!(
         "id={id} addr={address} laddr={local_address} name={} age={age_s} idle={idle_s} flags=N \
-         db={} sub=0 psub=0 ssub=0 multi={multi} cmd={} user=default redir=-1 resp={} lib-name={} \
+         db={} sub=0 psub=0 ssub=0 multi={multi} cmd={} user={user} redir=-1 resp={} lib-name={} \
          lib-ver={}",
         description.name,
         description.db,
@@ -110,7 +111,9 @@ fn client_kill(call: &mut Call<'_>) -> PlanResult {
             }
             b"ADDR" => clients.retain(|client| client.address.as_bytes() == value),
             b"LADDR" => clients.retain(|client| client.local_address.as_bytes() == value),
-            b"USER" if value == b"default" => {}
+            b"USER" if call.node.users().find(value).is_some() => {
+                clients.retain(|client| client.user.as_bytes() == value);
+            }
             b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
             b"SKIPME" if call.is(i + 1, "yes") => skips_self = true,
             b"SKIPME" if call.is(i + 1, "no") => skips_self = false,

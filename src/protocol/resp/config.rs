@@ -51,6 +51,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let slowlog_threshold_us = latency
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
+    let is_open = call.node.users().default_user().needs_no_password;
     let effective = [
         ("appendfsync", "always".to_owned()),
         ("appendonly", "yes".to_owned()),
@@ -62,7 +63,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("port", node_info.port.to_string()),
         ("proto-max-bulk-len", call.limits.value_bytes.to_string()),
         ("replica-read-only", "no".to_owned()),
-        ("requirepass", String::new()),
+        ("requirepass", if is_open { "" } else { "(hidden)" }.to_owned()),
         ("save", String::new()),
         ("slave-read-only", "no".to_owned()),
         ("slowlog-log-slower-than", slowlog_threshold_us.to_string()),
@@ -129,7 +130,8 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
         } else if !change(name, &value, &mut memory, &mut latency).map_err(|why| failed(&why))?
             && !call.is(i + 1, old)
         {
-            return Err(set_failed(&word, "can't set immutable config: use the flags of cached"));
+            let way = if *name == "requirepass" { "ACL SETUSER" } else { "the flags of cached" };
+            return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
         }
     }
     for (name, value) in ignored {

@@ -4,22 +4,17 @@ use bytes::Bytes;
 
 use super::call::{Call, Continuation, Plan, PlanResult, batch_request, commands};
 use super::session::{Exec, REDIS_VERSION, ReplyMode, Transaction};
+use crate::acl::Calls;
 use crate::encoding::parse_i64;
+use crate::protocol::node_context::LoginScope;
+use crate::request::security::DEFAULT_USER;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Batch, Command, Consistency, Guard, Key, Request};
 
 commands! {
     group "connection"
-    /// Accepts the user `default`. There are no passwords.
-    "auth" -2 LOCAL [Fast Connection] => |call| {
-        match call.count() {
-            2 => Err("ERR AUTH <password> called without any password configured for the default \
-                      user. Are you sure your configuration is correct?"
-                .into()),
-            3 => check_user(call.get(1)).and_then(|()| call.ok()),
-            _ => Err(SYNTAX),
-        }
-    };
+    /// Logs in.
+    "auth" -2 LOCAL [Fast Connection] => auth;
     /// Returns the connection's name.
     "client|getname" 2 LOCAL [Connection] => |call| {
         call.reply(|out| match &call.session.settings.name[..] {
@@ -65,7 +60,7 @@ commands! {
     };
     /// Returns its argument.
     "echo" 2 LOCAL [Fast Connection] => |call| call.reply(|out| out.bulk(call.get(1)));
-    /// Chooses the version of the protocol.
+    /// Chooses the version of the protocol, and logs in.
     "hello" -1 NO_MULTI [Fast Connection] => hello;
     /// Returns PONG.
     "ping" -1 LOCAL [Fast Connection] => |call| {
@@ -93,6 +88,7 @@ commands! {
     /// Resets the connection.
     "reset" 1 IMMEDIATE [Fast Connection] => |call| {
         call.session.discard();
+        call.node.log_out();
         call.session.resp3 = false;
         call.session.settings = Default::default();
         call.session.reply_mode = ReplyMode::On;
@@ -135,12 +131,21 @@ const MAX_NAME_BYTES: usize = 1 << 10;
 /// The maximum number of keys that a connection can watch.
 const MAX_WATCHED_KEYS: usize = 1000;
 
-/// There are no passwords, so every client is the user `default`.
-fn check_user(name: &[u8]) -> Result<(), CommandError> {
-    if name == b"default" {
-        return Ok(());
-    }
-    Err("WRONGPASS invalid username-password pair or user is disabled.".into())
+fn auth(call: &mut Call<'_>) -> PlanResult {
+    let user = match call.count() {
+        2 if call.node.catch_up().is_pending() => return Ok(Plan::Pending),
+        2 if call.node.users().default_user().needs_no_password => {
+            return Err("ERR AUTH <password> called without any password configured for the \
+                        default user. Are you sure your configuration is correct?"
+                .into());
+        }
+        2 => DEFAULT_USER.as_bytes(),
+        3 => call.words.get(1),
+        _ => return Err(SYNTAX),
+    };
+    let password = call.words.get(call.count() - 1);
+    let verdict = call.node.log_in(user, password, LoginScope::Connection)?;
+    if verdict.is_pending() { Ok(Plan::Pending) } else { call.ok() }
 }
 
 /// Accepts printable ASCII characters without spaces, as Redis does for names.
@@ -164,11 +169,11 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
             None => return Err("ERR Protocol version is not an integer or out of range".into()),
         };
     }
-    let (mut i, mut name) = (2, call.session.settings.name.clone());
+    let (mut i, mut credentials, mut name) = (2, None, call.session.settings.name.clone());
     while i < call.count() {
         let more = call.count() - i - 1;
         if call.is(i, "AUTH") && more >= 2 {
-            check_user(call.get(i + 1))?;
+            credentials = Some((call.words.get(i + 1), call.words.get(i + 2)));
             i += 3;
         } else if call.is(i, "SETNAME") && more >= 1 {
             check_name(call.get(i + 1), "Client names")?;
@@ -177,6 +182,16 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
         } else {
             return Err(format!("ERR Syntax error in HELLO option '{}'", call.text(i)).into());
         }
+    }
+    let verdict = match credentials {
+        Some((user, password)) => call.node.log_in(user, password, LoginScope::Connection)?,
+        None => call.node.check_login().map_err(|_| {
+            "NOAUTH HELLO must be called with the client already authenticated, or with the \
+             option AUTH <user> <password>"
+        })?,
+    };
+    if verdict.is_pending() {
+        return Ok(Plan::Pending);
     }
     call.session.resp3 = resp3;
     call.session.settings.name = name;
@@ -243,6 +258,10 @@ fn exec(call: &mut Call<'_>) -> PlanResult {
     if transaction.failed {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
+    // The group checks the rights to MULTI and EXEC too.
+    let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
+    let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
+    call.session.calls = Calls::Many(calls.collect::<Vec<_>>().into());
     let batch = Batch { guards, commands: transaction.commands };
     let consistency = call.session.settings.consistency;
     let request = Request::Run { batch, consistency, session: None };

@@ -177,6 +177,9 @@ pub(super) fn write_error(reply: &Reply, out: &mut Writer<'_>) {
         ErrorKind::OutOfMemory => {
             return out.error("OOM command not allowed when used memory > 'maxmemory'.");
         }
+        ErrorKind::NoAuth | ErrorKind::WrongPassword | ErrorKind::NoPermission => {
+            return out.error(&kind.with_word(reason));
+        }
         ErrorKind::DiskFull => "MISCONF",
         ErrorKind::Busy => return out.error("BUSY try again"),
         ErrorKind::Invalid | ErrorKind::SessionExpired | ErrorKind::Refused => "ERR",

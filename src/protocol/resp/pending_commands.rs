@@ -44,6 +44,13 @@ impl PendingCommands {
         (self.bytes.len() - before) as Length
     }
 
+    /// Adds a subcommand without its arguments, which may be passwords.
+    pub(super) fn push_redacted(&mut self, words: &Words) -> Length {
+        let before = self.bytes.len();
+        [words.get(0), words.get(1), b"(redacted)"].iter().for_each(|word| self.push_word(word));
+        (self.bytes.len() - before) as Length
+    }
+
     fn push_word(&mut self, word: &[u8]) {
         let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));
         self.bytes.put_u32_le(u32::try_from(rest.len()).unwrap_or(u32::MAX));

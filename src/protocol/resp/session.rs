@@ -6,8 +6,9 @@ use rand::{SeedableRng, rngs::SmallRng};
 use super::format::Format;
 use super::parse::Words;
 use super::scripts::LoadedTexts;
+use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
-use crate::request::{Answer, Command, Consistency, Guard};
+use crate::request::{Answer, Command, Consistency, Declaration, Guard};
 
 /// The version of Redis that this node reports, and whose replies it gives.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -38,6 +39,8 @@ pub(super) enum Queued {
 pub(super) struct Transaction {
     pub(super) commands: Vec<Command>,
     pub(super) queued: Vec<Queued>,
+    /// The queued commands, each with its number of `commands`.
+    pub(super) calls: Vec<(&'static Declaration, u32)>,
     /// The memory that the transaction takes, in bytes.
     pub(super) bytes: usize,
     /// Number of commands that take long while the reply to EXEC is written.
@@ -90,6 +93,8 @@ pub(super) struct Session {
     pub(super) is_closing: bool,
     /// Name and version of the client's library, from CLIENT SETINFO.
     pub(super) library: [String; 2],
+    /// The commands of the last request.
+    pub(super) calls: Calls,
     pub(super) rng: SmallRng,
 }
 
@@ -105,6 +110,7 @@ impl Session {
             scripts: LoadedTexts::default(),
             is_closing: false,
             library: Default::default(),
+            calls: Calls::Implied,
             rng: SmallRng::seed_from_u64(seed),
         }
     }

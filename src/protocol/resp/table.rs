@@ -10,7 +10,7 @@ use super::format::Format;
 use super::parse::Words;
 use super::unknown::unknown_command;
 use super::write::Writer;
-use super::{clients, config, connection, eval, info, keys, server, slow, strings};
+use super::{acl, clients, config, connection, eval, info, keys, server, slow, strings};
 use crate::request::declaration::{Extent, KeySpec};
 use crate::request::operation::{self, Definition};
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
@@ -18,6 +18,14 @@ use crate::request::{Category, Command, Declaration, Operation};
 
 commands! {
     group "server"
+    /// Lists the categories, or the commands of one.
+    "acl|cat" -2 LOCAL [] => |call| acl::categories(call, &ALL);
+    /// Says whether a user may run a command.
+    "acl|dryrun" -4 NODE [Admin] =>
+        |call| acl::dry_run(call, find(call.get(3)).and_then(|it| subcommand(it, call.words, 4)));
+    /// Creates or changes a user, on all nodes.
+    "acl|setuser" -3 NO_MULTI [Admin] =>
+        |call| acl::set_user(call, |name| find(name.as_bytes()).is_some());
     /// Describes all commands.
     "command" -1 LOCAL [Connection] => command_info;
     /// Counts the commands.
@@ -52,6 +60,7 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let on_keys = [strings::COMMANDS, keys::COMMANDS, eval::COMMANDS].concat();
     let on_node = [server::COMMANDS, info::COMMANDS, config::COMMANDS, slow::COMMANDS].concat();
     let mut all = [&on_keys, &on_node, connection::COMMANDS, clients::COMMANDS, COMMANDS].concat();
+    all.extend(acl::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();
     all.sort_by_key(|spec| (first_word(spec), spec.declaration.name));

@@ -6,7 +6,7 @@ use super::call::{Call, Continuation, Plan, PlanResult, Spec, flags};
 use super::format::Format;
 use super::session::{Exec, Queued, Session};
 use super::write::Writer;
-use super::{info, table};
+use super::{acl, info, table};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::syntax::CommandError;
@@ -19,7 +19,7 @@ const MAX_SLOW_COMMANDS: usize = 32;
 
 /// Queues a command. If its arguments are invalid, the error becomes its reply in EXEC, as in
 /// Redis, which checks arguments only when it executes a command.
-pub(super) fn queue(spec: &Spec, call: &mut Call<'_>) -> PlanResult {
+pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
     let (commands, queued) = match spec.flags {
         flags::NO_MULTI => {
             return Err(reject(call, "ERR Command not allowed inside a transaction".into()));
@@ -33,6 +33,7 @@ pub(super) fn queue(spec: &Spec, call: &mut Call<'_>) -> PlanResult {
         _ => match spec.plan(call) {
             Plan::Execute(commands, format) => (commands, Queued::Planned(spec.name, format)),
             Plan::Reply(bytes) => (Vec::new(), Queued::Planned(spec.name, Format::Encoded(bytes))),
+            Plan::Pending => return Ok(Plan::Pending),
             _ => unreachable!("commands with such a plan are not queued"),
         },
     };
@@ -53,9 +54,12 @@ pub(super) fn queue(spec: &Spec, call: &mut Call<'_>) -> PlanResult {
     let Limits { request_bytes, batch_commands, .. } = *call.limits;
     if transaction.bytes > request_bytes || count > 2 * batch_commands {
         // EXEC will fail, so the queued commands needn't stay in memory.
-        (transaction.commands, transaction.queued) = Default::default();
+        (transaction.commands, transaction.queued, transaction.calls) = Default::default();
         let limit = format!("{request_bytes} bytes or {batch_commands} commands");
         return Err(reject(call, format!("ERR a transaction exceeds the limit of {limit}").into()));
+    }
+    if !acl::needs_no_login(spec) {
+        transaction.calls.push((&spec.declaration, batch.commands.len() as u32));
     }
     transaction.commands.extend(batch.commands);
     transaction.queued.push(queued);

@@ -23,7 +23,7 @@ pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
         }
         Reply::Upgrade(Upgrade { from, to }) => buffer.put_slice(&[8, from.0, to.0]),
         // Every node answers these requests itself, so such a reply is never sent to another node.
-        Reply::Members(_) | Reply::Status(_) | Reply::Version(_) => {
+        Reply::Members(_) | Reply::Status(_) | Reply::Version(_) | Reply::Security(_) => {
             let why = "every node answers that itself".to_owned();
             encode_reply(buffer, &Reply::Error(ErrorKind::Invalid, why));
         }
@@ -114,4 +114,7 @@ wire_enum! { ErrorKind, "unknown kind of error";
     6 (ErrorKind::SessionExpired);
     7 (ErrorKind::Refused);
     8 (ErrorKind::NotServing);
+    9 (ErrorKind::NoAuth);
+    10 (ErrorKind::WrongPassword);
+    11 (ErrorKind::NoPermission);
 }

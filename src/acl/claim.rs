@@ -1,0 +1,236 @@
+//! The rights that a request needs.
+//!
+//! Rules name the commands of Redis. A request of another protocol needs the rights to the Redis
+//! commands with the same effect. The keys are always taken from the batch that will be executed.
+
+use std::sync::Arc;
+
+use super::user::{Denial, User};
+use super::users::{Login, Users};
+use crate::request::security::{KeyAccess, SecurityChange};
+use crate::request::{Access, Batch, Category, Command, Declaration, Expiry, Request};
+
+/// The sender of a request, and the commands that it has called.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Claim {
+    /// The sender.
+    pub login: Login,
+    /// The commands.
+    pub calls: Calls,
+}
+
+/// The commands of which a request was made.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Calls {
+    /// The commands follow from the request, as in all protocols but RESP.
+    #[default]
+    Implied,
+    /// A single Redis command.
+    One(&'static Declaration),
+    /// The Redis commands of a transaction, each with its number of commands in the batch.
+    Many(Arc<Vec<(&'static Declaration, u32)>>),
+    /// The request needs neither a login nor a right.
+    Exempt,
+}
+
+impl Claim {
+    /// The claim of a request that a node makes itself.
+    pub const OF_NODE: Self = Self { login: Login::ANONYMOUS, calls: Calls::Exempt };
+
+    /// Checks that the sender may make a request.
+    #[inline]
+    pub fn check(&self, users: &Users, request: &Request) -> Result<(), Denial> {
+        self.check_user(users, |user| user.check_request(&self.calls, request))
+    }
+
+    /// Checks that the sender may execute a batch.
+    #[inline]
+    pub fn check_batch(&self, users: &Users, batch: &Batch) -> Result<(), Denial> {
+        self.check_user(users, |user| user.check_batch(&self.calls, batch))
+    }
+
+    #[inline]
+    fn check_user(
+        &self,
+        users: &Users,
+        check: impl FnOnce(&User) -> Result<(), Denial>,
+    ) -> Result<(), Denial> {
+        if users.is_initial() || matches!(self.calls, Calls::Exempt) {
+            return Ok(());
+        }
+        let user = users.user_of(self.login)?;
+        if user.is_unrestricted() { Ok(()) } else { check(user) }
+    }
+}
+
+macro_rules! native_commands {
+    ($($constant:ident $name:literal [$($category:ident)*];)+) => {
+        $(const $constant: &Declaration = &Declaration {
+            name: $name,
+            categories: &[$(Category::$category),*],
+            arity: -1,
+            keys: &[],
+            summary: "",
+        };)+
+
+        /// The names and categories by which the requests of the other protocols are judged. A test
+        /// compares them with the declarations for RESP.
+        pub const NATIVE_COMMANDS: &[&Declaration] = &[$($constant),+];
+    };
+}
+
+native_commands! {
+    APPEND "append" [Write String Fast];
+    COPY "copy" [Keyspace Write];
+    DBSIZE "dbsize" [Keyspace Read Fast];
+    DEL "del" [Keyspace Write];
+    DELUSER "acl|deluser" [Admin];
+    EXISTS "exists" [Keyspace Read Fast];
+    EXPIRE "expire" [Keyspace Write Fast];
+    FLUSHALL "flushall" [Keyspace Write Dangerous];
+    FLUSHDB "flushdb" [Keyspace Write Dangerous];
+    GET "get" [Read String Fast];
+    INCR "incr" [Write String Fast];
+    INCRBY "incrby" [Write String Fast];
+    INCRBYFLOAT "incrbyfloat" [Write String Fast];
+    INFO "info" [Dangerous];
+    JOIN "join" [Admin];
+    LEADER "leader" [Fast];
+    LEAVE "leave" [Admin];
+    PERSIST "persist" [Keyspace Write Fast];
+    PEXPIRE "pexpire" [Keyspace Write Fast];
+    PING "ping" [Fast Connection];
+    PTTL "pttl" [Keyspace Read Fast];
+    RENAME "rename" [Keyspace Write];
+    SCAN "scan" [Keyspace Read];
+    SET "set" [Write String];
+    SETRANGE "setrange" [Write String];
+    SETUSER "acl|setuser" [Admin];
+    TRANSFER "transfer" [Admin];
+    TTL "ttl" [Keyspace Read Fast];
+    UPGRADE "upgrade" [Admin];
+    WAIT "wait" [Connection];
+}
+
+/// Commands with the same effect. A script may have called either of them.
+const SYNONYMS: [(&Declaration, &Declaration); 3] =
+    [(EXPIRE, PEXPIRE), (TTL, PTTL), (INCRBY, INCR)];
+
+/// The Redis command with the same effect, and its access to the first key.
+fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
+    match command {
+        Command::Get(_) => (GET, KeyAccess::READ),
+        Command::Exists(_) => (EXISTS, KeyAccess::INSPECT),
+        Command::Ttl(_) | Command::Deadline(_) => (TTL, KeyAccess::READ),
+        Command::Count { .. } | Command::CountExpiring { .. } => (DBSIZE, KeyAccess::INSPECT),
+        Command::Scan { .. } => (SCAN, KeyAccess::INSPECT),
+        Command::Set { .. } => (SET, KeyAccess::WRITE),
+        Command::Delete(_) => (DEL, KeyAccess::WRITE),
+        Command::Expire { expiry: Expiry::Never, .. } => (PERSIST, KeyAccess::WRITE),
+        Command::Expire { .. } | Command::ExpireOnly { .. } => (EXPIRE, KeyAccess::WRITE),
+        Command::Increment { .. } => (INCRBY, KeyAccess::ALL),
+        Command::IncrementFloat { .. } => (INCRBYFLOAT, KeyAccess::ALL),
+        Command::Clear { db: None } => (FLUSHALL, KeyAccess::WRITE),
+        Command::Clear { db: Some(_) } => (FLUSHDB, KeyAccess::WRITE),
+        Command::Append { .. } => (APPEND, KeyAccess::WRITE),
+        Command::SetRange { .. } => (SETRANGE, KeyAccess::WRITE),
+        Command::Rename { .. } => (RENAME, KeyAccess::ALL),
+        Command::Copy { .. } => (COPY, KeyAccess::READ),
+        // Their steps are judged one by one.
+        Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
+        Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
+    }
+}
+
+impl User {
+    /// Whether the user's password admits a new node.
+    pub fn may_add_nodes(&self) -> bool {
+        self.is_on && self.may_run(JOIN)
+    }
+
+    /// Whether the user can read, write or administer, and not only check the node's health.
+    pub(super) fn has_access(&self) -> bool {
+        let is_harmless = |command| [PING, INFO, LEADER, WAIT, DBSIZE].contains(command);
+        NATIVE_COMMANDS.iter().any(|command| !is_harmless(command) && self.may_run(command))
+    }
+
+    /// Checks the rights to a request.
+    pub fn check_request(&self, calls: &Calls, request: &Request) -> Result<(), Denial> {
+        self.check_command(match (request, calls) {
+            (Request::Run { batch, .. }, _) => return self.check_batch(calls, batch),
+            (_, Calls::One(command)) => command,
+            (Request::Version | Request::Login { .. }, _) => return Ok(()),
+            // A session takes memory on all nodes, and only writes need one.
+            (Request::OpenSession, _) if self.has_writable_keys() => return Ok(()),
+            (Request::OpenSession, _) => return Err(Denial::Command(self.name.clone(), "session")),
+            (Request::Ping, _) => PING,
+            (Request::Status | Request::Security | Request::Usage(_), _) => INFO,
+            (Request::Members, _) => LEADER,
+            (Request::AwaitDurable { .. }, _) => WAIT,
+            (Request::Join { .. }, _) => JOIN,
+            (Request::Leave { .. }, _) => LEAVE,
+            (Request::Transfer { .. }, _) => TRANSFER,
+            (Request::Upgrade { .. }, _) => UPGRADE,
+            (Request::Secure(SecurityChange::DeleteUsers(_)), _) => DELUSER,
+            (Request::Secure(_), _) => SETUSER,
+        })
+    }
+
+    fn check_batch(&self, calls: &Calls, batch: &Batch) -> Result<(), Denial> {
+        let mut rest = &batch.commands[..];
+        let calls = match calls {
+            Calls::One(command) => &[(*command, u32::MAX)][..],
+            Calls::Many(calls) => calls,
+            Calls::Implied | Calls::Exempt => &[],
+        };
+        for &(call, count) in calls {
+            let commands;
+            (commands, rest) = rest.split_at(rest.len().min(count as usize));
+            self.check_command(call)?;
+            if call.is_in(Category::Scripting) {
+                self.check_effects(commands, &SYNONYMS)?;
+            }
+            // STRLEN and WATCH read a value, but don't reveal it.
+            let inspects = matches!(call.keys, [keys] if keys.access == Access::INSPECT);
+            commands.iter().try_for_each(|command| self.check_keys(command, inspects))?;
+        }
+        self.check_effects(rest, &[])?;
+        rest.iter().try_for_each(|command| self.check_keys(command, false))?;
+        batch.guards.iter().try_for_each(|it| self.check_key(&it.key.name, KeyAccess::INSPECT))
+    }
+
+    /// Checks the rights to the Redis commands that have the same effects as these commands.
+    fn check_effects(
+        &self,
+        commands: &[Command],
+        synonyms: &[(&Declaration, &Declaration)],
+    ) -> Result<(), Denial> {
+        commands.iter().flat_map(Command::steps).try_for_each(|step| {
+            let (needed, _) = meaning_of(step);
+            let has_other = synonyms.iter().any(|&(it, other)| it == needed && self.may_run(other));
+            if has_other { Ok(()) } else { self.check_command(needed) }
+        })
+    }
+
+    fn check_keys(&self, command: &Command, inspects: bool) -> Result<(), Denial> {
+        let mut needed = if inspects { KeyAccess::INSPECT } else { meaning_of(command).1 };
+        match command {
+            Command::When { tests, then } | Command::Chain { tests, then } => {
+                tests.iter().try_for_each(|test| self.check_key(&test.key.name, needed))?;
+                then.iter().try_for_each(|step| self.check_keys(step, inspects))
+            }
+            Command::Operation(operation) => operation
+                .accesses()
+                .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
+            _ => {
+                let mut denial = None;
+                command.each_key(&mut |key| {
+                    denial = denial.take().or_else(|| self.check_key(&key.name, needed).err());
+                    // A second key is the target of RENAME or COPY.
+                    needed = KeyAccess::WRITE;
+                });
+                denial.map_or(Ok(()), Err)
+            }
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! Users and their rights.
+//!
+//! [`Users`] is a part of the replicated state. A request is judged twice:
+//!
+//! 1. The front end judges it by the users that its node has applied (`frontend/gate.rs`). Before
+//!    it refuses a request, or answers one itself, it makes sure that these users are current.
+//! 2. The request then travels with a [`Claim`], and the group judges it by the state that answers:
+//!    a read where it is served, anything else on the leader.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `user` | one user: passwords, commands, patterns |
+//! | `users` | all users, their changes, and logins |
+//! | `claim` | the rights that a request needs |
+//!
+//! The rest of this page is the manual for users.
+//!
+#![doc = include_str!("../docs/security.md")]
+
+mod claim;
+mod user;
+mod users;
+
+pub use claim::{Calls, Claim, NATIVE_COMMANDS};
+pub use user::{Denial, User};
+pub use users::{Login, Users};

@@ -1,0 +1,177 @@
+//! One user, and the reasons for which a request is denied.
+
+use bytes::Bytes;
+
+use crate::request::glob::Pattern;
+use crate::request::security::{KeyAccess, PasswordHash, Rule, Target};
+use crate::request::{Declaration, ErrorKind, Reply};
+
+/// A denial keeps at most this much of a key's name.
+const SHOWN_KEY_BYTES: usize = 256;
+
+/// Why a request or a login is refused. The texts are those of Redis, which clients look for.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denial {
+    /// The client hasn't logged in, or its login has ended.
+    #[error("Authentication required.")]
+    NoLogin,
+    /// The login has failed.
+    #[error("invalid username-password pair or user is disabled.")]
+    WrongPassword,
+    /// The user with this name may not run this command.
+    #[error("User {0} has no permissions to run the '{1}' command")]
+    Command(String, &'static str),
+    /// The user with this name may not use this key in this way.
+    #[error("User {0} has no permissions to access the '{key}' key", key = .1.escape_debug())]
+    Key(String, String),
+}
+
+impl Denial {
+    /// The kind of the error for the client.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::NoLogin => ErrorKind::NoAuth,
+            Self::WrongPassword => ErrorKind::WrongPassword,
+            Self::Command(..) | Self::Key(..) => ErrorKind::NoPermission,
+        }
+    }
+}
+
+impl From<Denial> for Reply {
+    fn from(denial: Denial) -> Self {
+        Self::Error(denial.kind(), denial.to_string())
+    }
+}
+
+/// A user. A new one is off, and has neither a password nor a right.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct User {
+    /// The index of the entry that created the user, or 0 for `default`. A later user of the same
+    /// name has another id, and so doesn't inherit any login.
+    pub id: u64,
+    /// The name, without spaces or control characters.
+    pub name: String,
+    /// Whether the user can be used.
+    pub is_on: bool,
+    /// Whether any password is accepted.
+    pub needs_no_password: bool,
+    /// The valid passwords.
+    pub passwords: Vec<PasswordHash>,
+    keys: Vec<(KeyAccess, Bytes)>,
+    channels: Vec<Bytes>,
+    /// Whether a command is permitted that no exception includes.
+    permits_all: bool,
+    /// Permitted and forbidden commands. The last one that includes a command counts.
+    exceptions: Vec<(bool, Target)>,
+}
+
+impl User {
+    pub(super) fn new(id: u64, name: String) -> Self {
+        Self { id, name, ..Self::default() }
+    }
+
+    /// Applies a rule. Patterns are copied, because they may be slices of a large buffer.
+    pub(super) fn apply(&mut self, rule: &Rule) -> Result<(), &'static str> {
+        rule.check()?;
+        match rule {
+            Rule::Enable(is_on) => self.is_on = *is_on,
+            Rule::Reset => *self = Self::new(self.id, std::mem::take(&mut self.name)),
+            Rule::NoPassword | Rule::ResetPasswords => {
+                self.needs_no_password = *rule == Rule::NoPassword;
+                self.passwords.clear();
+            }
+            Rule::AddPassword(hash) if self.passwords.contains(hash) => {}
+            Rule::AddPassword(hash) => {
+                self.needs_no_password = false;
+                self.passwords.push(*hash);
+            }
+            Rule::RemovePassword(hash) => {
+                let place = self.passwords.iter().position(|known| known == hash);
+                self.passwords.remove(place.ok_or("The user has no such password")?);
+            }
+            Rule::Keys(access, pattern) => self.add_keys(*access, pattern)?,
+            Rule::ResetKeys => self.keys.clear(),
+            Rule::Channels(pattern) if pattern == "*" => self.channels = vec!["*".into()],
+            Rule::Channels(_) if self.channels == ["*"] => {
+                return Err("The user has all channels: put 'resetchannels' before this pattern");
+            }
+            Rule::Channels(pattern) if self.channels.contains(pattern) => {}
+            Rule::Channels(pattern) => self.channels.push(Bytes::copy_from_slice(pattern)),
+            Rule::ResetChannels => self.channels.clear(),
+            Rule::Commands(permits, Target::All) => {
+                (self.permits_all, self.exceptions) = (*permits, Vec::new());
+            }
+            Rule::Commands(permits, target) => {
+                self.exceptions.retain(|(_, known)| known != target);
+                self.exceptions.push((*permits, target.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, access: KeyAccess, pattern: &[u8]) -> Result<(), &'static str> {
+        if self.has_all_keys() && (access, pattern) != (KeyAccess::ALL, b"*") {
+            return Err("The user has all keys: put 'resetkeys' before this pattern");
+        }
+        match self.keys.iter_mut().find(|(_, known)| known == pattern) {
+            Some((known, _)) => *known = known.with(access),
+            None => self.keys.push((access, Bytes::copy_from_slice(pattern))),
+        }
+        let all = (KeyAccess::ALL, Bytes::from_static(b"*"));
+        if self.keys.contains(&all) {
+            self.keys = vec![all];
+        }
+        Ok(())
+    }
+
+    /// The rules that make this user of a new one, in the order of ACL LIST.
+    pub fn rules(&self) -> Vec<Rule> {
+        let mut rules = vec![Rule::Enable(self.is_on)];
+        rules.extend(self.needs_no_password.then_some(Rule::NoPassword));
+        rules.extend(self.passwords.iter().copied().map(Rule::AddPassword));
+        rules.extend(self.keys.iter().map(|(access, it)| Rule::Keys(*access, it.clone())));
+        rules.extend((self.channels != ["*"]).then_some(Rule::ResetChannels));
+        rules.extend(self.channels.iter().cloned().map(Rule::Channels));
+        rules.push(Rule::Commands(self.permits_all, Target::All));
+        rules.extend(self.exceptions.iter().map(|(sign, it)| Rule::Commands(*sign, it.clone())));
+        rules
+    }
+
+    /// Whether the user may read and write every key.
+    pub fn has_all_keys(&self) -> bool {
+        matches!(&self.keys[..], [(KeyAccess::ALL, pattern)] if matches!(pattern[..], [b'*']))
+    }
+
+    pub(super) fn has_writable_keys(&self) -> bool {
+        self.keys.iter().any(|(access, _)| access.write)
+    }
+
+    /// Whether the user may run every command on every key.
+    pub fn is_unrestricted(&self) -> bool {
+        self.permits_all && self.exceptions.is_empty() && self.has_all_keys()
+    }
+
+    /// Whether the user may run a command, given the rights to its keys.
+    pub fn may_run(&self, command: &Declaration) -> bool {
+        let last = self.exceptions.iter().rfind(|(_, target)| target.includes(command));
+        last.map_or(self.permits_all, |&(permits, _)| permits)
+    }
+
+    /// Checks the right to a command.
+    pub fn check_command(&self, command: &Declaration) -> Result<(), Denial> {
+        let denial = || Denial::Command(self.name.clone(), command.name);
+        self.may_run(command).then_some(()).ok_or_else(denial)
+    }
+
+    /// Checks the right to a key. As in Redis, a single pattern has to permit all that is needed.
+    pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
+        let permits = |(access, pattern): &(KeyAccess, Bytes)| {
+            access.with(needed) == *access && Pattern::new(pattern).matches(name)
+        };
+        if self.has_all_keys() || self.keys.iter().any(permits) {
+            return Ok(());
+        }
+        let shown = String::from_utf8_lossy(&name[..name.len().min(SHOWN_KEY_BYTES)]);
+        Err(Denial::Key(self.name.clone(), shown.into_owned()))
+    }
+}

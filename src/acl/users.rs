@@ -1,0 +1,276 @@
+//! All users of a cluster, the changes to them, and logins.
+//!
+//! ```text
+//! users | password is optional u8 | had a password u8 | requires TLS u8 | key epoch u64 |
+//!       | number of users u32 | user …
+//! user  | id u64 | name | number of rules u32 | rule …
+//! ```
+//!
+//! The limits in this file decide what an entry does, so they are a part of the log's format.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use super::user::{Denial, User};
+use crate::encoding::{Malformed, Reader, Wire, digest};
+use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
+
+const MAX_USERS: usize = 1024;
+const MAX_NAME_BYTES: usize = 256;
+
+/// The maximum number of rules of a user, and of a change.
+const MAX_RULES: usize = 512;
+
+/// The maximum size of the encoding of all users.
+const MAX_BYTES: usize = 1 << 20;
+
+/// The user that a client acts as.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Login {
+    /// The [id](User::id) of the user.
+    pub user: u64,
+    /// The fingerprint of a password that has to be valid whenever a request is judged. `None` once
+    /// the password was proved to current users: as in Redis, such a login outlasts its password.
+    pub password: Option<NonZeroU64>,
+}
+
+impl Login {
+    /// A client that hasn't logged in: the user `default` with a wrong password.
+    pub const ANONYMOUS: Self = Self { user: 0, password: Some(NonZeroU64::MAX) };
+
+    /// Whether the client has given a password of this user.
+    pub fn is_proved_for(self, user: &User) -> bool {
+        let Some(given) = self.password else { return true };
+        self != Self::ANONYMOUS && user.passwords.iter().any(|it| it.fingerprint() == given.get())
+    }
+}
+
+impl Default for Login {
+    fn default() -> Self {
+        Self::ANONYMOUS
+    }
+}
+
+/// The replicated state of security. A change makes a new value, so it can be shared.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Users {
+    /// Ordered by id, so `default` is the first.
+    users: Vec<Arc<User>>,
+    /// Whether `default` has a password, but accepts any other too.
+    is_password_optional: bool,
+    /// Whether a change has ever set or removed the passwords of `default`.
+    pub had_password: bool,
+    /// Whether nodes must use TLS with each other.
+    pub requires_tls: bool,
+    /// The index of the last entry that has asked for a new node key, or 0.
+    pub key_epoch: u64,
+    hash: u64,
+    size_bytes: usize,
+}
+
+/// The users before the first change: only `default`, with all rights and without a password.
+impl Default for Users {
+    fn default() -> Self {
+        let mut user = User::new(0, DEFAULT_USER.to_owned());
+        for rule in Rule::FULL_ACCESS.into_iter().chain([Rule::NoPassword]) {
+            user.apply(&rule).expect("these rules are valid");
+        }
+        let (is_password_optional, had_password, requires_tls) = (false, false, false);
+        let (users, key_epoch, hash, size_bytes) = (vec![Arc::new(user)], 0, 0, 0);
+        Self {
+            users,
+            is_password_optional,
+            had_password,
+            requires_tls,
+            key_epoch,
+            hash,
+            size_bytes,
+        }
+    }
+}
+
+impl Users {
+    /// The hash of the whole value. It is 0 before the first change, and never afterwards.
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Whether nothing was changed yet.
+    pub fn is_initial(&self) -> bool {
+        self.hash == 0
+    }
+
+    /// The size of the encoding, or 0 before the first change.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// All users, the oldest first.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &User> {
+        self.users.iter().map(|user| &**user)
+    }
+
+    /// Finds a user by name.
+    pub fn find(&self, name: &[u8]) -> Option<&User> {
+        self.iter().find(|user| user.name.as_bytes() == name)
+    }
+
+    /// Finds a user by id.
+    pub fn get(&self, id: u64) -> Option<&User> {
+        self.users.binary_search_by_key(&id, |user| user.id).ok().map(|at| &*self.users[at])
+    }
+
+    /// The user `default`, which always exists.
+    pub fn default_user(&self) -> &User {
+        &self.users[0]
+    }
+
+    fn accepts_any_password(&self, user: &User) -> bool {
+        user.needs_no_password || (user.id == 0 && self.is_password_optional)
+    }
+
+    /// Checks a name and a password. The login lasts as long as this password is accepted.
+    pub fn log_in(&self, name: &[u8], password: PasswordHash) -> Result<Login, Denial> {
+        let accepts = |it: &User| self.accepts_any_password(it) || it.passwords.contains(&password);
+        let user = self.find(name).filter(|user| user.is_on && accepts(user));
+        let password = NonZeroU64::new(password.fingerprint()).or(Login::ANONYMOUS.password);
+        Ok(Login { user: user.ok_or(Denial::WrongPassword)?.id, password })
+    }
+
+    /// The user of a login that is still valid.
+    pub fn user_of(&self, login: Login) -> Result<&User, Denial> {
+        let accepts = |user: &User| self.accepts_any_password(user) || login.is_proved_for(user);
+        self.get(login.user).filter(|user| user.is_on && accepts(user)).ok_or(Denial::NoLogin)
+    }
+
+    /// Whether a node can join without a password.
+    pub fn admits_any_node(&self) -> bool {
+        self.user_of(Login::ANONYMOUS).is_ok_and(User::may_add_nodes)
+    }
+
+    /// Whether clients have to log in.
+    pub fn login_mode(&self) -> LoginMode {
+        match self.user_of(Login::ANONYMOUS).is_ok_and(User::has_access) {
+            false => LoginMode::Required,
+            true if self.is_password_optional => LoginMode::Optional,
+            true => LoginMode::Open,
+        }
+    }
+
+    /// Checks the number of rules or names in a change.
+    pub fn check_count(count: usize) -> Result<(), String> {
+        let explain = || format!("a change can have {MAX_RULES} rules or names: split it");
+        (count <= MAX_RULES).then_some(()).ok_or_else(explain)
+    }
+
+    /// Checks the size of a change, before it is proposed or applied.
+    pub fn check_size(change: &SecurityChange) -> Result<(), String> {
+        match change {
+            _ if change.size_bytes() > MAX_BYTES => Err("a change can have 1 MiB: split it".into()),
+            SecurityChange::SetUser { rules, .. } => Self::check_count(rules.len()),
+            SecurityChange::DeleteUsers(names) => Self::check_count(names.len()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the users after the entry at `index`, or why its change is invalid.
+    pub fn changed(&self, index: u64, change: &SecurityChange) -> Result<Self, String> {
+        Self::check_size(change)?;
+        let mut new = self.clone();
+        match change {
+            SecurityChange::SetUser { name, rules } => new.set_user(index, name, rules)?,
+            SecurityChange::DeleteUsers(names) if names.iter().any(|it| it == DEFAULT_USER) => {
+                return Err("The 'default' user cannot be removed".into());
+            }
+            SecurityChange::DeleteUsers(names) => new.users.retain(|it| !names.contains(&it.name)),
+            SecurityChange::OfferPassword(_) if self.user_of(Login::ANONYMOUS).is_err() => {
+                return Err("the cluster requires a password already".into());
+            }
+            SecurityChange::OfferPassword(hash) => {
+                let rules = [Rule::ResetPasswords, Rule::AddPassword(*hash)];
+                new.set_user(index, DEFAULT_USER, &rules)?;
+                new.is_password_optional = true;
+            }
+            SecurityChange::RequirePassword if self.default_user().needs_no_password => {
+                return Err("the cluster has no password yet: run `cachecli passwd` first".into());
+            }
+            SecurityChange::RequirePassword => new.is_password_optional = false,
+            SecurityChange::NewNodeKey => new.key_epoch = index,
+            SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
+        }
+        // Any stranger may have got the key while the cluster was open.
+        if self.admits_any_node() && !new.admits_any_node() {
+            new.key_epoch = index;
+        }
+        new.seal();
+        if new.users.len() > MAX_USERS || new.size_bytes > MAX_BYTES {
+            return Err(format!("a cluster can have {MAX_USERS} users with 1 MiB: delete some"));
+        }
+        Ok(new)
+    }
+
+    fn set_user(&mut self, new_id: u64, name: &str, rules: &[Rule]) -> Result<(), String> {
+        use Rule::{AddPassword, NoPassword, RemovePassword, Reset, ResetPasswords};
+        let has_blanks = name.contains(|c: char| c.is_whitespace() || c.is_control());
+        if has_blanks || !(1..=MAX_NAME_BYTES).contains(&name.len()) {
+            let length = format!("need 1 to {MAX_NAME_BYTES} bytes");
+            return Err(format!(
+                "Usernames can't contain spaces or control characters, and {length}"
+            ));
+        }
+        let place = self.iter().position(|user| user.name == name).unwrap_or(self.users.len());
+        if place == self.users.len() {
+            self.users.push(Arc::new(User::new(new_id, name.to_owned())));
+        }
+        let user = Arc::make_mut(&mut self.users[place]);
+        for rule in rules {
+            user.apply(rule)
+                .map_err(|why| format!("Error in ACL SETUSER modifier '{rule}': {why}"))?;
+            // As in Redis, a password that is set in this way is required at once.
+            if let (0, AddPassword(_) | RemovePassword(_) | NoPassword | ResetPasswords | Reset) =
+                (place, rule)
+            {
+                (self.is_password_optional, self.had_password) = (false, true);
+            }
+        }
+        if user.rules().len() > MAX_RULES {
+            return Err(format!("a user can have {MAX_RULES} rules: use categories and patterns"));
+        }
+        Ok(())
+    }
+
+    /// Computes the hash and the size.
+    fn seal(&mut self) {
+        let encoded = self.encoded();
+        (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len());
+    }
+}
+
+impl Wire for Users {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.is_password_optional, self.had_password, self.requires_tls).encode(buffer);
+        self.key_epoch.encode(buffer);
+        let users = self.iter().map(|user| (user.id, user.name.clone(), user.rules()));
+        users.collect::<Vec<_>>().encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        const INVALID: Malformed = Malformed("invalid users");
+        let flags = Wire::decode(reader)?;
+        let mut new = Self { users: Vec::new(), key_epoch: reader.u64()?, ..Self::default() };
+        let users = Vec::<(u64, String, Vec<Rule>)>::decode(reader)?;
+        if !matches!(users.first(), Some((0, name, _)) if name == DEFAULT_USER)
+            || !users.is_sorted_by(|a, b| a.0 < b.0)
+            || users.len() > MAX_USERS
+            || users.iter().any(|(_, _, rules)| rules.len() > MAX_RULES)
+        {
+            return Err(INVALID);
+        }
+        for (id, name, rules) in users {
+            new.set_user(id, &name, &rules).map_err(|_| INVALID)?;
+        }
+        (new.is_password_optional, new.had_password, new.requires_tls) = flags;
+        new.seal();
+        Ok(new)
+    }
+}

@@ -1,0 +1,203 @@
+//! Logins, and the front end's check of rights.
+//!
+//! A node may lag behind the cluster, so its users may be out of date. That does no harm if it lets
+//! a request pass which the group judges again. Before any other decision, the connection waits
+//! until the node has *caught up*, as for a linearizable read. One such wait serves all requests
+//! that had arrived by then. If no leader answers in time, the node's own users decide.
+//!
+//! A call that has to wait returns `Poll::Pending`. It is repeated when [`Gate::wait`] is over.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::{Duration, Instant};
+
+use siphasher::sip128::SipHasher13;
+
+use super::worker::{Job, Worker};
+use crate::acl::{Denial, Login, Users};
+use crate::group::Input;
+use crate::protocol::node_context::{Check, Judgement, LoginScope, Verdict};
+use crate::request::security::{LoginMode, MAX_PASSWORD_BYTES, PasswordHash};
+
+/// The time after which a failed login gets its reply.
+pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
+
+/// The users of a node, and what all its connections share about logins.
+#[derive(Default)]
+pub struct Logins {
+    users: Arc<Users>,
+    /// The thread that hashes passwords.
+    pub worker: Worker,
+    /// Makes a tag of a password, with a random key.
+    pub tagger: SipHasher13,
+    /// The hashes of valid passwords, by their tags. There are no more than the users have.
+    proved: BTreeMap<u128, PasswordHash>,
+    /// Number of requests that were served without a valid password.
+    pub anonymous_requests: u64,
+    /// Number of refused logins.
+    pub failed: u64,
+}
+
+impl Logins {
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    pub fn set_users(&mut self, users: Arc<Users>) {
+        self.users = users;
+        self.proved.clear();
+    }
+}
+
+/// The reason for which a connection waits.
+pub enum Wait {
+    /// The password with this tag is being hashed.
+    Hash(u128, Job<PasswordHash>),
+    /// The node is catching up.
+    CatchUp,
+    /// A login has failed, and gets its reply at this time.
+    Delay(Instant),
+}
+
+/// The login of one connection.
+#[derive(Default)]
+pub struct Gate {
+    pub login: Login,
+    /// Whether the last request was served without a valid password.
+    pub is_anonymous: bool,
+    /// Whether the node has caught up since the client's last bytes arrived; `None` if it hasn't
+    /// tried.
+    pub is_caught_up: Option<bool>,
+    pub wait: Option<Wait>,
+    /// The tag and the hash of the client's last password.
+    hashed: Option<(u128, PasswordHash)>,
+    /// Whether the current login has had its delay.
+    was_delayed: bool,
+    /// The hash of the users by which the login was last found to have all rights.
+    unrestricted_by: Option<u64>,
+}
+
+impl Gate {
+    /// Replaces the login.
+    pub fn set_login(&mut self, login: Login) {
+        (self.login, self.unrestricted_by, self.is_anonymous) = (login, None, false);
+    }
+
+    /// Ends the wait if it is over.
+    pub fn update_wait(&mut self, now: Instant) {
+        self.wait.take_if(|wait| match wait {
+            Wait::Hash(tag, job) => {
+                self.hashed = job.take().map(|hash| (*tag, hash));
+                self.hashed.is_some()
+            }
+            Wait::CatchUp => self.is_caught_up.is_some(),
+            Wait::Delay(until) => *until <= now,
+        });
+    }
+
+    /// The short way for most requests: admits one that needs neither a check nor a wait.
+    #[inline]
+    pub fn admits_at_once(&self, logins: &mut Logins, judgement: Judgement) -> bool {
+        let admits = self.unrestricted_by == Some(logins.users.hash())
+            && !needs_current_users(&logins.users, judgement);
+        logins.anonymous_requests += u64::from(admits && self.is_anonymous);
+        admits
+    }
+}
+
+/// In a cluster whose users were never changed, commands such as PING don't wait for the leader.
+fn needs_current_users(users: &Users, judgement: Judgement) -> bool {
+    judgement == Judgement::Admin || (judgement == Judgement::Final && !users.is_initial())
+}
+
+/// A gate, with all that it needs for one decision.
+pub struct Judge<'a> {
+    /// The number of the connection.
+    pub id: u64,
+    pub now: Instant,
+    pub gate: &'a mut Gate,
+    pub logins: &'a mut Logins,
+    pub inputs: &'a mut Vec<Input>,
+    /// Whether the node has caught up without asking another.
+    pub has_lease: &'a dyn Fn() -> bool,
+}
+
+impl Judge<'_> {
+    /// Waits until the node has caught up. Returns whether that has succeeded.
+    pub fn catch_up(&mut self) -> Poll<bool> {
+        if self.gate.is_caught_up.is_none() && !(self.has_lease)() {
+            self.inputs.push(Input::CatchUp { connection: self.id });
+            self.gate.wait = Some(Wait::CatchUp);
+            return Poll::Pending;
+        }
+        Poll::Ready(*self.gate.is_caught_up.get_or_insert(true))
+    }
+
+    /// Decides whether the connection may make a request.
+    pub fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
+        let (users, login) = (&self.logins.users, self.gate.login);
+        let user = users.user_of(login);
+        self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
+        let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
+        self.gate.unrestricted_by = is_unrestricted.then(|| users.hash());
+        let mut verdict = user.and_then(check);
+        if verdict.is_err() || needs_current_users(users, judgement) {
+            let is_sure = ready!(self.catch_up());
+            // The user may have got the right meanwhile. The state that answers will know.
+            if !is_sure && judgement == Judgement::Repeated && verdict != Err(Denial::NoLogin) {
+                verdict = Ok(());
+            }
+        }
+        self.logins.anonymous_requests += u64::from(verdict.is_ok() && self.gate.is_anonymous);
+        Poll::Ready(verdict)
+    }
+
+    /// Logs the connection in. After a failure, it keeps the login that it had.
+    pub fn log_in(&mut self, name: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
+        // A longer password stays wrong if it is cut off here.
+        let (tag, hash) =
+            ready!(self.hash(&password[..password.len().min(MAX_PASSWORD_BYTES + 1)]));
+        let users = Arc::clone(&self.logins.users);
+        let (user, result) = (users.find(name), users.log_in(name, hash));
+        let is_lasting = scope == LoginScope::Connection && !users.is_initial();
+        let is_sure = (is_lasting || result.is_err()) && ready!(self.catch_up());
+        let was_delayed = std::mem::take(&mut self.gate.was_delayed);
+        // A proxy in front of an open cluster may pass on credentials that are meant for itself.
+        let is_foreign = scope == LoginScope::Request && user.is_none();
+        let login = match result {
+            Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {
+                self.logins.proved.insert(tag, hash);
+                Login { password: login.password.filter(|_| !is_sure), ..login }
+            }
+            Ok(login) => login,
+            Err(_) if is_foreign && users.login_mode() != LoginMode::Required => Login::ANONYMOUS,
+            Err(denial) if was_delayed => {
+                self.logins.failed += 1;
+                return Poll::Ready(Err(denial));
+            }
+            Err(_) => {
+                self.gate.wait = Some(Wait::Delay(self.now + FAILED_LOGIN_DELAY));
+                self.gate.was_delayed = true;
+                return Poll::Pending;
+            }
+        };
+        self.gate.set_login(login);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the tag and the hash of a password. Unless it is known, the worker hashes it.
+    fn hash(&mut self, password: &[u8]) -> Poll<(u128, PasswordHash)> {
+        let tag = self.logins.tagger.hash(password).as_u128();
+        let proved = || Some((tag, *self.logins.proved.get(&tag)?));
+        self.gate.hashed = self.gate.hashed.filter(|known| known.0 == tag).or_else(proved);
+        if self.gate.hashed.is_none() {
+            let password = password.to_vec();
+            let job = self.logins.worker.submit(self.id, move || PasswordHash::of(&password));
+            // If the worker's queue is full, the login is tried again later.
+            let later = Wait::Delay(self.now + FAILED_LOGIN_DELAY);
+            self.gate.wait = Some(job.map_or(later, |job| Wait::Hash(tag, job)));
+        }
+        self.gate.hashed.map_or(Poll::Pending, Poll::Ready)
+    }
+}

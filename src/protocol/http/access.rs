@@ -1,0 +1,93 @@
+//! Decides from the head of a request whether its client is let in.
+
+use core::net::IpAddr;
+use std::task::ready;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
+use super::head::Head;
+use super::response::Response;
+use super::routes::path_and_query;
+use crate::protocol::node_context::{LoginScope, NodeContext, Verdict};
+use crate::request::security::DEFAULT_USER;
+
+/// The settings of a node for HTTP.
+#[derive(Debug, Clone, Default)]
+pub struct HttpSettings {
+    /// Whether `/metrics` and `/ready` need no login.
+    pub is_monitoring_open: bool,
+    /// The names under which browsers may reach the node over loopback.
+    pub hosts: Vec<String>,
+}
+
+impl HttpSettings {
+    /// Whether a request needs no login.
+    pub(super) fn is_public(&self, head: &Head) -> bool {
+        match path_and_query(head.target).0 {
+            "/health" => true,
+            "/metrics" | "/ready" => self.is_monitoring_open,
+            _ => false,
+        }
+    }
+
+    /// Refuses a browser that has reached a loopback address under an unknown name. Without this, a
+    /// web page could point its own name at that address and read the replies (DNS rebinding).
+    pub(super) fn check_host(&self, head: &Head) -> Result<(), Response> {
+        let has = |name| head.list_elements(name).next().is_some();
+        if !has("Accept-Language") && !has("Origin") {
+            return Ok(());
+        }
+        let host = without_port(head.value("Host")?.unwrap_or_default());
+        let mut names = self.hosts.iter().map(|name| without_port(name)).chain(["localhost"]);
+        if host.parse::<IpAddr>().is_ok() || names.any(|name| name.eq_ignore_ascii_case(host)) {
+            return Ok(());
+        }
+        let why = format!("a browser may use the name {host:?} only if --http-host lists it");
+        Err(Response::error(403, &why))
+    }
+}
+
+fn without_port(host: &str) -> &str {
+    let name = match host.strip_prefix('[') {
+        Some(address) => address.split(']').next(),
+        None => host.split(':').next(),
+    };
+    name.unwrap_or_default().trim_end_matches('.')
+}
+
+/// Logs the client in for one request, and checks that it has a valid login then.
+pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
+    let header = head.value("Authorization").ok().flatten().unwrap_or_default();
+    let (scheme, token) = header.split_once(' ').unwrap_or_default();
+    let token = token.trim_ascii().as_bytes();
+    let decoded;
+    let credentials = if scheme.eq_ignore_ascii_case("Basic") {
+        decoded = STANDARD.decode(token).unwrap_or_default();
+        split_at_colon(&decoded)
+    } else if scheme.eq_ignore_ascii_case("Bearer") {
+        // The password of `default` may contain a colon too.
+        let named = split_at_colon(token).filter(|(user, _)| node.users().find(user).is_some());
+        if named.is_none() && token.contains(&b':') {
+            ready!(node.catch_up());
+        }
+        named.or(Some((b"", token)))
+    } else {
+        None
+    };
+    match credentials {
+        Some((b"", password)) => {
+            node.log_in(DEFAULT_USER.as_bytes(), password, LoginScope::Request)
+        }
+        Some((user, password)) => node.log_in(user, password, LoginScope::Request),
+        None => {
+            node.log_out();
+            node.check_login()
+        }
+    }
+}
+
+fn split_at_colon(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = text.iter().position(|&byte| byte == b':')?;
+    Some((&text[..at], &text[at + 1..]))
+}

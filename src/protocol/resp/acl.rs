@@ -1,0 +1,229 @@
+//! ACL: the commands about users, and the check of the rights to a call.
+
+use std::task::Poll;
+
+use super::call::{Call, Continuation, Plan, PlanResult, Spec, commands, flags};
+use super::clients::client_line;
+use super::format::Format;
+use super::parse::Words;
+use super::unknown::is_only_in_redis;
+use super::write::Writer;
+use crate::acl::{Denial, NATIVE_COMMANDS, User, Users};
+use crate::protocol::denial_log::LoggedDenial;
+use crate::protocol::node_context::{Judgement, Verdict};
+use crate::request::security::{Rule, Target};
+use crate::request::syntax::{CommandError, wrong_arity};
+use crate::request::{Category, Request, SecurityChange, Value};
+
+commands! {
+    group "server"
+    /// Deletes users on all nodes, and closes their connections.
+    "acl|deluser" -3 NO_MULTI [Admin] => |call| {
+        let names = (2..call.count()).map(|i| call.text(i).into_owned()).collect();
+        change(SecurityChange::DeleteUsers(names), Format::Integer)
+    };
+    /// Returns a random password.
+    "acl|genpass" -2 LOCAL [] => genpass;
+    /// Describes a user.
+    "acl|getuser" 3 NODE [Admin] => |call| match call.node.users().find(call.get(2)) {
+        Some(user) => call.reply(|out| write_user(user, out)),
+        None => call.reply(|out| out.null()),
+    };
+    /// Lists all users with their rules.
+    "acl|list" 2 NODE [Admin] => |call| {
+        list(call, |user| [b"user ", user.name.as_bytes(), b" ", &words(user, |_| true)].concat())
+    };
+    /// Fails, because there is no file of users.
+    "acl|load" 2 LOCAL [Admin] =>
+        |_| Err("ERR there is no ACL file: users are replicated, so use ACL SETUSER".into());
+    /// Lists or clears the last denials of the node.
+    "acl|log" -2 NODE [Admin] => log;
+    /// Has no effect, because every change is durable.
+    "acl|save" 2 LOCAL [Admin] => |call| call.ok();
+    /// Lists the names of all users.
+    "acl|users" 2 NODE [Admin] => |call| list(call, |user| user.name.clone().into_bytes());
+    /// Returns the connection's user.
+    "acl|whoami" 2 LOCAL [] => |call| {
+        call.reply(|out| out.bulk(call.node.own_client().map_or("default".into(), |own| own.user)))
+    };
+}
+
+/// Decides whether the connection may make this call.
+#[inline]
+pub(super) fn authorize(spec: &Spec, call: &mut Call<'_>) -> Verdict {
+    let judgement = match spec.flags {
+        flags::PLAIN | flags::GROWS | flags::SCRIPT | flags::READ_SCRIPT => Judgement::Repeated,
+        _ if needs_no_login(spec) => return Poll::Ready(Ok(())),
+        _ if spec.is_in(Category::Admin) => Judgement::Admin,
+        // EXEC has the whole transaction judged.
+        _ if spec.name == "multi" || call.session.is_in_transaction() => Judgement::Repeated,
+        _ => Judgement::Final,
+    };
+    call.node.authorize(judgement, &|user| check(user, spec, call.words, 0))
+}
+
+/// Whether every client may run a command.
+pub(super) fn needs_no_login(spec: &Spec) -> bool {
+    matches!(spec.name, "auth" | "hello" | "quit" | "reset")
+}
+
+/// Checks the rights to the call that begins at word `first`.
+fn check(user: &User, spec: &Spec, words: &Words, first: usize) -> Result<(), Denial> {
+    user.check_command(spec)?;
+    let mut keys = spec.keys_of(words.count() - first, |i| words.get(first + i));
+    keys.try_for_each(|(i, access)| user.check_key(words.get(first + i), access.into()))
+}
+
+/// ACL DRYRUN. `spec` is the command that begins at word 3.
+pub(super) fn dry_run(call: &Call<'_>, spec: Option<&Spec>) -> PlanResult {
+    let users = call.node.users();
+    let missing = |what, i| format!("ERR {what} '{}' not found", call.text(i));
+    let user = users.find(call.get(2)).ok_or_else(|| missing("User", 2))?;
+    let spec = spec.ok_or_else(|| missing("Command", 3))?;
+    if !spec.fits(call.count() - 3) {
+        return Err(wrong_arity(spec.name));
+    }
+    match check(user, spec, call.words, 3) {
+        Err(denial) if !needs_no_login(spec) => call.reply(|out| out.bulk(denial.to_string())),
+        _ => call.ok(),
+    }
+}
+
+/// ACL CAT, given all commands.
+pub(super) fn categories(call: &Call<'_>, all: &[Spec]) -> PlanResult {
+    let names: Vec<_> = match call.count() {
+        2 => Category::ALL.iter().map(|(category, _)| category.name()).collect(),
+        3 => {
+            let unknown = || format!("ERR Unknown category '{}'", call.text(2));
+            let category = Category::find(call.get(2)).ok_or_else(unknown)?;
+            let specs = all.iter().chain(all.iter().flat_map(|spec| spec.subcommands));
+            specs.filter(|spec| spec.is_in(category)).map(|spec| spec.name).collect()
+        }
+        _ => return Err(call.invalid_subcommand()),
+    };
+    call.reply(|out| out.list(&names))
+}
+
+/// ACL SETUSER. Rules may also name the commands that only Redis has, so that its users can be
+/// copied. Any other unknown name is refused, because a misspelt `-flushall` would forbid nothing.
+pub(super) fn set_user(call: &Call<'_>, is_declared: fn(&str) -> bool) -> PlanResult {
+    let is_known = |name: &str| {
+        let is_native = NATIVE_COMMANDS.iter().any(|command| command.name == name);
+        is_native || is_declared(name) || is_only_in_redis(name)
+    };
+    let parse = |i| match Rule::parse(call.get(i))? {
+        Some(Rule::Commands(_, Target::Command(name))) if !is_known(&name) => {
+            Err(Rule::UNKNOWN_NAME)
+        }
+        rule => Ok(rule),
+    };
+    Users::check_count(call.count() - 3).map_err(|reason| format!("ERR {reason}"))?;
+    let mut rules = Vec::new();
+    for i in 3..call.count() {
+        let explain = |why| format!("ERR Error in ACL SETUSER modifier '{}': {why}", call.text(i));
+        rules.extend(parse(i).map_err(explain)?);
+    }
+    let name =
+        String::from_utf8(call.get(2).to_vec()).map_err(|_| "ERR Usernames must be UTF-8")?;
+    change(SecurityChange::SetUser { name, rules }, Format::Encoded("+OK\r\n".into()))
+}
+
+/// The connection's next command waits for the reply, so that it is judged by the new rights.
+fn change(change: SecurityChange, format: Format) -> PlanResult {
+    let write = Continuation::Then(
+        0,
+        Box::new(move |answers, out| {
+            format.write("acl", &mut answers.iter(), out);
+            None
+        }),
+    );
+    Ok(Plan::Request((Request::Secure(change), write)))
+}
+
+fn genpass(call: &mut Call<'_>) -> PlanResult {
+    let bits = match call.count() {
+        2 => 256,
+        3 => call.integer(2)?,
+        _ => return Err(call.invalid_subcommand()),
+    };
+    if !(1..=4096).contains(&bits) {
+        return Err("ERR ACL GENPASS argument must be the number of bits, from 1 to 4096".into());
+    }
+    let digits = (bits as usize).div_ceil(4);
+    let part = |_| call.node.random().map(|number| format!("{number:016x}"));
+    let text: Option<String> = (0..digits.div_ceil(16)).map(part).collect();
+    let text = text.ok_or(CommandError::from("ERR there is no source of randomness"))?;
+    call.reply(|out| out.bulk(&text[..digits]))
+}
+
+/// Replies with a text for each user, in the order of their names.
+fn list(call: &Call<'_>, describe: fn(&User) -> Vec<u8>) -> PlanResult {
+    let mut texts: Vec<_> = call.node.users().iter().map(describe).collect();
+    texts.sort();
+    call.reply(|out| out.list(&texts))
+}
+
+/// Some of a user's rules, separated by spaces.
+fn words(user: &User, is_shown: fn(&&Rule) -> bool) -> Vec<u8> {
+    user.rules().iter().filter(is_shown).map(Rule::to_word).collect::<Vec<_>>().join(&b' ')
+}
+
+fn write_user(user: &User, out: &mut Writer<'_>) {
+    out.map(6);
+    out.bulk("flags");
+    out.set(1 + usize::from(user.needs_no_password));
+    out.bulk(if user.is_on { "on" } else { "off" });
+    out.bulks(user.needs_no_password.then_some("nopass"));
+    out.bulk("passwords");
+    out.list(&user.passwords.iter().map(|hash| hash.to_hex()).collect::<Vec<_>>());
+    out.bulk("commands");
+    out.bulk(words(user, |rule| matches!(rule, Rule::Commands(..))));
+    out.bulk("keys");
+    out.bulk(words(user, |rule| matches!(rule, Rule::Keys(..))));
+    out.bulk("channels");
+    out.bulk(words(user, |rule| matches!(rule, Rule::Channels(_))));
+    out.bulk("selectors");
+    out.array(0);
+}
+
+fn log(call: &mut Call<'_>) -> PlanResult {
+    let count = match call.count() {
+        2 => 10,
+        3 if call.is(2, "RESET") => {
+            call.node.clear_denials();
+            return call.ok();
+        }
+        3 => usize::try_from(call.integer(2)?).unwrap_or(0),
+        _ => return Err(call.invalid_subcommand()),
+    };
+    let (entries, now_ms) = call.node.denials();
+    call.reply(|out| {
+        out.array(entries.len().min(count));
+        entries.iter().take(count).for_each(|entry| write_denial(entry, now_ms, out));
+    })
+}
+
+fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
+    let (reason, object) = match &entry.denial {
+        Denial::NoLogin | Denial::WrongPassword => ("auth", "AUTH"),
+        Denial::Command(_, command) => ("command", *command),
+        Denial::Key(_, key) => ("key", key.as_str()),
+    };
+    let context = if entry.client.description.queued.is_some() { "multi" } else { "toplevel" };
+    let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;
+    out.map(10);
+    out.bulk("count");
+    out.integer(entry.count.cast_signed());
+    out.bulks(["reason", reason, "context", context, "object", object]);
+    out.bulks(["username", &entry.user, "age-seconds"]);
+    out.value(&Value::Double(age_s.to_string().into()));
+    out.bulks(["client-info", &client_line(&entry.client)]);
+    for (name, number) in [
+        ("entry-id", entry.id),
+        ("timestamp-created", entry.first_ms),
+        ("timestamp-last-updated", entry.last_ms),
+    ] {
+        out.bulk(name);
+        out.integer(number.cast_signed());
+    }
+}

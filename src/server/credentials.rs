@@ -1,0 +1,75 @@
+//! The user and the password that a node is started with.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::acl::Users;
+use crate::request::security::{
+    DEFAULT_USER, MAX_PASSWORD_BYTES, Password, PasswordHash, SecurityChange,
+};
+
+/// The variable with the password. It has no flag, because any user can see a process' arguments.
+pub const PASSWORD_VARIABLE: &str = "CACHED_PASSWORD";
+
+/// The flags that name a user and a password.
+#[derive(Debug, Clone, Args)]
+pub struct CredentialFlags {
+    /// A file with the password; the variable CACHED_PASSWORD can hold it instead. A new
+    /// cluster requires it of all clients, and a new node joins with it.
+    #[arg(long, env = "CACHED_PASSWORD_FILE", value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+
+    /// The administrator that the password belongs to.
+    #[arg(long, env = "CACHED_USER", value_name = "NAME", default_value = DEFAULT_USER)]
+    pub user: String,
+}
+
+/// The name and the password of an administrator.
+#[derive(Debug, Clone)]
+pub struct Credentials {
+    /// The name.
+    pub user: String,
+    /// The password.
+    pub password: Password,
+}
+
+impl Credentials {
+    /// Reads the password from its file or its variable. Returns `None` if neither is given.
+    pub fn load(flags: &CredentialFlags) -> Result<Option<Self>, String> {
+        let password = match (&flags.password_file, std::env::var_os(PASSWORD_VARIABLE)) {
+            (Some(path), _) => {
+                let (mut content, limit) = (Vec::new(), 2 * MAX_PASSWORD_BYTES as u64);
+                let read = File::open(path).and_then(|it| it.take(limit).read_to_end(&mut content));
+                read.map_err(|error| format!("--password-file {}: {error}", path.display()))?;
+                Password::of_file(&content)
+            }
+            (None, Some(value)) => Password::of_file(&value.into_vec()),
+            (None, None) => return Ok(None),
+        };
+        Self::new(flags.user.clone(), password).map(Some)
+    }
+
+    /// Checks a name and a password. An empty password is an error: if a script has failed to find
+    /// its secret, the cluster must not be left open.
+    pub fn new(user: String, password: Password) -> Result<Self, String> {
+        let is_line = !password.0.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n'));
+        if !is_line || !(1..=MAX_PASSWORD_BYTES).contains(&password.0.len()) {
+            return Err(format!(
+                "the password has to be one line of 1 to {MAX_PASSWORD_BYTES} bytes, and not in \
+                 UTF-16: correct {PASSWORD_VARIABLE} or --password-file, or set neither"
+            ));
+        }
+        let credentials = Self { user, password };
+        let checked = Users::default().changed(1, &credentials.to_change());
+        checked.map(|_| credentials).map_err(|reason| format!("--user: {reason}"))
+    }
+
+    /// The change that gives this user all rights and this password.
+    pub fn to_change(&self) -> SecurityChange {
+        SecurityChange::administrator(&self.user, PasswordHash::of(&self.password.0))
+    }
+}

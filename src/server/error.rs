@@ -1,0 +1,81 @@
+//! The errors that end a node.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::raft::ClusterId;
+use crate::wal::WalError;
+
+/// Why a node didn't start, or had to stop. The operator reads it as the last line of the log.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// An address can't be listened on.
+    #[error("cannot listen on {address} ({flag}): {reason}")]
+    Listen {
+        /// The flag that gave the address.
+        flag: &'static str,
+        /// The address.
+        address: String,
+        /// The error of the system, and what the operator can do.
+        reason: String,
+    },
+    /// The data directory can't be opened.
+    #[error("cannot use the data directory {0}: {1}")]
+    DataDir(PathBuf, io::Error),
+    /// The data directory belongs to a node with another name.
+    #[error("{dir} belongs to node {theirs:?}, not to {ours:?}: is this the right directory?")]
+    OtherName {
+        /// The data directory.
+        dir: PathBuf,
+        /// The name of the node that it belongs to.
+        theirs: String,
+        /// The name that this process was given.
+        ours: String,
+    },
+    /// The data directory is empty, and the node may not create a cluster.
+    #[error(
+        "{0} is empty, and --bootstrap=never forbids to create a new cluster: name a member of \
+         an existing one with --join"
+    )]
+    Empty(PathBuf),
+    /// The data directory contains files, but none that says which node they belong to.
+    #[error(
+        "{0} contains {1:?}, but no identity file of a node: name an empty directory; if a node \
+         used this one, add --rebuild and --join to copy its data from the other members"
+    )]
+    Occupied(PathBuf, String),
+    /// The node has never been a member of a cluster, and there is no `--join`.
+    #[error(
+        "the node of {0} was started to join a cluster and hasn't joined yet: start it with \
+         --join, or name an empty directory to create a new cluster"
+    )]
+    Unjoined(PathBuf),
+    /// The journal can't be used.
+    #[error("{0}{advice}", advice = advice(.0))]
+    Journal(#[from] WalError),
+    /// The node has created a cluster, although a member of another one expects it there.
+    #[error(
+        "this node was started without --join and created a cluster of its own, but node {by:?} \
+         of cluster {cluster} expects it there: start it with --join and an empty data directory"
+    )]
+    Claimed {
+        /// The name of that member.
+        by: String,
+        /// The cluster of that member.
+        cluster: ClusterId,
+    },
+    /// Another error of the system.
+    #[error(transparent)]
+    System(#[from] io::Error),
+}
+
+/// Adds what else helps if the disk is full. The journal can't say this itself, because it doesn't
+/// know the flags.
+fn advice(error: &WalError) -> &'static str {
+    match error {
+        WalError::Full { .. } => {
+            " (the log needs two segments: 128 MiB by default, less with a smaller --segment-bytes)"
+        }
+        _ => "",
+    }
+}
