@@ -216,7 +216,7 @@ fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
     out.integer(entry.count.cast_signed());
     out.bulks(["reason", reason, "context", context, "object", object]);
     out.bulks(["username", &entry.user, "age-seconds"]);
-    out.value(&Value::Double(age_s.to_string().into()));
+    out.value(&Value::Double(age_s.to_string()));
     out.bulks(["client-info", &client_line(&entry.client)]);
     for (name, number) in [
         ("entry-id", entry.id),
