@@ -306,8 +306,8 @@ impl Pipeline {
                         cx.note_reply(*protocol, took, request);
                     }
                     // A transaction executes local commands only now, and one may end this
-                    // connection, such as CLIENT KILL.
-                    self.is_closing |= codec.ends_connection();
+                    // connection, such as CLIENT KILL. A held request has to be answered first.
+                    self.is_closing |= self.held.is_none() && codec.ends_connection();
                 }
             }
         }

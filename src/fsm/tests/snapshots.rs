@@ -178,7 +178,10 @@ fn a_damaged_snapshot_is_refused() {
 
     let mut later = head.clone();
     later.log_time_ms += 1;
-    assert_eq!(restore(&later, pieces.clone()).unwrap_err(), mismatch("sessions or log time"));
+    assert_eq!(
+        restore(&later, pieces.clone()).unwrap_err(),
+        mismatch("users, sessions or log time")
+    );
 
     let mut bytes = Vec::new();
     head.encode(&mut bytes);

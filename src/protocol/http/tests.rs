@@ -421,6 +421,8 @@ fn status_is_a_json_document() {
         "state_hash": "ffffffffffffffff",
         "log_time_ms": 1,
         "clock_offset_ms": -1,
+        "login": "open", "anonymous_clients": 0,
+        "nodes_require_tls": false, "certificate_days_left": null,
     });
     assert_eq!(ask(&status), expected);
     status.members[0].leader = false;

@@ -280,7 +280,7 @@ fn a_command_for_a_missing_type_gets_a_hint() {
         (&["LPUSH", "k", "v"][..], "'k' 'v' (raftcache has only strings, no lists)"),
         (&["subscribe"], "(raftcache has only strings, no pub/sub)"),
         (&["NONSENSE", "k"], "'k' "),
-        (&["ACL"], ""),
+        (&["SWAPDB"], ""),
     ] {
         let text = format!("-ERR unknown command '{}', with args beginning with: ", words[0]);
         assert_eq!(reply_of(&mut codec(), words), format!("{text}{rest}\r\n"));

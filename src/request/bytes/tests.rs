@@ -185,7 +185,7 @@ fn unknown_numbers_are_errors() {
         let bytes = Bytes::copy_from_slice(bytes);
         assert!(decode_all(bytes, decode_request).is_err());
     }
-    for bytes in [&[8][..], &[7, 9, 0, 0, 0, 0], &[1, 1, 0, 0, 0, 13], &[5, 0, 0, 0, 0], &[6]] {
+    for bytes in [&[8][..], &[7, 12, 0, 0, 0, 0], &[1, 1, 0, 0, 0, 13], &[5, 0, 0, 0, 0], &[6]] {
         let bytes = Bytes::copy_from_slice(bytes);
         assert!(decode_all(bytes, decode_reply).is_err());
     }
