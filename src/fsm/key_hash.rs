@@ -14,7 +14,7 @@ pub fn slot_of(name: &[u8]) -> usize {
 }
 
 fn hash_tag(name: &[u8]) -> &[u8] {
-    let Some(open) = name.iter().position(|&byte| byte == b'{') else { return name };
+    let Some(open) = memchr::memchr(b'{', name) else { return name };
     let inner = &name[open + 1..];
     match inner.iter().position(|&byte| byte == b'}') {
         Some(length) if length > 0 => &inner[..length],

@@ -117,7 +117,8 @@ impl Database {
 #[derive(Debug, Default)]
 pub struct Store {
     hasher: Hasher,
-    databases: [Option<Database>; DATABASES as usize],
+    /// Ends with the last database that was used, because every entry visits them all.
+    databases: Vec<Option<Database>>,
     /// Cleared databases whose memory [`Store::reclaim`] has to free.
     pub(super) garbage: Vec<Database>,
     /// Pieces of cancelled snapshots whose memory [`Store::reclaim`] has to free.
@@ -160,6 +161,9 @@ impl Store {
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
         self.end_oversized_walk();
         let key_hash = self.hasher.key_hash(new_item.name);
+        if usize::from(db) >= self.databases.len() {
+            self.databases.resize_with(usize::from(db) + 1, || None);
+        }
         let database =
             self.databases[usize::from(db)].get_or_insert_with(|| Database::new(self.hasher));
         let found = match database.slots.find(key_hash, new_item.name) {
@@ -177,7 +181,7 @@ impl Store {
     pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
         self.end_oversized_walk();
         let key_hash = self.hasher.key_hash(name);
-        let Some(database) = &mut self.databases[usize::from(db)] else { return false };
+        let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
         let Some(found) = database.slots.find(key_hash, name) else { return false };
         database.unregister(db, key_hash, found, self.walk.as_mut());
         database.slots.remove(found);
@@ -188,7 +192,7 @@ impl Store {
     pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
         self.end_oversized_walk();
         let key_hash = self.hasher.key_hash(&key.name);
-        let Some(database) = &mut self.databases[usize::from(key.db)] else { return };
+        let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
         database.unregister(key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
@@ -260,7 +264,9 @@ impl Store {
 
     fn first_due(&self) -> Option<(ExpiryEntry, u8)> {
         let first = |db| Some((self.database(db)?.expiry.first()?, db));
-        (0..DATABASES).filter_map(first).min_by_key(|(due, db)| (due.deadline_ms, *db))
+        (0..self.databases.len() as u8)
+            .filter_map(first)
+            .min_by_key(|(due, db)| (due.deadline_ms, *db))
     }
 
     /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only

@@ -215,11 +215,11 @@ impl Drop for StdFile {
 /// Writes whole sectors and bypasses the cache. The operating system requires that the memory is
 /// aligned to sectors, too, so the bytes are copied.
 fn write_sectors(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
-    let mut buffer = vec![0; bytes.len() + SECTOR_BYTES];
+    let mut buffer = Vec::<u8>::with_capacity(bytes.len() + SECTOR_BYTES);
     let start = buffer.as_ptr().align_offset(SECTOR_BYTES);
-    let aligned = &mut buffer[start..start + bytes.len()];
-    aligned.copy_from_slice(bytes);
-    file.write_all_at(aligned, offset)
+    buffer.resize(start, 0);
+    buffer.extend_from_slice(bytes);
+    file.write_all_at(&buffer[start..], offset)
 }
 
 impl Disk for StdDisk {

@@ -137,11 +137,18 @@ impl Parser {
 
     /// Reads a line that consists of `kind` and a number. Returns the number and the offset of the
     /// next line, or `None` if the line is incomplete.
+    #[inline(always)]
     fn number(&mut self, input: &[u8], kind: u8) -> Result<Option<(i64, usize)>, ProtocolError> {
         let short = short_number(input, self.position).filter(|_| input[self.position] == kind);
-        if short.is_some() {
-            return Ok(short);
-        }
+        if short.is_some() { Ok(short) } else { self.any_number(input, kind) }
+    }
+
+    #[cold]
+    fn any_number(
+        &mut self,
+        input: &[u8],
+        kind: u8,
+    ) -> Result<Option<(i64, usize)>, ProtocolError> {
         let (too_long, malformed) =
             if kind == b'*' { (TOO_LONG_COUNT, BAD_COUNT) } else { (TOO_LONG_LENGTH, BAD_LENGTH) };
         let end = self.find_line_end(input, b'\r', too_long)?;
@@ -195,6 +202,7 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Fast path for a line with a number of up to 6 digits: returns the number and the offset of the
 /// next line. Returns `None` for any other line, or if it is incomplete.
+#[inline(always)]
 fn short_number(input: &[u8], at: usize) -> Option<(i64, usize)> {
     const DIGITS: usize = 6;
     let mut number = 0;

@@ -51,10 +51,11 @@ impl PendingCommands {
         (self.bytes.len() - before) as Length
     }
 
+    #[inline(always)]
     fn push_word(&mut self, word: &[u8]) {
         let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));
-        self.bytes.put_u32_le(u32::try_from(rest.len()).unwrap_or(u32::MAX));
-        self.bytes.put_u8(start.len() as u8);
+        let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
+        self.bytes.put_slice(&[a, b, c, d, start.len() as u8]);
         self.bytes.put_slice(start);
     }
 
