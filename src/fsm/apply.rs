@@ -73,9 +73,9 @@ impl Fsm {
                 self.advance_log_time(proposal.stamp_ms);
                 Reply::Done
             }
-            Action::OpenSession => {
+            Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
-                self.sessions.open(index, self.log_time_ms, &self.limits.sessions);
+                self.sessions.open(index, *user, self.log_time_ms, &self.limits.sessions);
                 Reply::SessionOpened { session: index }
             }
         };

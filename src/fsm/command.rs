@@ -11,6 +11,7 @@
 //!             2 run            session u64, sequence u64, batch
 //!             3 open session
 //!             4 secure         change, optional name of its author (format 2)
+//!             5 open session   user u64, if that isn't `default` (format 2)
 //! ```
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
@@ -49,8 +50,8 @@ pub enum Action {
         /// Identifies the write in its session, so that a retry is not executed again.
         session: Option<SessionStamp>,
     },
-    /// Opens a session.
-    OpenSession,
+    /// Opens a session for the user with this id.
+    OpenSession(u64),
     /// Changes users or the security between nodes.
     Secure {
         /// The change.
@@ -65,7 +66,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
-            Self::Tick | Self::OpenSession | Self::Secure { .. } => 0,
+            Self::Tick | Self::OpenSession(_) | Self::Secure { .. } => 0,
         }
     }
 
@@ -75,7 +76,7 @@ impl Action {
         match self {
             Self::Tick | Self::Secure { .. } => 0,
             Self::Run { batch, .. } => growth_bytes(batch),
-            Self::OpenSession => SESSION_BYTES,
+            Self::OpenSession(_) => SESSION_BYTES,
         }
     }
 }
@@ -165,7 +166,8 @@ impl Proposal {
                 encode_stamp(buffer, *stamp);
                 encode_batch(buffer, batch);
             }
-            Action::OpenSession => buffer.put_u8(3),
+            Action::OpenSession(0) => buffer.put_u8(3),
+            Action::OpenSession(user) => (5u8, *user).encode(buffer),
             Action::Secure { change, by } => {
                 buffer.put_u8(SECURE);
                 change.encode(buffer);
@@ -198,7 +200,8 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             let stamp = decode_stamp(reader)?;
             Action::Run { batch: decode_batch(reader)?, session: Some(stamp) }
         }
-        3 => Action::OpenSession,
+        3 => Action::OpenSession(0),
+        5 => Action::OpenSession(reader.u64()?),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })
@@ -278,7 +281,7 @@ mod tests {
         let session = Some(SessionStamp { session: 5, sequence: 6 });
         let actions = [
             Action::Tick,
-            Action::OpenSession,
+            Action::OpenSession(0),
             Action::Run { batch: Batch::default(), session: None },
             Action::Run { batch, session },
         ];
@@ -297,7 +300,7 @@ mod tests {
     fn the_encoding_does_not_change() {
         let tick = Proposal { stamp_ms: 0x0102, action: Action::Tick };
         assert_eq!(tick.encode(), &[1, 2, 1, 0, 0, 0, 0, 0, 0, 0][..]);
-        let open = Proposal { stamp_ms: 0, action: Action::OpenSession };
+        let open = Proposal { stamp_ms: 0, action: Action::OpenSession(0) };
         assert_eq!(open.encode(), &[1, 0, 0, 0, 0, 0, 0, 0, 0, 3][..]);
 
         let command = Command::Set {
@@ -496,6 +499,6 @@ mod tests {
         let expected: [&[u64]; 6] =
             [&scans_and_reads, &edits, &deadlines, &names, &conditions, &later];
         assert_eq!(new, expected.concat());
-        assert_eq!(Action::OpenSession.growth_bytes(), SESSION_BYTES);
+        assert_eq!(Action::OpenSession(0).growth_bytes(), SESSION_BYTES);
     }
 }

@@ -240,6 +240,11 @@ impl Fsm {
         self.sessions.count()
     }
 
+    /// The id of the user who has opened a session.
+    pub fn owner_of_session(&self, id: u64) -> Option<u64> {
+        self.sessions.owner_of(id)
+    }
+
     /// The memory that sessions take.
     pub fn sessions_bytes(&self) -> u64 {
         self.sessions.memory_bytes()

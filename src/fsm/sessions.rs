@@ -36,7 +36,7 @@ use bytes::{BufMut, Bytes};
 use super::SessionLimits;
 use super::hash;
 use super::reply;
-use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::request::{Reply, SessionStamp};
 
@@ -75,6 +75,9 @@ pub enum SessionDecision {
 /// `executed`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Session {
+    /// The id of the user who has opened the session. Other users could read its replies, or use up
+    /// its sequence numbers, so the leader refuses their writes.
+    owner: u64,
     floor: u64,
     highest: u64,
     last_used_ms: u64,
@@ -88,6 +91,7 @@ struct Session {
 impl Session {
     fn new(index: u64, now_ms: u64) -> Self {
         Self {
+            owner: 0,
             floor: 0,
             highest: 0,
             last_used_ms: now_ms,
@@ -181,7 +185,7 @@ impl Session {
     fn state_hash(&self, id: u64) -> u64 {
         let window =
             hash::words([self.floor, self.highest, self.last_used_ms, self.last_used_index]);
-        hash::words([SESSION_SEED, id, window, self.hash])
+        hash::words([SESSION_SEED ^ self.owner << 8, id, window, self.hash])
     }
 }
 
@@ -211,9 +215,27 @@ pub struct Sessions {
 
 impl Sessions {
     /// Opens a session. Its id is the index of the entry that opens it.
-    pub fn open(&mut self, index: u64, now_ms: u64, limits: &SessionLimits) {
-        self.insert(index, Arc::new(Session::new(index, now_ms)));
+    pub fn open(&mut self, index: u64, owner: u64, now_ms: u64, limits: &SessionLimits) {
+        self.insert(index, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
         self.evict(limits);
+    }
+
+    /// The id of the user who has opened a session.
+    pub fn owner_of(&self, id: u64) -> Option<u64> {
+        self.sessions.get(&id).map(|session| session.owner)
+    }
+
+    /// Appends `count u32 | (session u64, user u64) …`, without the sessions of `default`.
+    pub fn encode_owners(&self, buffer: &mut Vec<u8>) {
+        let owners = self.sessions.iter().map(|(&id, session)| (id, session.owner));
+        owners.filter(|&(_, owner)| owner != 0).collect::<Vec<_>>().encode(buffer);
+    }
+
+    /// Reads what [`Sessions::encode_owners`] wrote.
+    pub fn decode_owners(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        Vec::<(u64, u64)>::decode(reader)?.into_iter().try_for_each(|(id, owner)| {
+            self.update(id, |session| session.owner = owner).ok_or(Malformed("unknown session"))
+        })
     }
 
     /// Decides what to do with a write. This counts as a use of the session.

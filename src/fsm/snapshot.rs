@@ -8,7 +8,7 @@
 //! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
-//!          | from format 2 on, if they were ever changed: users |
+//!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
 //!          | length u32 | name … | length u32 | value … |
@@ -74,6 +74,7 @@ impl SnapshotHead {
         self.sessions.encode(buffer);
         if !self.users.is_initial() {
             self.users.encode(buffer);
+            self.sessions.encode_owners(buffer);
         }
     }
 
@@ -88,9 +89,12 @@ impl SnapshotHead {
             let (keys, memory_bytes, hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
             *totals = Totals { keys, memory_bytes, hash };
         }
-        let sessions = Sessions::decode(&mut reader)?;
-        let has_users = format >= Format::V2 && reader.remaining() > 0;
-        let users = if has_users { Users::decode(&mut reader)?.into() } else { Arc::default() };
+        let mut sessions = Sessions::decode(&mut reader)?;
+        let mut users = Arc::default();
+        if format >= Format::V2 && reader.remaining() > 0 {
+            users = Users::decode(&mut reader)?.into();
+            sessions.decode_owners(&mut reader)?;
+        }
         reader.finish()?;
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));

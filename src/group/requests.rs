@@ -135,6 +135,7 @@ impl Group {
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest) {
         let PendingRequest { ticket, deadline, .. } = pending;
+        let user = pending.claim.login.user;
         // A read is judged when it is served.
         let is_read = reads_of(&pending.request).is_some();
         if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
@@ -151,13 +152,22 @@ impl Group {
                     deadline,
                 );
             }
+            Request::Run { session: Some(stamp), .. }
+                if !self.core.users().is_initial()
+                    && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
+            {
+                let reason = "the session is unknown, has expired, or is another user's";
+                self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
+            }
             Request::Run { batch, session, .. } => {
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
             Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
-            Request::OpenSession => self.propose_write(now, ticket, Action::OpenSession, deadline),
+            Request::OpenSession => {
+                self.propose_write(now, ticket, Action::OpenSession(user), deadline)
+            }
             Request::Secure(change) => {
-                let user = self.core.users().get(pending.claim.login.user);
+                let user = self.core.users().get(user);
                 let by = user
                     .filter(|_| pending.claim.calls != Calls::Exempt)
                     .map(|user| user.name.clone());

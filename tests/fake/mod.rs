@@ -166,7 +166,7 @@ impl Fake {
                 Reply::Error(kind, format!("{} says {kind:?}", self.name))
             }
             (Request::Run { batch, session, .. }, _) => state.run(batch, session),
-            (Request::OpenSession, _) => state.apply(Action::OpenSession),
+            (Request::OpenSession, _) => state.apply(Action::OpenSession(0)),
             (Request::Ping, _) => Reply::Pong,
             (Request::Version, _) => Reply::Version(Box::new(Version {
                 program: Program { version: "0.2.7".to_owned(), reads: Format::V2 },

@@ -134,7 +134,7 @@ impl Node {
             Request::Ping => Reply::Pong,
             Request::Run { batch, .. } if !batch.is_write() => self.data.query(&batch, 0),
             Request::Run { batch, session, .. } => self.apply(Action::Run { batch, session }),
-            Request::OpenSession => self.apply(Action::OpenSession),
+            Request::OpenSession => self.apply(Action::OpenSession(0)),
             Request::Members => Reply::Members(Vec::new()),
             Request::Status => Reply::Status(Box::default()),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => Reply::Done,

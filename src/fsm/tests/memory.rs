@@ -45,7 +45,7 @@ fn only_writes_that_need_memory_are_refused() {
     let fits =
         |action: &Action, limit: u64| node.fsm.fits(node.fsm.growth(action, 9).max_bytes, 0, limit);
     assert!(!fits(&run(increment("b", 1)), 77));
-    assert!(!fits(&Action::OpenSession, 77));
+    assert!(!fits(&Action::OpenSession(0), 77));
     for action in [
         run(Command::Delete(key("a"))),
         run(expire("a", Expiry::AfterMs(1))),

@@ -58,7 +58,7 @@ impl Node {
     }
 
     fn open(&mut self, stamp_ms: u64) -> u64 {
-        match self.apply(stamp_ms, Action::OpenSession) {
+        match self.apply(stamp_ms, Action::OpenSession(0)) {
             Reply::SessionOpened { session } => session,
             reply => panic!("{reply:?}"),
         }

@@ -28,12 +28,12 @@ impl Generator {
         let back = if self.rng.random_bool(0.1) { 20 } else { 0 };
         let action = match self.rng.random_range(0..20) {
             0 => Action::Tick,
-            1 => Action::OpenSession,
+            1 => Action::OpenSession(0),
             2..6 => Action::Run { batch: self.batch(), session: self.stamp() },
             _ => Action::Run { batch: self.batch(), session: None },
         };
         self.index += 1;
-        if action == Action::OpenSession {
+        if action == Action::OpenSession(0) {
             self.sessions.push(self.index);
         }
         Proposal { stamp_ms: self.now - back, action }
