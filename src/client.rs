@@ -20,6 +20,7 @@
 
 mod calls;
 mod connection;
+mod pending;
 
 use std::time::Duration;
 
@@ -27,8 +28,10 @@ use tokio::time::timeout;
 
 pub use calls::SetOutcome;
 use connection::Connection;
+use pending::{PendingCall, explain_loss, give_up_before_last_write, remove_stamp, unsettled};
 
 use crate::protocol::Limits;
+use crate::request::security::Password;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
 
@@ -68,109 +71,8 @@ pub struct Client {
     stamps_writes: bool,
     session: Option<Session>,
     trust: Option<Trust>,
-}
-
-/// A request until its result is known.
-#[derive(Debug)]
-struct PendingCall {
-    request: Request,
-    /// Whether this client has stamped it, not the caller.
-    has_own_stamp: bool,
-    /// Whether an earlier attempt may have taken effect. Then only a reply with a result counts.
-    may_have_run: bool,
-    /// Whether it isn't sent again.
-    is_settled: bool,
-    result: Result<Reply, Error>,
-}
-
-impl PendingCall {
-    fn new(request: Request) -> Self {
-        let result = Err(Error::Unreachable("no address".to_owned()));
-        Self { request, has_own_stamp: false, may_have_run: false, is_settled: false, result }
-    }
-
-    fn is_write(&self) -> bool {
-        match &self.request {
-            Request::Run { batch, .. } => batch.is_write(),
-            Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
-            Request::Upgrade { check } => !check,
-            Request::Secure(_) => true,
-            // Opening a session doesn't count as a write, because an unused one expires by itself.
-            Request::Ping
-            | Request::OpenSession
-            | Request::Members
-            | Request::Status
-            | Request::Version
-            | Request::Login { .. }
-            | Request::Security
-            | Request::AwaitDurable { .. }
-            | Request::Usage(_) => false,
-        }
-    }
-
-    fn is_stamped(&self) -> bool {
-        matches!(self.request, Request::Run { session: Some(_), .. })
-    }
-
-    /// Whether it may be sent again after it was sent.
-    fn is_repeatable(&self) -> bool {
-        !self.is_write() || self.is_stamped()
-    }
-
-    /// Whether it has taken effect, or may have.
-    fn may_have_taken_effect(&self) -> bool {
-        self.result.is_ok() || self.may_have_run
-    }
-
-    /// Whether it may take effect later, because of an earlier or a further attempt.
-    fn may_still_take_effect(&self) -> bool {
-        !self.is_settled || (self.may_have_run && self.result.is_err())
-    }
-
-    /// Records that the connection was lost after the request was sent.
-    fn note_lost(&mut self, reason: &str) {
-        self.may_have_run |= self.is_write();
-        self.is_settled = !self.is_repeatable();
-        self.note_error(Error::Unreachable(reason.to_owned()));
-    }
-
-    /// Records the reply of a node.
-    fn note_reply(&mut self, reply: Reply) {
-        let Reply::Error(kind, reason) = reply else {
-            self.result = Ok(reply);
-            self.is_settled = true;
-            return;
-        };
-        self.may_have_run |= kind == ErrorKind::Unknown;
-        let another_node_may_help =
-            matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
-        self.is_settled = !(self.is_repeatable() && another_node_may_help);
-        self.note_error(Error::Refused(kind, reason));
-    }
-
-    /// Records an error. It says that the last attempt had no effect, but an earlier one may have
-    /// had.
-    fn note_error(&mut self, error: Error) {
-        self.result = Err(match error {
-            error if !self.may_have_run => error,
-            Error::Unreachable(reason) | Error::Refused(_, reason) => Error::Unknown(reason),
-            error => error,
-        });
-    }
-
-    /// Records that a node couldn't be reached. The refusal of another node says more, so it is
-    /// kept.
-    fn note_unreachable(&mut self, reason: &str) {
-        if !matches!(self.result, Err(Error::Refused(..))) {
-            self.note_error(Error::Unreachable(reason.to_owned()));
-        }
-    }
-
-    /// Whether the request wasn't executed because this client's session has expired.
-    fn needs_new_session(&self) -> bool {
-        self.has_own_stamp
-            && matches!(self.result, Err(Error::Refused(ErrorKind::SessionExpired, _)))
-    }
+    /// The first request on each connection.
+    login: Option<Request>,
 }
 
 impl Client {
@@ -188,6 +90,7 @@ impl Client {
             stamps_writes: false,
             session: None,
             trust: None,
+            login: None,
         }
     }
 
@@ -220,6 +123,15 @@ impl Client {
         self
     }
 
+    /// Makes the client log in on each new connection, and closes a connection that it has. The
+    /// password of a cluster belongs to the user `default`. If a node refuses the login, the call
+    /// fails with `ErrorKind::WrongPassword`, and no other address is tried.
+    pub fn with_login(mut self, user: impl Into<String>, password: impl AsRef<[u8]>) -> Self {
+        let (user, password) = (user.into(), Password(password.as_ref().to_vec().into()));
+        (self.login, self.connection) = (Some(Request::Login { user, password }), None);
+        self
+    }
+
     /// The address that is connected, or that is tried next.
     pub fn address(&self) -> &str {
         self.addresses.get(self.address_index).map_or("", String::as_str)
@@ -234,7 +146,8 @@ impl Client {
                     self.connection = Some(connection);
                     return Ok(());
                 }
-                Err(reason) => result = Err(Error::Unreachable(reason)),
+                Err(error @ Error::Unreachable(_)) => result = Err(error),
+                Err(refusal) => return Err(refusal),
             }
             self.use_next_address();
         }
@@ -277,7 +190,11 @@ impl Client {
     async fn run_stamped(&mut self, calls: &mut [PendingCall]) {
         for _ in 0..2 {
             if let Err(error) = self.stamp(calls).await {
-                unsettled(calls).for_each(|call| call.note_error(error.clone()));
+                for call in unsettled(calls) {
+                    call.note_error(error.clone());
+                    // A user who can't write gets no session, but its later reads are still sent.
+                    call.is_settled = matches!(error, Error::Refused(ErrorKind::NoPermission, _));
+                }
                 return;
             }
             self.run(calls).await;
@@ -345,7 +262,13 @@ impl Client {
                         self.connection = Some(connection);
                     }
                 }
-                Err(reason) => unsettled(calls).for_each(|call| call.note_unreachable(&reason)),
+                Err(Error::Unreachable(reason)) => {
+                    unsettled(calls).for_each(|call| call.note_unreachable(&reason))
+                }
+                // All nodes have the same users, so the next one would refuse the login too.
+                Err(error) => {
+                    return unsettled(calls).for_each(|call| call.note_error(error.clone()));
+                }
             }
             give_up_before_last_write(calls);
             if unsettled(calls).next().is_none() {
@@ -364,11 +287,12 @@ impl Client {
                 call.is_settled = true;
             }
         }
-        let mut failure = None;
+        let (mut failure, mut needs_login) = (None, false);
         for call in unsettled(calls) {
             if failure.is_none() {
                 match self.receive_from(connection).await {
                     Ok(reply) => {
+                        needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
                         call.note_reply(reply);
                         continue;
                     }
@@ -377,7 +301,8 @@ impl Client {
             }
             call.note_lost(failure.as_deref().unwrap_or_default());
         }
-        failure.is_none()
+        // A login ends with its user. The next call logs in again, on a new connection.
+        failure.is_none() && !needs_login
     }
 
     async fn receive_from(&self, connection: &mut Connection) -> Result<Reply, String> {
@@ -391,18 +316,47 @@ impl Client {
 
     /// Takes the connection out of the client, or opens a new one. If the caller drops a call
     /// halfway, its unread replies are dropped together with the connection.
-    async fn take_or_connect(&mut self) -> Result<Connection, String> {
+    async fn take_or_connect(&mut self) -> Result<Connection, Error> {
         if let Some(connection) = self.connection.take()
             && connection.is_clean().await
         {
             return Ok(connection);
         }
+        let mut connection = self.open().await.map_err(Error::Unreachable)?;
+        self.log_in(&mut connection).await?;
+        Ok(connection)
+    }
+
+    async fn open(&self) -> Result<Connection, String> {
         let address = self.addresses.get(self.address_index).ok_or("no address")?;
         match timeout(self.timeout, Connection::open(address, self.trust.as_ref())).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!("{address}: no connection in {} ms", self.timeout.as_millis())),
         }
+    }
+
+    /// Waits for the reply to the login before any request is sent. Behind a failed login, a
+    /// request would run with the rights of the user `default`.
+    async fn log_in(&self, connection: &mut Connection) -> Result<(), Error> {
+        let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
+        let sent = connection.send(login, &self.limits);
+        sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))?;
+        match self.receive_from(connection).await {
+            Ok(Reply::Error(kind @ ErrorKind::WrongPassword, reason)) => {
+                Err(Error::Refused(kind, format!("cannot log in as {user:?}: {reason}")))
+            }
+            Ok(Reply::Error(_, reason)) => {
+                Err(Error::Unreachable(format!("{}: {reason}", self.address())))
+            }
+            Ok(_) => Ok(()),
+            Err(reason) => Err(Error::Unreachable(explain_loss(login, &reason))),
+        }
+    }
+
+    /// Closes the connection. The next request opens a new one, and continues the session.
+    pub fn disconnect(&mut self) {
+        self.connection = None;
     }
 
     fn use_next_address(&mut self) {
@@ -441,25 +395,6 @@ impl Client {
             Reply::Error(kind, reason) => Err(Error::Refused(kind, reason)),
             reply => Ok(reply),
         }
-    }
-}
-
-fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut PendingCall> {
-    calls.iter_mut().filter(|call| !call.is_settled)
-}
-
-/// Gives up on requests before a write that may have taken effect. If they were sent again, they
-/// would take effect after that write.
-fn give_up_before_last_write(calls: &mut [PendingCall]) {
-    let last = calls.iter().rposition(|call| call.is_write() && call.may_have_taken_effect());
-    unsettled(&mut calls[..last.unwrap_or(0)]).for_each(|call| call.is_settled = true);
-}
-
-/// Removes the stamp of a write that wasn't executed, so that it can be sent in a new session.
-fn remove_stamp(call: &mut PendingCall) {
-    if let Request::Run { session, .. } = &mut call.request {
-        *session = None;
-        call.is_settled = false;
     }
 }
 

@@ -395,3 +395,29 @@ async fn a_read_is_not_repeated_after_a_later_write() {
     let results = client.call_many(vec![get(), get()]).await;
     assert_eq!([value_of(&results[0]), value_of(&results[1])], [b"1", b"1"]);
 }
+
+#[tokio::test]
+async fn a_refused_login_ends_the_call() {
+    let fakes = cluster(2);
+    fakes[0].set_mode(Mode::RefuseLogins);
+    let mut client = client(&fakes).with_session().with_login("app", "secret");
+    assert!(!format!("{client:?}").contains("secret"));
+    let refusal =
+        Error::Refused(ErrorKind::WrongPassword, "cannot log in as \"app\": wrong".into());
+    assert_eq!(client.reach().await, Err(refusal.clone()));
+    assert_eq!(client.increment(key("n"), 1).await, Err(refusal));
+    assert_eq!(increments(&fakes).await, 0);
+}
+
+#[tokio::test]
+async fn a_write_that_may_have_run_stays_unknown_after_a_denial() {
+    for denial in [Mode::RefuseLogins, Mode::Refuse(ErrorKind::NoPermission)] {
+        let fakes = cluster(2);
+        fakes[0].set_mode(Mode::SwallowBatchReplies);
+        fakes[1].set_mode(denial);
+        let mut client = client(&fakes).with_session().with_login("app", "secret");
+        let result = client.increment(key("n"), 1).await;
+        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        assert_eq!(increments(&fakes).await, 1);
+    }
+}

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Client, Error};
+use crate::request::security::{Security, SecurityChange};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, MemberInfo,
     Operation, Reply, Request, Status, Ttl, Upgrade, Value, Version,
@@ -215,6 +216,18 @@ impl Client {
     /// doesn't know this request, and closes the connection.
     pub async fn version(&mut self) -> Result<Version, Error> {
         expect!(self.call(Request::Version).await?, Reply::Version(version) => *version)
+    }
+
+    /// Returns whether clients have to log in, and the counts of the node that replies.
+    pub async fn security(&mut self) -> Result<Security, Error> {
+        expect!(self.call(Request::Security).await?, Reply::Security(security) => *security)
+    }
+
+    /// Changes the users, or the security between nodes. Returns the number of deleted users.
+    pub async fn secure(&mut self, change: SecurityChange) -> Result<i64, Error> {
+        let reply = self.call(Request::Secure(change)).await?;
+        let answers = expect!(reply, Reply::Answers(answers) => answers)?;
+        expect!(&answers[..], [Answer::Integer(count)] => *count)
     }
 
     /// Raises the cluster format to the newest one. This can't be undone.

@@ -17,6 +17,9 @@ use crate::protocol::{Limits, ProtocolError};
 use crate::request::{Reply, Request};
 use crate::tls::{Session, Trust};
 
+/// The text of the error at the end of the input.
+pub(super) const CLOSED: &str = "the node closed the connection";
+
 /// Minimum space in the buffer for each read from the socket.
 const READ_BYTES: usize = 16 << 10;
 
@@ -131,7 +134,7 @@ impl Connection {
             self.input.reserve(READ_BYTES);
             let before = self.input.len();
             if unless_blocked(self.stream.try_read_buf(&mut self.input))? == Some(0) {
-                return Err(Error::new(ErrorKind::UnexpectedEof, "the node closed the connection"));
+                return Err(Error::new(ErrorKind::UnexpectedEof, CLOSED));
             }
             if let Some((session, _)) = &mut self.tls {
                 let received = self.input[before..].to_vec();

@@ -34,6 +34,12 @@ pub enum Mode {
     SwallowOneReply,
     /// Executes nothing and never replies.
     Hang,
+    /// Refuses each login.
+    RefuseLogins,
+    /// Serves logins, but loses the replies to batches.
+    SwallowBatchReplies,
+    /// Closes the connection at requests that version 0.1 doesn't know.
+    FirstVersion,
 }
 
 /// The state that the fake nodes of one cluster share.
@@ -133,10 +139,14 @@ impl Fake {
                         unreachable!("the binary codec returns no such replies")
                     }
                     Decoded::Request(_) if mode == Mode::Hang => std::future::pending().await,
+                    Decoded::Request(
+                        Request::Login { .. } | Request::Security | Request::Version,
+                    ) if mode == Mode::FirstVersion => return None,
                     Decoded::Request(request) => self.answer(request, mode),
                 };
                 match mode {
                     Mode::SwallowReplies => return None,
+                    Mode::SwallowBatchReplies if matches!(reply, Reply::Answers(_)) => return None,
                     Mode::SwallowOneReply => {
                         self.set_mode(Mode::Serve);
                         return None;
@@ -174,6 +184,9 @@ impl Fake {
             })),
             (Request::Upgrade { .. }, _) => {
                 Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
+            }
+            (Request::Login { .. }, Mode::RefuseLogins) => {
+                Reply::Error(ErrorKind::WrongPassword, "wrong".to_owned())
             }
             (Request::Login { .. }, _) => Reply::Done,
             (Request::Security, _) => Reply::Security(Box::default()),

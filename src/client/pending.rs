@@ -1,0 +1,139 @@
+//! The attempts to execute a request, and whether it may be sent again.
+
+use super::Error;
+use super::connection::CLOSED;
+use crate::request::{ErrorKind, Reply, Request};
+
+/// A request until its result is known.
+#[derive(Debug)]
+pub(super) struct PendingCall {
+    pub request: Request,
+    /// Whether this client has stamped it, not the caller.
+    pub has_own_stamp: bool,
+    /// Whether an earlier attempt may have taken effect. Then only a reply with a result counts.
+    may_have_run: bool,
+    /// Whether it isn't sent again.
+    pub is_settled: bool,
+    pub result: Result<Reply, Error>,
+}
+
+impl PendingCall {
+    pub fn new(request: Request) -> Self {
+        let result = Err(Error::Unreachable("no address".to_owned()));
+        Self { request, has_own_stamp: false, may_have_run: false, is_settled: false, result }
+    }
+
+    pub fn is_write(&self) -> bool {
+        match &self.request {
+            Request::Run { batch, .. } => batch.is_write(),
+            Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
+            Request::Upgrade { check } => !check,
+            Request::Secure(_) => true,
+            // Opening a session doesn't count as a write, because an unused one expires by itself.
+            Request::Ping
+            | Request::OpenSession
+            | Request::Members
+            | Request::Status
+            | Request::Version
+            | Request::Login { .. }
+            | Request::Security
+            | Request::AwaitDurable { .. }
+            | Request::Usage(_) => false,
+        }
+    }
+
+    pub fn is_stamped(&self) -> bool {
+        matches!(self.request, Request::Run { session: Some(_), .. })
+    }
+
+    /// Whether it may be sent again after it was sent.
+    fn is_repeatable(&self) -> bool {
+        !self.is_write() || self.is_stamped()
+    }
+
+    /// Whether it has taken effect, or may have.
+    fn may_have_taken_effect(&self) -> bool {
+        self.result.is_ok() || self.may_have_run
+    }
+
+    /// Whether it may take effect later, because of an earlier or a further attempt.
+    pub fn may_still_take_effect(&self) -> bool {
+        !self.is_settled || (self.may_have_run && self.result.is_err())
+    }
+
+    /// Records that the connection was lost after the request was sent.
+    pub fn note_lost(&mut self, reason: &str) {
+        self.may_have_run |= self.is_write();
+        self.is_settled = !self.is_repeatable();
+        self.note_error(Error::Unreachable(explain_loss(&self.request, reason)));
+    }
+
+    /// Records the reply of a node.
+    pub fn note_reply(&mut self, reply: Reply) {
+        let Reply::Error(kind, reason) = reply else {
+            self.result = Ok(reply);
+            self.is_settled = true;
+            return;
+        };
+        self.may_have_run |= kind == ErrorKind::Unknown;
+        let another_node_may_help =
+            matches!(kind, ErrorKind::NoLeader | ErrorKind::NotServing | ErrorKind::Unknown);
+        self.is_settled = !(self.is_repeatable() && another_node_may_help);
+        self.note_error(Error::Refused(kind, reason));
+    }
+
+    /// Records an error. It says that the last attempt had no effect, but an earlier one may have
+    /// had.
+    pub fn note_error(&mut self, error: Error) {
+        self.result = Err(match error {
+            error if !self.may_have_run => error,
+            Error::Unreachable(reason) | Error::Refused(_, reason) => Error::Unknown(reason),
+            error => error,
+        });
+    }
+
+    /// Records that a node couldn't be reached. The refusal of another node says more, so it is
+    /// kept.
+    pub fn note_unreachable(&mut self, reason: &str) {
+        if !matches!(self.result, Err(Error::Refused(..))) {
+            self.note_error(Error::Unreachable(reason.to_owned()));
+        }
+    }
+
+    /// Whether the request wasn't executed because this client's session has expired.
+    pub fn needs_new_session(&self) -> bool {
+        self.has_own_stamp
+            && matches!(self.result, Err(Error::Refused(ErrorKind::SessionExpired, _)))
+    }
+}
+
+pub(super) fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut PendingCall> {
+    calls.iter_mut().filter(|call| !call.is_settled)
+}
+
+/// Gives up on requests before a write that may have taken effect. If they were sent again, they
+/// would take effect after that write.
+pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
+    let last = calls.iter().rposition(|call| call.is_write() && call.may_have_taken_effect());
+    unsettled(&mut calls[..last.unwrap_or(0)]).for_each(|call| call.is_settled = true);
+}
+
+/// Removes the stamp of a write that wasn't executed, so that it can be sent in a new session.
+pub(super) fn remove_stamp(call: &mut PendingCall) {
+    if let Request::Run { session, .. } = &mut call.request {
+        *session = None;
+        call.is_settled = false;
+    }
+}
+
+/// Adds the likely cause if a node has closed the connection at a request about security.
+pub(super) fn explain_loss(request: &Request, reason: &str) -> String {
+    match request {
+        Request::Login { .. } | Request::Security | Request::Secure(_)
+            if reason.ends_with(CLOSED) =>
+        {
+            format!("{reason}; if it runs version 0.1, which has no passwords, update it first")
+        }
+        _ => reason.to_owned(),
+    }
+}
