@@ -21,7 +21,7 @@ struct Ran {
 
 fn command(addresses: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
-    command.env("CACHECLI_ADDR", addresses).args(["--timeout-ms", "500"]).args(args);
+    command.env_clear().env("CACHECLI_ADDR", addresses).args(["--timeout-ms", "500"]).args(args);
     command
 }
 
@@ -424,4 +424,34 @@ fn the_prompt_takes_the_same_commands() {
     assert_eq!(ran.code, 2, "the exit code of the last command");
     let history = std::fs::read_to_string(home.path().join(".cachecli_history")).unwrap();
     assert!(history.contains("get a\n"), "{history}");
+}
+
+#[test]
+fn version_0_1_has_a_status_but_no_logins() {
+    let fakes = cluster(2);
+    fakes[0].set_mode(Mode::FirstVersion);
+    for args in [&["status"][..], &["status", "--user", "app"]] {
+        let table = prints(&fakes[..1], args, 0);
+        assert!(table.contains(" 0.1") && !table.contains("unreachable"), "{table}");
+    }
+    for args in [&["passwd"][..], &["get", "a", "--user", "app"]] {
+        let ran = run(&fakes[..1], args);
+        assert!(ran.code == 3 && ran.stderr.contains("version 0.1"), "{ran:?}");
+    }
+    prints(&fakes, &["set", "a", "1", "--user", "app"], 0);
+}
+
+#[test]
+fn the_history_is_private_and_has_no_passwords() {
+    use std::os::unix::fs::PermissionsExt;
+    let (fakes, home) = (cluster(1), tempfile::tempdir().unwrap());
+    let file = home.path().join(".cachecli_history");
+    std::fs::write(&file, "").unwrap();
+    let mut prompt = command(&fakes[0].address, &[]);
+    prompt.env("HOME", home.path());
+    let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
+                 get a --password pw\npasswd\nget a\nset a\n";
+    assert!(run_with(prompt, lines.as_bytes()).stderr.contains("standard input holds commands"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\npasswd\nget a\nset a\n");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -6,13 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::builder::{FalseyValueParser, OsStringValueParser, StyledStr, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgMatches, Args as Group, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{
+    Arg, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
+};
 use raftcache::client::{Trust, without_scheme};
 use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
 use raftcache::units::{self, duration};
 
 use crate::cert::Cert;
+use crate::login::{Login, LoginFlags};
+use crate::passwd::Passwd;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -20,7 +24,7 @@ Exit codes:
   1  the key is missing, or a value read back is not what was written
   2  wrong usage
   3  no node could be reached; nothing took effect
-  4  refused, for example: no leader, out of memory, a condition that does not hold
+  4  refused, for example: no leader, out of memory, a wrong password, a failed condition
   5  outcome unknown: the write may or may not have taken effect
 
 Without a command, cachecli is an interactive prompt that takes the same commands.";
@@ -38,6 +42,18 @@ pub struct Args {
     pub command: Option<Command>,
 }
 
+impl Args {
+    /// Reads the command line and the variables. An empty variable counts as not set.
+    pub fn read() -> Result<Self, clap::Error> {
+        let command =
+            Self::command().mut_args(|arg| match arg.get_env().and_then(std::env::var_os) {
+                Some(value) if value.is_empty() => arg.env(None),
+                _ => arg,
+            });
+        Self::from_arg_matches(&command.try_get_matches()?)
+    }
+}
+
 /// Returns the rest of an address whose scheme asks for TLS.
 pub fn without_tls_scheme(text: &str) -> Option<&str> {
     text.strip_prefix("rediss://").or(text.strip_prefix("https://"))
@@ -47,6 +63,9 @@ pub fn without_tls_scheme(text: &str) -> Option<&str> {
 fn address(text: &str) -> Result<String, String> {
     if let Some(rest) = without_tls_scheme(text) {
         return Ok(format!("rediss://{}", address(rest)?));
+    }
+    if text.contains('@') {
+        return Err("an address has no login: use --user and CACHECLI_PASSWORD".to_owned());
     }
     let host = without_scheme(text);
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -95,6 +114,11 @@ pub struct Options {
     /// The authorities that the options above ask for. `None` without TLS.
     #[arg(skip)]
     pub trust: Option<Trust>,
+    #[command(flatten)]
+    pub login_flags: LoginFlags,
+    /// The login that the flags and variables ask for. `None` without one.
+    #[arg(skip)]
+    pub login: Option<Login>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -253,6 +277,24 @@ pub enum Command {
     Bench(Bench),
     /// Make an authority and TLS certificates for nodes, or add and renew certificates
     Cert(Cert),
+    /// Close an open cluster in two steps, or change a password without downtime
+    ///
+    /// On an open cluster, this sets a password that is still optional, and shows the clients that
+    /// lack it. Run it again to see them again. Then --require closes the cluster. On a closed
+    /// cluster, this adds a password to your user, and --retire removes the older ones.
+    Passwd(Passwd),
+    /// Set whether nodes must use TLS with each other
+    Tls { policy: TlsPolicy },
+    /// Replace the key by which the members recognise each other
+    NodeKey,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum TlsPolicy {
+    /// Refuse nodes without TLS. All members need a certificate first
+    Require,
+    /// Accept nodes with and without TLS
+    Allow,
 }
 
 /// The name and the arguments of a command that [`operation`] declares. Each is a subcommand.
@@ -386,7 +428,6 @@ mod tests {
 
     #[test]
     fn the_definition_is_consistent() {
-        use clap::CommandFactory;
         Args::command().debug_assert();
         Line::command().debug_assert();
     }
@@ -402,7 +443,7 @@ mod tests {
         ] {
             assert_eq!(address(text), Ok(expected.to_owned()), "{text}");
         }
-        for wrong in ["", "cache1:", "cache1:99999", "::1:x"] {
+        for wrong in ["", "cache1:", "cache1:99999", "::1:x", "rediss://app:secret@cache1:1"] {
             assert!(address(wrong).is_err(), "{wrong}");
         }
     }

@@ -5,9 +5,12 @@ use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
+use bytes::BytesMut;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
-use raftcache::client::dialled;
+use raftcache::client::{Error, dialled};
+use raftcache::protocol::{Limits, binary::encode_request};
+use raftcache::request::{ErrorKind, Request};
 use raftcache::server::os;
 use raftcache::tls::Session;
 use serde_json::{Value, json};
@@ -15,9 +18,10 @@ use serde_json::{Value, json};
 use crate::args::{Bench, Options, Protocol};
 use crate::commands::{Failure, Outcome};
 use crate::load::binary::Binary;
-use crate::load::resp::Resp;
-use crate::load::wire::Wire;
+use crate::load::resp::{Resp, put_command};
+use crate::load::wire::{Reply, Wire};
 use crate::load::{self, BeginTls, Cipher, Order, Plan, Tally, Work, histogram, values};
+use crate::login::Login;
 use crate::output::Shown;
 
 /// `bench`
@@ -28,6 +32,9 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
         Protocol::Binary => &Binary { db, stale },
         Protocol::Resp => &Resp { db, stale },
     };
+    let login = options.login.as_ref().map(|login| encode_login(login, plan.protocol));
+    let logged_in = login.transpose()?.map(|login| LoggedIn { wire, login });
+    let wire = logged_in.as_ref().map_or(wire, |wire| wire);
     let addresses = options.addr.iter().map(|address| resolve(address, options.timeout()));
     let begin_tls = options.trust.as_ref().map(|trust| {
         move |index: usize| -> io::Result<Box<dyn Cipher>> {
@@ -51,6 +58,9 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
             duration: plan.duration,
         },
     };
+    if logged_in.is_some() {
+        check_login(&load)?;
+    }
     if plan.read_share > 0.0 && !plan.no_prepare {
         prepare(&load)?;
     }
@@ -65,6 +75,64 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
         Some(error) if tally.done() == 0 => Err(Failure::Load(error.clone())),
         _ => Ok(report(plan, &tally)),
     }
+}
+
+/// A protocol whose connections begin with this encoded login.
+struct LoggedIn<'a> {
+    wire: &'a dyn Wire,
+    login: Vec<u8>,
+}
+
+impl Wire for LoggedIn<'_> {
+    fn put_setup(&self, output: &mut Vec<u8>) -> usize {
+        output.extend_from_slice(&self.login);
+        1 + self.wire.put_setup(output)
+    }
+
+    fn put_get(&self, key: &[u8], output: &mut Vec<u8>) {
+        self.wire.put_get(key, output);
+    }
+
+    fn put_set(&self, key: &[u8], value: &[u8], output: &mut Vec<u8>) {
+        self.wire.put_set(key, value, output);
+    }
+
+    fn parse<'a>(
+        &self,
+        reads: bool,
+        input: &'a [u8],
+    ) -> Result<Option<(Reply<'a>, usize)>, String> {
+        self.wire.parse(reads, input)
+    }
+}
+
+fn encode_login(login: &Login, protocol: Protocol) -> Result<Vec<u8>, Failure> {
+    let Login { user, password, .. } = login.clone();
+    if protocol == Protocol::Resp {
+        let mut output = Vec::new();
+        put_command(&[b"AUTH", user.as_bytes(), &password.0], &mut output);
+        return Ok(output);
+    }
+    let mut output = BytesMut::new();
+    encode_request(&Request::Login { user, password }, &Limits::default(), &mut output)
+        .map_err(|error| Failure::Usage(format!("--user: {error}")))?;
+    Ok(output.into())
+}
+
+/// Logs in once at each address, so that a wrong password fails before any key is written.
+fn check_login(load: &Plan<'_>) -> Result<(), Failure> {
+    let (idle, duration) = (load.addresses.len(), Duration::ZERO);
+    let work = Work { clients: 0, idle, duration, ..load.work.clone() };
+    let tally = load::run(&Plan { work, ..load.clone() }, |_, _| ()).map_err(no_sockets)?;
+    let kind = ErrorKind::WrongPassword;
+    if tally
+        .errors
+        .keys()
+        .any(|name| name == kind.name() || Some(name.as_str()) == kind.denial_word())
+    {
+        return Err(Error::Refused(kind, "the server refused the login".to_owned()).into());
+    }
+    Ok(())
 }
 
 impl Cipher for Session {
@@ -181,7 +249,6 @@ mod tests {
     use raftcache::request::{Answer, Command, ErrorKind, Item, Reply as Said, Request};
 
     use super::*;
-    use crate::load::wire::Reply;
 
     /// What a node makes of a request.
     fn taken(codec: &mut dyn Codec, request: &[u8]) -> Command {

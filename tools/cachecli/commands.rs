@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
+use raftcache::request::security::SecurityChange;
 use raftcache::request::{
     self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
-use crate::args::{Command, Options, Output, Words, without_tls_scheme};
+use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
 use crate::output::{self, Shown, item_json};
-use crate::{bench, cert, diagnosis, load, seed, status, upgrade};
+use crate::{bench, cert, diagnosis, load, login, passwd, seed, status, upgrade};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -75,7 +76,11 @@ impl Failure {
             let json = json!({ "error": self.name(), "message": self.to_string() });
             output::write(|stdout| writeln!(stdout, "{json}"));
         } else {
-            eprintln!("cachecli: {self}");
+            let word = match self {
+                Self::Client(Error::Refused(kind, _)) => kind.denial_word(),
+                _ => None,
+            };
+            eprintln!("cachecli: {}{self}", word.map_or(String::new(), |word| format!("{word} ")));
         }
         self.exit().into()
     }
@@ -98,13 +103,15 @@ pub type Outcome = Result<Shown, Failure>;
 pub struct Session {
     pub options: Options,
     pub client: Client,
+    /// Whether standard input holds the commands.
+    pub is_prompt: bool,
 }
 
 impl Session {
     /// Creates the client. It connects when the first command needs a connection.
     pub fn new(options: &Options) -> Self {
         let client = options.client(&options.addr);
-        Self { options: options.clone(), client: client.with_session() }
+        Self { options: options.clone(), client: client.with_session(), is_prompt: false }
     }
 
     fn key(&self, name: &Bytes) -> Key {
@@ -118,6 +125,11 @@ impl Session {
         if let Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))) = outcome
             && let Some(tip) =
                 diagnosis::explain_silence(&self.options, self.client.address()).await
+        {
+            eprintln!("cachecli: {tip}");
+        }
+        if let Err(failure) = &outcome
+            && let Some(tip) = login::tip(self.options.login.as_ref(), failure.name())
         {
             eprintln!("cachecli: {tip}");
         }
@@ -174,6 +186,17 @@ impl Session {
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
             Command::Cert(plan) => cert::run(&plan),
+            Command::Passwd(plan) => passwd::run(self, &plan).await,
+            Command::Tls { policy } => {
+                let is_required = policy == TlsPolicy::Require;
+                self.client.secure(SecurityChange::RequireTls(is_required)).await?;
+                let state = if is_required { "required" } else { "optional" };
+                Ok(done(&format!("TLS between nodes is {state}")))
+            }
+            Command::NodeKey => {
+                self.client.secure(SecurityChange::NewNodeKey).await?;
+                Ok(done("the leader draws a new key; `cachecli status` names members that lack it"))
+            }
             Command::Status => status::show(self).await,
             Command::Upgrade { check } => upgrade::run(self, check).await,
             Command::Members => status::members(self).await,
@@ -276,8 +299,8 @@ impl Options {
         Duration::from_millis(self.timeout_ms)
     }
 
-    /// Loads the authorities if an option or the scheme of an address asks for TLS.
-    pub fn prepare_tls(&mut self) -> Result<(), Failure> {
+    /// Loads the login, and the authorities if an option or the scheme of an address asks for TLS.
+    pub fn prepare(&mut self) -> Result<(), Failure> {
         for address in &mut self.addr {
             if let Some(rest) = without_tls_scheme(address) {
                 (*address, self.tls) = (rest.to_owned(), true);
@@ -285,11 +308,21 @@ impl Options {
         }
         let named = self.tls_ca.as_ref().map(Trust::authority);
         self.trust = named.or_else(|| self.tls.then(Trust::system)).transpose()?;
+        self.login = self.login_flags.load()?;
         Ok(())
     }
 
     /// Creates a client without a session.
     pub fn client<A: AsRef<str>>(&self, addresses: &[A]) -> Client {
+        let client = self.anonymous_client(addresses);
+        match &self.login {
+            Some(login) => client.with_login(&login.user, &login.password.0),
+            None => client,
+        }
+    }
+
+    /// Creates a client that doesn't log in.
+    pub fn anonymous_client<A: AsRef<str>>(&self, addresses: &[A]) -> Client {
         let client = Client::new(addresses).with_timeout(self.timeout());
         match &self.trust {
             Some(trust) => client.with_tls(trust.clone()),

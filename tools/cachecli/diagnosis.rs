@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use raftcache::client::Error;
 use raftcache::server::join::speaks_resp;
 use tokio::time::timeout;
 
@@ -15,7 +16,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Returns a sentence about what is at this address, or `None` if it is a node, or if that can't be
 /// found out.
 pub async fn explain_silence(options: &Options, address: &str) -> Option<String> {
-    if options.client(&[address]).with_timeout(PROBE_TIMEOUT).ping().await.is_ok() {
+    let mut client = options.anonymous_client(&[address]).with_timeout(PROBE_TIMEOUT);
+    if let Ok(()) | Err(Error::Refused(..)) = client.ping().await {
         return None;
     }
     match timeout(PROBE_TIMEOUT, speaks_resp(address)).await.ok()? {

@@ -11,24 +11,25 @@ mod cert;
 mod commands;
 mod diagnosis;
 mod load;
+mod login;
 mod output;
+mod passwd;
 mod prompt;
+mod security;
 mod seed;
 mod status;
 mod upgrade;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 use args::Args;
 
 fn main() -> ExitCode {
     env_logger::init();
-    let mut args = Args::try_parse().unwrap_or_else(|error| args::with_tip(error).exit());
+    let mut args = Args::read().unwrap_or_else(|error| args::with_tip(error).exit());
     // `cert` may be about to make the file that CACHECLI_TLS_CA names.
     if !matches!(args.command, Some(args::Command::Cert(_)))
-        && let Err(failure) = args.options.prepare_tls()
+        && let Err(failure) = args.options.prepare()
     {
         return failure.print(args.options.output);
     }

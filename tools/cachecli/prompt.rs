@@ -5,12 +5,12 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, Subcommand};
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
-use crate::args::{Line, with_tip};
+use crate::args::{Command, Line, with_tip};
 use crate::commands::Session;
 
 /// Executes lines until `quit` or the end of the input. Returns the exit code of the last
@@ -23,6 +23,7 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> ExitCode {
             return 2.into();
         }
     };
+    session.is_prompt = true;
     let history = history_file();
     // The first start has no history file.
     let _ = history.as_ref().map(|file| editor.load_history(file));
@@ -35,7 +36,9 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> ExitCode {
             Ok(line) if matches!(line.trim(), "quit" | "exit") => break,
             Ok(line) if line.trim().is_empty() => {}
             Ok(line) => {
-                let _ = editor.add_history_entry(&line);
+                if !may_hold_password(&line) {
+                    let _ = editor.add_history_entry(&line);
+                }
                 exit = execute(runtime, session, &line);
             }
             // Ctrl-C discards the line, but stays in the prompt.
@@ -43,8 +46,17 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> ExitCode {
             Err(_) => break,
         }
     }
+    // The editor gives the file the mode 0600.
     let _ = history.map(|file| editor.save_history(&file));
     exit
+}
+
+/// No valid command takes a password. But people type Redis' commands such as AUTH, paste a
+/// password by accident, or try `passwd secret` and `--password secret`.
+fn may_hold_password(line: &str) -> bool {
+    let is_valid = words(line).is_some_and(|words| Line::try_parse_from(words).is_ok());
+    let is_known = line.split_whitespace().next().is_some_and(Command::has_subcommand);
+    !is_valid && (!is_known || line.contains("pass"))
 }
 
 fn history_file() -> Option<PathBuf> {

@@ -7,14 +7,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::args::Output;
 use raftcache::client::Error;
-use raftcache::request::{MemberInfo, Status, Version};
+use raftcache::format::Program;
+use raftcache::request::{ErrorKind, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::args::{Options, Output};
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
+use crate::security;
 use crate::upgrade::version_at;
 
 /// How long to wait for a node's status. A healthy node answers at once.
@@ -28,6 +30,8 @@ pub struct Node {
     pub member: MemberInfo,
     pub status: Result<Status, Error>,
     pub version: Option<Version>,
+    /// `None` if the node didn't answer, or runs version 0.1.
+    pub security: Option<Security>,
 }
 
 impl Node {
@@ -51,19 +55,43 @@ pub fn home(nodes: &[Node]) -> u128 {
     clusters.into_iter().max_by_key(|&(_, rank)| rank).map_or(0, |(cluster, _)| cluster)
 }
 
+/// Asks a node for the members. Nodes of version 0.1 answer only without a login.
+async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error> {
+    let Session { client, options, .. } = session;
+    match client.members().await {
+        Err(error @ Error::Unreachable(_)) if options.login.is_some() => {
+            options.anonymous_client(&options.addr).members().await.or(Err(error))
+        }
+        members => members,
+    }
+}
+
+/// Asks one member. It uses a single connection, which the count of clients can leave out.
+async fn ask(options: Options, member: MemberInfo) -> Node {
+    let (address, timeout) = ([&member.client_address], options.timeout().min(PATIENCE));
+    let mut client = options.client(&address).with_timeout(timeout);
+    let mut status = client.status().await;
+    if matches!(&status, Err(Error::Unreachable(reason)) if reason.contains("version 0.1")) {
+        client = options.anonymous_client(&address).with_timeout(timeout);
+        status = client.status().await;
+    }
+    let (mut version, mut security) = (None, None);
+    if !matches!(status, Err(Error::Unreachable(_))) {
+        version = version_at(&mut client).await;
+    }
+    if version.as_ref().is_some_and(|it| it.program != Program::first()) {
+        security = security::ask(&mut client).await.ok().map(|report| report.security);
+    }
+    Node { member, status, version, security }
+}
+
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
 pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
-    let members = session.client.members().await?;
-    let timeout = session.options.timeout().min(PATIENCE);
-    let mut asked = JoinSet::new();
-    for member in members {
-        let connect = || session.options.client(&[&member.client_address]).with_timeout(timeout);
-        let (mut client, second) = (connect(), connect());
-        asked.spawn(async move {
-            let (status, version) = tokio::join!(client.status(), version_at(second));
-            Node { member, status, version }
-        });
-    }
+    let members = ask_members(session).await?;
+    // Its node would count this connection among the clients without a password.
+    session.client.disconnect();
+    let asked: JoinSet<_> =
+        members.into_iter().map(|member| ask(session.options.clone(), member)).collect();
     let mut nodes = asked.join_all().await;
     nodes.sort_by(|a, b| a.member.name.cmp(&b.member.name));
     Ok(nodes)
@@ -72,13 +100,22 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
 /// `status`
 pub async fn show(session: &mut Session) -> Outcome {
     let nodes = ask_all(session).await?;
+    let is_denied = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
+    if let Some(denial) = nodes.iter().filter_map(|node| node.status.as_ref().err()).find(is_denied)
+    {
+        return Err(denial.clone().into());
+    }
     let home = home(&nodes);
     let commit = nodes.iter().filter_map(|node| Some(node.of(home)?.commit)).max().unwrap_or(0);
     let lag = |node: &Node| Some(commit.saturating_sub(node.of(home)?.applied));
     let rows: Vec<_> = nodes.iter().map(|node| row(node, lag(node))).collect();
     let json: Vec<_> = nodes.iter().map(|node| node_json(node, lag(node))).collect();
     let warnings: String = nodes.iter().map(|node| warnings(node, home)).collect();
-    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&warnings))
+    let own = nodes.iter().filter(|node| node.of(home).is_some());
+    let reports: Vec<_> =
+        own.filter_map(|node| Some((&*node.member.name, node.security?))).collect();
+    let note = security::summary(&reports) + &warnings;
+    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note))
 }
 
 /// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get
@@ -135,6 +172,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
 
 fn node_json(node: &Node, lag: Option<u64>) -> Value {
     let mut json = member_json(&node.member);
+    security::add_fields(&mut json, node.security);
     match &node.status {
         Ok(status) => {
             json["role"] = status.role.name().into();
@@ -190,7 +228,7 @@ pub async fn members(session: &mut Session) -> Outcome {
     };
     // Raw output has no versions, so it need not wait for a member that doesn't answer.
     if session.options.output == Output::Raw {
-        let rows: Vec<_> = session.client.members().await?.iter().map(row).collect();
+        let rows: Vec<_> = ask_members(session).await?.iter().map(row).collect();
         return Ok(Shown::rows(&HEADER, &rows, Value::Null));
     }
     let nodes = ask_all(session).await?;

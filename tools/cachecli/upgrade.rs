@@ -10,7 +10,7 @@ use crate::output::Shown;
 use crate::status::ask_all;
 
 /// Asks a node for its version. `None` if it doesn't answer.
-pub async fn version_at(mut client: Client) -> Option<Version> {
+pub async fn version_at(client: &mut Client) -> Option<Version> {
     match client.version().await {
         // Version 0.1 closes the connection at this request, but answers others.
         Err(Error::Unreachable(reason)) if reason.contains("closed the connection") => {
@@ -43,9 +43,12 @@ async fn refuse_first_version(session: &mut Session) -> Result<(), Error> {
     let is_first = |version: &Option<Version>| {
         version.as_ref().is_some_and(|it| it.program == Program::first())
     };
-    session.client.ping().await?;
+    // An administrator may lack the right to PING.
+    if let Err(error @ Error::Unreachable(_)) = session.client.ping().await {
+        return Err(error);
+    }
     let address = session.client.address().to_owned();
-    if !is_first(&version_at(session.options.client(&[&address])).await) {
+    if !is_first(&version_at(&mut session.options.client(&[&address])).await) {
         return Ok(());
     }
     let old = ask_all(session).await?.into_iter().filter(|node| is_first(&node.version));

@@ -14,7 +14,7 @@ const HEAD_BYTES: usize = 5;
 const VERSION_BYTES: usize = 8;
 
 /// Names of the statuses that mean that a GET or a SET failed.
-const FAILURES: [(u8, &str); 8] = [
+const FAILURES: [(u8, &str); 11] = [
     (2, "invalid"),
     (4, "no_leader"),
     (6, "out_of_memory"),
@@ -23,6 +23,9 @@ const FAILURES: [(u8, &str); 8] = [
     (10, "session_expired"),
     (11, "refused"),
     (12, "not_serving"),
+    (17, "no_auth"),
+    (18, "wrong_password"),
+    (19, "no_permission"),
 ];
 
 /// The settings that every request carries.
