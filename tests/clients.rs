@@ -8,6 +8,8 @@
 
 #[expect(dead_code, reason = "other test programs use the rest")]
 mod cluster;
+#[path = "clients/logins.rs"]
+mod logins;
 
 use std::io::Write;
 use std::path::Path;
@@ -87,12 +89,16 @@ impl Client {
         if let Some(why) = self.obstacle() {
             return say(&format!("skipped: the client in tools/clients/{}: {why}", self.folder));
         }
-        let cluster = Cluster::one(&[]);
+        let mut cluster = Cluster::one(&[]);
+        let (closed, ca) = logins::add_closed_node(&mut cluster, true);
+        let (misnamed, _) = logins::add_closed_node(&mut cluster, false);
         let mut command = self.command(self.test);
+        command.env("CLOSED_NODE", closed).env("CLOSED_NODE_CA", ca).env("MISNAMED_NODE", misnamed);
         let output =
             command.arg(&cluster.nodes[0].address).output().expect("the tool could be run before");
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         assert!(output.status.success(), "{command:?}: {}\n{stdout}\n{stderr}", output.status);
+        assert!(stdout.contains("logins: ok"), "{stdout}");
         println!("{stdout}");
     }
 }

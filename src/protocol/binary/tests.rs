@@ -11,6 +11,7 @@ use proptest::sample::select;
 
 use super::encode::opcode_of_batch;
 use super::*;
+use crate::request::security::{LoginMode, Password, PasswordHash, Rule, Security, SecurityChange};
 use crate::request::{
     Answer, Batch, Consistency, ErrorKind, Failure, Guard, Item, MemberInfo, RoleName,
     SessionStamp, Status, Ttl, Value,
@@ -147,6 +148,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("transfer", Request::Transfer { to: Some("node2".to_owned()) }),
         ("transfer", Request::Transfer { to: None }),
         ("status", Request::Status),
+        ("auth", Request::Login { user: "app".to_owned(), password: Password(bytes("pw")) }),
     ]
 }
 
@@ -262,6 +264,10 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("members", Reply::Members(members())),
         ("transfer", Reply::Done),
         ("status", Reply::Status(Box::new(status_info()))),
+        ("auth", Reply::Done),
+        ("auth", error(ErrorKind::WrongPassword, "why")),
+        ("set", error(ErrorKind::NoAuth, "why")),
+        ("set", error(ErrorKind::NoPermission, "why")),
     ]
 }
 
@@ -442,7 +448,7 @@ fn unknown_opcodes_end_the_connection() {
         assert_eq!(decode_error(&hex(&[opcode])), ProtocolError::UnknownOpcode(opcode));
     }
     assert_eq!(decode_error("1f00"), ProtocolError::UnknownOpcode(0));
-    assert_eq!(decode_error("1f0a"), ProtocolError::UnknownOpcode(10));
+    assert_eq!(decode_error("1f0d"), ProtocolError::UnknownOpcode(13));
     // A batch can't contain an MGET, and a stamped request can't contain another.
     assert_eq!(
         decode_error("1e 0b000000 00 00000000 01000000 1a 00"),
@@ -874,5 +880,50 @@ fn version_and_upgrade_have_the_bytes_of_the_reference() {
         codec.encode(&reply, &mut bytes);
         assert_eq!(bytes, reply_bytes);
         assert_eq!(decode_reply(&awaited, &limits, &mut bytes), Ok(Some(reply)));
+    }
+}
+
+/// Only the Rust client sends these frames, so the file of golden bytes doesn't have them.
+#[test]
+fn security_frames_have_the_documented_bytes() {
+    let check = |request: Request, sent: &str, reply: Reply, received: &str| {
+        let (mut input, awaited) = encode("", &request);
+        assert_eq!(hex(&input), hex(&unhex(sent)));
+        let (mut codec, mut output) = (BinaryCodec::default(), BytesMut::new());
+        assert!(
+            matches!(codec.decode(&mut input), Ok(Some(Decoded::Request(it))) if it == request)
+        );
+        codec.encode(&reply, &mut output);
+        assert_eq!(hex(&output), hex(&unhex(received)));
+        assert_eq!(decode_reply(&awaited, &Limits::default(), &mut output).unwrap(), Some(reply));
+    };
+    let security = Security {
+        login: LoginMode::Optional,
+        anonymous_clients: 2,
+        anonymous_requests: 3,
+        failed_logins: 4,
+        requires_tls: true,
+        certificate_days_left: Some(-1),
+    };
+    let reply = "01 23000000 01 0200000000000000 0300000000000000 0400000000000000 \
+                 01 01 ffffffffffffffff";
+    check(Request::Security, "1f0b 00000000", Reply::Security(security.into()), reply);
+    let rules = ["on", "%R~k", "+@read"].map(|it| Rule::parse(it.as_bytes()).unwrap().unwrap());
+    for (change, fields) in [
+        (
+            SecurityChange::SetUser { name: "a".into(), rules: rules.into() },
+            "1f000000 00 0100000061 03000000 0001 060100010000006b 0a01010400000072656164",
+        ),
+        (SecurityChange::DeleteUsers(vec!["a".into()]), "0a000000 01 01000000 0100000061"),
+        (
+            SecurityChange::OfferPassword(PasswordHash([7; 32])),
+            &format!("21000000 02 {}", "07".repeat(32)),
+        ),
+        (SecurityChange::RequirePassword, "01000000 03"),
+        (SecurityChange::NewNodeKey, "01000000 04"),
+        (SecurityChange::RequireTls(true), "02000000 05 01"),
+    ] {
+        let (sent, received) = (format!("1f0c {fields}"), "01 08000000 0000000000000000");
+        check(Request::Secure(change), &sent, one(Answer::Integer(0)), received);
     }
 }

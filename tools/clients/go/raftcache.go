@@ -30,6 +30,7 @@ package raftcache
 
 import (
 	"bufio"
+	"crypto/tls"
 	"fmt"
 	"math/big"
 	"net"
@@ -71,12 +72,16 @@ const (
 	NotAnInteger   Kind = 14
 	Overflow       Kind = 15
 	InvalidExpiry  Kind = 16
+	NoAuth         Kind = 17
+	WrongPassword  Kind = 18
+	NoPermission   Kind = 19
 )
 
 var kinds = map[Kind]string{
 	Invalid: "invalid", NoLeader: "no leader", OutOfMemory: "out of memory", DiskFull: "disk full", Busy: "busy",
 	SessionExpired: "session expired", NotAllowed: "refused", NotServing: "not serving", GuardFailed: "guard failed",
 	NotAnInteger: "not an integer", Overflow: "overflow", InvalidExpiry: "invalid expiry",
+	NoAuth: "no auth", WrongPassword: "wrong password", NoPermission: "no permission",
 }
 
 func (k Kind) String() string { return kinds[k] }
@@ -85,6 +90,7 @@ const (
 	keyBytes, valueBytes, nameBytes = 64 << 10, 16 << 20, 1 << 10
 	requestBytes, replyBytes        = 32 << 20, 64 << 20
 	batchCommands                   = 10_000
+	passwordBytes                   = 4 << 10
 	// NoDeadline is the result of TTL for a key without a deadline.
 	NoDeadline = time.Duration(-1)
 )
@@ -138,6 +144,11 @@ type Options struct {
 	Timeout time.Duration
 	// Session gives every write a session number, so that it can be sent again.
 	Session bool
+	// User and Password log each connection in. An empty User means "default".
+	User, Password string
+	// TLS turns TLS on. An empty configuration trusts the authorities of the system, and
+	// TrustAuthority makes one from a file. A certificate has to name the host in the address.
+	TLS *tls.Config
 }
 
 // Client sends requests to the nodes at its addresses.
@@ -195,9 +206,12 @@ func (c *Client) settle(attempts []*attempt) {
 	for round := 0; round < 2; round++ {
 		if err := c.stamp(attempts); err != nil {
 			for _, a := range unsettled(attempts) {
-				a.failed(err)
+				// A user who can't write gets no session, but its reads are still sent.
+				if a.request.kind == write || !isRefused(err, NoPermission) {
+					a.failed(err)
+					a.settled = true
+				}
 			}
-			return
 		}
 		c.run(attempts)
 		again := false
@@ -244,7 +258,13 @@ func (c *Client) run(attempts []*attempt) {
 		rounds++
 	}
 	for ; rounds > 0 && len(unsettled(attempts)) > 0; rounds-- {
-		if err := c.connect(); err != nil {
+		if err := c.connect(); isRefused(err, WrongPassword) {
+			// All nodes have the same users, so the next one would refuse the login too.
+			for _, a := range unsettled(attempts) {
+				a.failed(err)
+			}
+			return
+		} else if err != nil {
 			for _, a := range unsettled(attempts) {
 				a.unreached(err.Error())
 			}
@@ -259,14 +279,18 @@ func (c *Client) run(attempts []*attempt) {
 }
 
 func (c *Client) connect() error {
-	if c.conn != nil && c.conn.isClean() {
+	if c.conn != nil && !c.conn.needsLogin && c.conn.isClean() {
 		return nil
 	}
 	c.disconnect()
 	address := strings.TrimRight(strings.TrimPrefix(c.addresses[c.at], "http://"), "/")
-	conn, err := net.DialTimeout("tcp", address, c.options.Timeout)
-	if err == nil {
-		c.conn = &connection{Conn: conn, input: bufio.NewReaderSize(conn, 64<<10)}
+	conn, err := c.options.dial(address)
+	if err != nil {
+		return err
+	}
+	c.conn = &connection{Conn: conn, input: bufio.NewReaderSize(conn, 64<<10)}
+	if err = c.conn.logIn(c.options); err != nil {
+		c.disconnect()
 	}
 	return err
 }
@@ -282,6 +306,8 @@ type connection struct {
 	net.Conn
 	input *bufio.Reader
 	used  time.Time
+	// A login ends with its user. The next call logs in again, on a new connection.
+	needsLogin bool
 }
 
 // A connection that was idle for longer than this is checked before it is used again.
@@ -321,6 +347,7 @@ func (c *connection) exchange(attempts []*attempt, timeout time.Duration) error 
 			c.SetReadDeadline(time.Now().Add(timeout))
 			if outcome, failure = a.request.Decode(c.input); failure == nil {
 				a.answered(outcome)
+				c.needsLogin = c.needsLogin || isRefused(outcome.Err, NoAuth)
 				continue
 			}
 			failure = fmt.Errorf("%s: %w", c.RemoteAddr(), failure)

@@ -81,6 +81,7 @@ var requests = []struct {
 	{"transfer | TRANSFER to node2", Transfer("node2")},
 	{"transfer | TRANSFER to anyone", Transfer("")},
 	{"status | STATUS", GetStatus()},
+	{"auth | AUTH as app with the password pw", auth("app", "pw")},
 }
 
 var (
@@ -125,6 +126,10 @@ var replies = map[string]Outcome{
 	"set | session expired":                    no(SessionExpired, "why"),
 	"set | refused":                            no(NotAllowed, "why"),
 	"set | not serving":                        no(NotServing, "why"),
+	"set | no auth":                            no(NoAuth, "why"),
+	"set | no permission":                      no(NoPermission, "why"),
+	"auth | done":                              {},
+	"auth | wrong password":                    no(WrongPassword, "why"),
 	"del | removed":                            some(true),
 	"exists | absent":                          some(false),
 	"expire | deadline set":                    some(true),

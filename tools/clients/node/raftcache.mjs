@@ -28,18 +28,22 @@
 //
 // A client has no connection pool and doesn't wait for a leader.
 
+import fs from 'node:fs';
 import net from 'node:net';
+import { connect as connectTls, createSecureContext } from 'node:tls';
 
 /** The result of `ttl` for a key without a deadline. */
 export const NO_DEADLINE = -1n;
 
 export const LIMITS = {
   key: 64 << 10, value: 16 << 20, name: 1 << 10, commands: 10_000, request: 32 << 20, reply: 64 << 20,
+  password: 4 << 10,
 };
 
 const KINDS = {
   2: 'invalid', 4: 'no leader', 6: 'out of memory', 7: 'disk full', 8: 'busy', 10: 'session expired',
   11: 'refused', 12: 'not serving', 13: 'guard failed', 14: 'not an integer', 15: 'overflow', 16: 'invalid expiry',
+  17: 'no auth', 18: 'wrong password', 19: 'no permission',
 };
 const ROLES = ['follower', 'candidate', 'leader', 'learner', 'joining'];
 
@@ -298,6 +302,9 @@ export const request = {
   transfer: (to = '') => asking(0x06, nothing, ONCE, data('name', to)),
   /** Returns the state of the node that answers. */
   status: () => asking(0x07, nodeStatus, READ),
+  /** Logs one connection in. A client with the option `password` sends this on each. */
+  auth: (user, password) =>
+    asking(0x0a, nothing, READ, data('name', user), data('password', password)),
   classicSet: (key, value, ttlS = 0) =>
     new Request([0x01], [data('key', key), data('value', value), i32(ttlS)], nothing, ONCE, true),
   classicGet: (key) => new Request([0x02], [data('key', key)], plainValue, READ, true),
@@ -311,12 +318,14 @@ export const request = {
 class Connection {
   #socket; #timeoutMs; #input = Buffer.alloc(0); #pieces = []; #waiting = 0; #wake = () => {}; #failure = null;
 
-  static async open(address, timeoutMs) {
+  static async open(address, timeoutMs, secureContext) {
     const [, host, port] = /^(?:http:\/\/)?(.*):(\d+)\/?$/.exec(address) ?? [];
     if (port === undefined) throw new Error('not host:port');
     const connection = new Connection();
     connection.#timeoutMs = timeoutMs;
-    connection.#socket = net.connect({ host: host.replace(/[[\]]/g, '') || '127.0.0.1', port: Number(port), noDelay: true });
+    const to = { host: host.replace(/[[\]]/g, '') || '127.0.0.1', port: Number(port) };
+    const secure = { ...to, secureContext, servername: net.isIP(to.host) ? undefined : to.host };
+    connection.#socket = (secureContext ? connectTls(secure) : net.connect(to)).setNoDelay();
     const fail = (why) => {
       connection.#failure ??= why;
       connection.#wake();
@@ -324,7 +333,7 @@ class Connection {
     connection.#socket.on('error', (error) => fail(error.message || error.code));
     connection.#socket.on('close', () => fail('the node closed the connection'));
     connection.#socket.on('end', () => fail('the node closed the connection'));
-    connection.#socket.on('connect', () => connection.#wake());
+    connection.#socket.on(secureContext ? 'secureConnect' : 'connect', () => connection.#wake());
     connection.#socket.on('data', (piece) => {
       connection.#pieces.push(piece);
       connection.#waiting += piece.length;
@@ -338,6 +347,16 @@ class Connection {
       throw error;
     }
     return connection;
+  }
+
+  /** Waits for the reply, because requests behind a failed login would run as `default`. */
+  async logIn(login) {
+    this.send([login]);
+    const error = await this.receive(login)
+      .catch((lost) => new Error(`${lost.message} (nodes of version 0.1 have no logins)`));
+    if (error === undefined) return;
+    this.close();
+    throw error.kind === 'wrong password' ? error : new Error(`the login failed: ${error.message}`);
   }
 
   close() { this.#socket.destroy(); }
@@ -413,6 +432,12 @@ class Attempt {
   /** Records an error. This attempt had no effect, but an earlier one may have had. */
   failed(error) { this.outcome = this.uncertain ? new OutcomeUnknown(error.message) : error; }
 
+  /** Records an error after which no more attempts are made. */
+  giveUp(error) {
+    this.failed(error);
+    this.settled = true;
+  }
+
   /** Whether the write was not executed because the client's own session has expired. */
   get needsAnotherSession() { return this.request !== this.asked && this.outcome?.kind === 'session expired'; }
 }
@@ -423,13 +448,21 @@ const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
  * A client for the nodes at these addresses, each `host:port`. It connects when the first request needs a
  * connection. `timeoutMs` limits the time for a connection and for each reply. The default of 5 s is longer than a
  * node's own time limit.
+ *
+ * With a `password`, each connection logs in as `user`, or else as "default". `tls: true` uses TLS
+ * and trusts the authorities that Node trusts; `tlsCa` trusts only those in this PEM file. A node's
+ * certificate has to name the host in its address.
  */
 export class Client {
-  #addresses; #timeoutMs; #stampsWrites;
+  #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
   #at = 0; #connection = null; #session = null; #sequence = 0n;
   #queue = []; #busy = false;
 
-  constructor(addresses, { timeoutMs = 5000, session: stampsWrites = false } = {}) {
+  constructor(addresses, options = {}) {
+    const { timeoutMs = 5000, session: stampsWrites = false, user, password, tls, tlsCa } = options;
+    if (user || password) this.#login = request.auth(user || 'default', password ?? '');
+    const ca = tlsCa === undefined ? undefined : fs.readFileSync(tlsCa);
+    if (tls || ca) this.#secureContext = createSecureContext({ ca });
     this.#addresses = [...addresses];
     this.#timeoutMs = timeoutMs;
     this.#stampsWrites = stampsWrites;
@@ -473,7 +506,12 @@ export class Client {
     // An idle session may have expired. Then the writes are sent again with a new one.
     for (let round = 0; round < 2; round += 1) {
       const error = await this.#stamp(attempts);
-      if (error !== null) return unsettled(attempts).forEach((attempt) => attempt.failed(error));
+      if (error !== null) {
+        // A user who can't write gets no session, but its reads are still sent.
+        const fails = (attempt) => attempt.request.kind === WRITE || error.kind !== 'no permission';
+        unsettled(attempts).filter(fails).forEach((attempt) => attempt.giveUp(error));
+        if (unsettled(attempts).length === 0) return undefined;
+      }
       await this.#run(attempts);
       const expired = attempts.filter((attempt) => attempt.needsAnotherSession);
       if (expired.length === 0) return undefined;
@@ -511,6 +549,8 @@ export class Client {
         await this.#connect();
         await this.#exchange(unsettled(attempts));
       } catch (error) {
+        // All nodes have the same users, so the next one would refuse the login too.
+        if (error instanceof Refused) unsettled(attempts).forEach((one) => one.giveUp(error));
         const why = `${this.#addresses[this.#at]}: ${error.message}`;
         unsettled(attempts).forEach((attempt) => attempt.unreached(why));
       }
@@ -523,7 +563,10 @@ export class Client {
   async #connect() {
     if (this.#connection?.isClean()) return;
     this.close();
-    this.#connection = await Connection.open(this.#addresses[this.#at], this.#timeoutMs);
+    const address = this.#addresses[this.#at];
+    const connection = await Connection.open(address, this.#timeoutMs, this.#secureContext);
+    if (this.#login) await connection.logIn(this.#login);
+    this.#connection = connection;
   }
 
   async #exchange(sent) {
@@ -539,6 +582,8 @@ export class Client {
       }
       if (why !== null) attempt.lost(why);
     }
+    // A login ends with its user. The next call logs in again, on a new connection.
+    if (sent.some((attempt) => attempt.outcome?.kind === 'no auth')) this.close();
   }
 }
 

@@ -3,6 +3,8 @@
 //     node selftest.mjs                      # without a node
 //     node selftest.mjs --live HOST:PORT     # also with a running node, to which it writes
 //
+// With CLOSED_NODE and CLOSED_NODE_CA, which tests/clients.rs sets, it also tests logins and TLS.
+//
 // Every line of binary_golden.txt must have an entry here, and every entry a line, so neither
 // can change without the other.
 
@@ -59,6 +61,7 @@ const REQUESTS = {
   'transfer | TRANSFER to node2': ask.transfer('node2'),
   'transfer | TRANSFER to anyone': ask.transfer(),
   'status | STATUS': ask.status(),
+  'auth | AUTH as app with the password pw': ask.auth('app', 'pw'),
 };
 
 const set = (version) => ({ stored: true, version });
@@ -109,6 +112,10 @@ const REPLIES = {
   'leave | refused': new Refused('refused', 'why'),
   'members | n1 (node 1, h:4001, h:3001, voter, leader), n2 (node 2^128-1, h:4002, h:3002)': both,
   'transfer | done': undefined,
+  'auth | done': undefined,
+  'auth | wrong password': new Refused('wrong password', 'why'),
+  'set | no auth': new Refused('no auth', 'why'),
+  'set | no permission': new Refused('no permission', 'why'),
   ['status | n1, node 1, cluster 2, leader, led by n1, term 3, last 14, durable 13, commit 12, applied 11, log 2^20, '
     + 'keys 10, memory 4096 of 2^30, hash 2^64-1, log time 1700000000000, offset -5, the two members, "disk is slow"']: {
     name: 'n1', node: 1n, cluster: 2n, role: 'leader', leader: 'n1', term: 3n, last: 14n, durable: 13n, commit: 12n,
@@ -192,6 +199,11 @@ async function failover() {
   let other = await fake(STORED);
   await assert.rejects(use([fake(null), other], {}, write), OutcomeUnknown);
   assert.deepEqual(other.seen, []);
+  // A refused login ends the call, and says nothing about an earlier attempt.
+  const denying = [fake('0100000000', SESSION, null), fake('1203000000776879'), other];
+  await assert.rejects(use(denying, { ...session, password: 'pw' }, write), OutcomeUnknown);
+  assert.deepEqual(other.seen, []);
+  await assert.rejects(use([fake(null)], { password: 'pw' }, write), /Unreachable.*version 0.1/);
   // With a session it is sent again, with the same numbers.
   const lost = await fake(SESSION, null);
   other = await fake(STORED);
@@ -281,12 +293,36 @@ async function live(address) {
   cache.close();
 }
 
+async function logins({ CLOSED_NODE: node, CLOSED_NODE_CA: ca, MISNAMED_NODE: misnamed }) {
+  for (const tlsCa of [undefined, ca]) {
+    const client = (user, password) => new Client([node], { session: true, user, password, tlsCa });
+    await assert.rejects(client().get('app:a'), { kind: 'no auth' });
+    await assert.rejects(client('app', 'wrong').set('app:a', '1'), { kind: 'wrong password' });
+    await client(undefined, 'secret').ping();
+    const [app, big] = [client('app', 'app-secret'), Buffer.alloc(4 << 20, 'v')];
+    await app.set('app:a', big);
+    assert.ok((await app.get('app:a')).value.equals(big));
+    app.close();
+    await app.set('app:a', '1');
+    await assert.rejects(app.get('other'), { kind: 'no permission' });
+    const reader = client('reader', 'reader-secret');
+    const [denied, found] = await reader.pipeline([ask.set('app:a', '2'), ask.get('app:a')]);
+    assert.deepEqual([denied.kind, `${found.value}`], ['no permission', '1']);
+  }
+  await assert.rejects(new Client([node], { tls: true }).ping(), /certificate/);
+  await assert.rejects(new Client([misnamed], { tlsCa: ca }).ping(), /does not match/);
+}
+
 console.log('golden bytes:', golden());
 await failover();
 console.log('failing over: ok');
 if (process.argv[2] === '--live') {
   await live(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
+}
+if (process.env.CLOSED_NODE) {
+  await logins(process.env);
+  console.log('logins: ok');
 }
 // The fake nodes still listen, so the process would not end by itself.
 process.exit(0);

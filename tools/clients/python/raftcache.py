@@ -30,21 +30,25 @@ from __future__ import annotations
 
 import selectors
 import socket
+import ssl
 import struct
 import time
 from collections import namedtuple
+from contextlib import suppress
 from typing import Any, Callable, Iterable, NamedTuple, Optional, Union
 
 NO_DEADLINE = -1
 """The result of `ttl` for a key without a deadline."""
 
 KEY_BYTES, VALUE_BYTES, NAME_BYTES = 64 << 10, 16 << 20, 1 << 10
+PASSWORD_BYTES = 4 << 10
 BATCH_COMMANDS, REQUEST_BYTES, REPLY_BYTES = 10_000, 32 << 20, 64 << 20
 
 KINDS = {
     2: "invalid", 4: "no leader", 6: "out of memory", 7: "disk full", 8: "busy",
     10: "session expired", 11: "refused", 12: "not serving", 13: "guard failed",
     14: "not an integer", 15: "overflow", 16: "invalid expiry",
+    17: "no auth", 18: "wrong password", 19: "no permission",
 }  # fmt: skip
 ROLES = ("follower", "candidate", "leader", "learner", "joining")
 
@@ -203,6 +207,10 @@ class Request(NamedTuple):
     form: Form
     kind: str
     classic: bool = False
+
+    def __repr__(self) -> str:
+        # The fields may hold a password, and error reporters print variables.
+        return f"Request({self.head.hex()}, {len(self.fields)} bytes, {self.kind})"
 
     def encode(self) -> bytes:
         if self.classic:
@@ -418,6 +426,10 @@ def status() -> Request:
     return _admin(0x07, b"", _status, READ)
 
 
+def _auth(user: str, password: Union[str, bytes]) -> Request:
+    return _admin(0x0A, _name(user) + _data(password, PASSWORD_BYTES, "password"), _nothing, READ)
+
+
 def classic_set(key: Union[str, bytes], value, ttl_s: int = 0) -> Request:
     fields = _data(key, KEY_BYTES, "key") + _value(value) + struct.pack("<i", ttl_s)
     return Request(b"\x01", fields, _nothing, ONCE, classic=True)
@@ -438,12 +450,14 @@ class _Connection:
     """A connection that writes and reads whenever the socket allows it. If it wrote a long
     pipeline without reading, the node would stop reading, and both would wait for ever."""
 
-    def __init__(self, address: str, timeout_s: float):
+    def __init__(self, address: str, timeout_s: float, tls: Optional[ssl.SSLContext]):
         address = address[len("http://") :] if address.startswith("http://") else address
         host, _, port = address.rstrip("/").rpartition(":")
         where = host.strip("[]") or "127.0.0.1", int(port)
         self._socket = socket.create_connection(where, timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=where[0])
         self._socket.setblocking(False)
         self._selector = selectors.DefaultSelector()
         self._selector.register(self._socket, selectors.EVENT_READ)
@@ -452,6 +466,19 @@ class _Connection:
     def close(self) -> None:
         self._selector.close()
         self._socket.close()
+
+    def log_in(self, login: Request) -> None:
+        """Waits for the reply, because requests behind a failed login would run as `default`."""
+        self.send(login)
+        try:
+            error = self.receive(login)
+        except (OSError, Malformed) as lost:
+            error = f"{lost} (nodes of version 0.1 have no logins)"
+        if error is not None:
+            self.close()
+            if _is_refused(error, "wrong password"):
+                raise error
+            raise ConnectionError(f"the login failed: {error}")
 
     def is_clean(self) -> bool:
         """Whether no reply is pending and the node hasn't closed the connection."""
@@ -479,9 +506,13 @@ class _Connection:
         if not ready:
             raise TimeoutError(f"no reply in {self._timeout_s} s")
         if ready[0][1] & selectors.EVENT_WRITE:
-            del self._output[: self._socket.send(self._output[: 1 << 18])]
+            with suppress(ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                del self._output[: self._socket.send(self._output[: 1 << 18])]
         if ready[0][1] & selectors.EVENT_READ:
-            received = self._socket.recv(1 << 18)
+            try:
+                received = self._socket.recv(1 << 18)
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+                return  # The TLS record is incomplete, or holds no data.
             if not received:
                 raise ConnectionError("the node closed the connection")
             self._input += received
@@ -535,9 +566,17 @@ class Client:
 
     It connects when the first request needs a connection. `timeout_s` limits the time for a
     connection and for each reply. The default of 5 s is longer than a node's own time limit.
+
+    With a `password`, each connection logs in as `user`, or else as "default". `tls=True` uses TLS
+    and trusts the authorities of the system; `tls_ca` trusts only those in this PEM file. A node's
+    certificate has to name the host in its address.
     """
 
-    def __init__(self, addresses: Iterable[str], *, timeout_s: float = 5.0, session: bool = False):
+    def __init__(self, addresses: Iterable[str], *, timeout_s: float = 5.0, session: bool = False,
+                 user: Optional[str] = None, password: Union[str, bytes, None] = None,
+                 tls: bool = False, tls_ca: Optional[str] = None):  # fmt: skip
+        self._login = _auth(user or "default", password or "") if user or password else None
+        self._tls = ssl.create_default_context(cafile=tls_ca) if tls or tls_ca is not None else None
         self._addresses = list(addresses)
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session
@@ -571,8 +610,12 @@ class Client:
                 self._stamp(attempts)
             except Error as error:
                 for attempt in _unsettled(attempts):
-                    attempt.failed(error)
-                break
+                    # A user who can't write gets no session, but its reads are still sent.
+                    if attempt.request.kind == WRITE or not _is_refused(error, "no permission"):
+                        attempt.failed(error)
+                        attempt.settled = True
+                if not _unsettled(attempts):
+                    break
             self._run(attempts)
             expired = [attempt for attempt in attempts if attempt.needs_another_session()]
             if not expired:
@@ -607,6 +650,11 @@ class Client:
             try:
                 # If this call is interrupted, the connection is dropped with its unread replies.
                 connection = self._take_connection()
+            except Refused as error:
+                # All nodes have the same users, so the next one would refuse the login too.
+                for attempt in _unsettled(attempts):
+                    attempt.failed(error)
+                return
             except (OSError, ValueError) as error:
                 for attempt in _unsettled(attempts):
                     attempt.unreached(f"{self._addresses[self._at]}: {error}")
@@ -623,7 +671,10 @@ class Client:
             return connection
         if connection:
             connection.close()
-        return _Connection(self._addresses[self._at], self._timeout_s)
+        connection = _Connection(self._addresses[self._at], self._timeout_s, self._tls)
+        if self._login:
+            connection.log_in(self._login)
+        return connection
 
     def _exchange(self, connection: _Connection, attempts: list) -> None:
         sent, why = _unsettled(attempts), None
@@ -640,6 +691,13 @@ class Client:
             attempt.lost(why)
         if why is None:
             self._connection = connection
+        # A login ends with its user. The next call logs in again, on a new connection.
+        if any(_is_refused(attempt.outcome, "no auth") for attempt in sent):
+            self.close()
+
+
+def _is_refused(outcome: Any, kind: str) -> bool:
+    return isinstance(outcome, Refused) and outcome.kind == kind
 
 
 def _unsettled(attempts: list) -> list:

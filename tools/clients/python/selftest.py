@@ -3,10 +3,13 @@
     python3 selftest.py                      # without a node
     python3 selftest.py --live HOST:PORT     # also with a running node, to which it writes
 
+With CLOSED_NODE and CLOSED_NODE_CA, which tests/clients.rs sets, it also tests logins and TLS.
+
 Every line of binary_golden.txt must have an entry here, and every entry a line, so neither
 can change without the other.
 """
 
+import os
 import socket
 import sys
 import threading
@@ -63,6 +66,7 @@ REQUESTS = {
     "transfer | TRANSFER to node2": rc.transfer("node2"),
     "transfer | TRANSFER to anyone": rc.transfer(),
     "status | STATUS": rc.status(),
+    "auth | AUTH as app with the password pw": rc._auth("app", "pw"),
 }
 
 n1 = Member("n1", 1, "h:4001", "h:3001", True, True)
@@ -110,6 +114,10 @@ REPLIES = {
     "leave | refused": Refused("refused", "why"),
     "members | n1 (node 1, h:4001, h:3001, voter, leader), n2 (node 2^128-1, h:4002, h:3002)": [n1, n2],
     "transfer | done": None,
+    "auth | done": None,
+    "auth | wrong password": Refused("wrong password", "why"),
+    "set | no auth": Refused("no auth", "why"),
+    "set | no permission": Refused("no permission", "why"),
     "status | n1, node 1, cluster 2, leader, led by n1, term 3, last 14, durable 13, commit 12, applied 11,"
     " log 2^20, keys 10, memory 4096 of 2^30, hash 2^64-1, log time 1700000000000, offset -5,"
     ' the two members, "disk is slow"': rc.Status(
@@ -235,6 +243,11 @@ def failover():
     expect("no leader", error_of(client(Fake(NO_LEADER), other).set, "a", "1"), Refused("no leader", "why"))
     expect("not sent again", other.seen, [])
     expect("all gone", type(error_of(client(dead_address(), dead_address()).set, "a", "1")), Unreachable)
+    # A refused login ends the call, and says nothing about an earlier attempt.
+    done, wrong, other = "0100000000", "1203000000776879", Fake()
+    cache = client(Fake(done, SESSION, None), Fake(wrong), other, session=True, password="pw")
+    expect("denied later", (type(error_of(cache.set, "a", "1")), other.seen), (OutcomeUnknown, []))
+    assert "version 0.1" in str(error_of(client(Fake(None), password="pw").ping))
     # A request that exceeds a limit is refused before it is sent.
     expect("too long", error_of(rc.get, b"k" * 65537).kind, "invalid")
     # A node that doesn't answer.
@@ -301,6 +314,27 @@ def live(address):
             cache.delete(key)
 
 
+def logins(address, ca):
+    for tls_ca in (None, ca):
+        def client(user, password):
+            return Client([address], session=True, user=user, password=password, tls_ca=tls_ca)
+
+        expect("no login", error_of(client(None, None).get, "app:a").kind, "no auth")
+        expect("wrong", error_of(client("app", "wrong").set, "app:a", "1").kind, "wrong password")
+        client(None, "secret").ping()
+        app, big = client("app", "app-secret"), b"v" * (4 << 20)
+        outcomes = app.pipeline([rc.set("app:a", big), rc.get("app:a")] * 2)
+        assert outcomes[3].value == big
+        app.close()
+        app.set("app:a", "1")
+        expect("another key", error_of(app.get, "other").kind, "no permission")
+        reader = client("reader", "reader-secret")
+        denied, found = reader.pipeline([rc.set("app:a", "2"), rc.get("app:a")])
+        expect("reader", (denied.kind, found.value), ("no permission", b"1"))
+    assert "CERTIFICATE_VERIFY_FAILED" in str(error_of(Client([address], tls=True).ping))
+    assert "mismatch" in str(error_of(Client([os.environ["MISNAMED_NODE"]], tls_ca=ca).ping))
+
+
 if __name__ == "__main__":
     print("golden bytes:", golden())
     failover()
@@ -308,3 +342,6 @@ if __name__ == "__main__":
     if sys.argv[1:2] == ["--live"]:
         live(sys.argv[2])
         print("live: ok at", sys.argv[2])
+    if "CLOSED_NODE" in os.environ:
+        logins(os.environ["CLOSED_NODE"], os.environ["CLOSED_NODE_CA"])
+        print("logins: ok")
