@@ -8,6 +8,11 @@
 # installed in the directory ENVIRONMENTS, in the versions of the lock files beside the clients. A
 # client is a program that gets a host and a port, and exits with 0 if every reply was as expected.
 # The last line that it prints is its version.
+#
+# Some clients also have the job `login`, which runs against a closed node of its own. It gets the
+# scheme `redis` or `rediss` after the port, and finds the authority in SSL_CERT_FILE. The user
+# `app` has the password `app-secret` and the rights `~app:* +get +set`. That of `default` is
+# `secret`.
 set -euo pipefail
 
 wanted=("$@")
@@ -21,6 +26,8 @@ source "$here/../../tools/nodes.sh"
 : "${ENVIRONMENTS:?}"
 # Without this, Python would write compiled files into the source tree.
 export PYTHONDONTWRITEBYTECODE=1
+# A password that is exported for another cluster would close this one.
+unset "${!CACHED_@}" "${!CACHECLI_@}"
 
 running=
 finish() {
@@ -61,11 +68,18 @@ wait_for_nodes() {
     exit 1
 }
 
+# Prints a Redis command.
+resp() {
+    local word
+    printf '*%d\r\n' $#
+    for word in "$@"; do printf '$%d\r\n%s\r\n' "${#word}" "$word"; done
+}
+
 # Whether the nodes know this Redis command.
 offers() {
     local reply
     exec 3<>"/dev/tcp/$HOST/$PORT_BASE"
-    printf '*3\r\n$7\r\nCOMMAND\r\n$4\r\nINFO\r\n$%d\r\n%s\r\n' "${#1}" "$1" >&3
+    resp COMMAND INFO "$1" >&3
     read -r -t 10 reply <&3 && read -r -t 10 reply <&3
     exec 3>&-
     [[ $reply != ?-1* ]]
@@ -153,6 +167,36 @@ failover() {
     start "$leader"
 }
 
+closed_cli() { CACHECLI_PASSWORD=secret "$CACHECLI" --addr "$HOST:$closed_port" "$@" &>/dev/null; }
+
+# Starts a cluster of one node with a password and a certificate, and creates the user `app`.
+start_closed_node() {
+    local PORT_BASE PEER_BASE reply
+    find_ports
+    closed_port=$PORT_BASE
+    "$CACHECLI" cert "closed=$HOST" --dir "$work" >/dev/null
+    CACHED_PASSWORD=secret "$CACHED" --id closed --data-dir "$work/closed" \
+        --listen "$HOST:$PORT_BASE" --peer-listen "$HOST:$PEER_BASE" --tls-ca "$work/ca.crt" \
+        --tls-cert "$work/closed.crt" --tls-key "$work/closed.key" &>"$work/node0.log" </dev/null &
+    pids[0]=$!
+    wait_for "the closed node" closed_cli set ready yes
+    exec 3<>"/dev/tcp/$HOST/$closed_port"
+    { resp AUTH secret; resp ACL SETUSER app on '>app-secret' '~app:*' +get +set; } >&3
+    read -r -t 10 reply <&3 && read -r -t 10 reply <&3
+    exec 3>&-
+    [[ $reply == +OK* ]] || { echo "The user app was not created: $reply" >&2; exit 1; }
+}
+
+# log_in NAME COMMAND…: runs the command against the closed node, without and with TLS.
+log_in() {
+    local name=$1 scheme
+    shift
+    for scheme in redis rediss; do
+        SSL_CERT_FILE=$work/ca.crt attempt "$name" "$scheme:" "$@" "$HOST" "$closed_port" $scheme ||
+            true
+    done
+}
+
 # program NAME NEEDS COMMAND…
 program() {
     local name=$1 needs=$2
@@ -164,6 +208,9 @@ program() {
 every_way() {
     on_both "$@" check
     failover "$@" failover
+    case $1 in
+        redis_py_? | ioredis | node_redis | phpredis | redis_r[bs] | fred) log_in "$@" login ;;
+    esac
 }
 
 # library NAME NEEDS COMMAND…: tests a library that the system has installed.
@@ -223,6 +270,7 @@ go_library() {
 find_ports
 for number in $(seq "$NODES"); do start "$number"; done
 wait_for_nodes leader
+start_closed_node
 
 program redis_cli       "redis-cli"              bash "$here/redis_cli.sh"
 program redis_cli_pty   "redis-cli python3"      python3 "$here/redis_cli_pty.py"
@@ -231,6 +279,7 @@ program redis_benchmark "redis-benchmark"        bash "$here/redis_benchmark.sh"
 program curl            "curl"                   bash "$here/curl.sh"
 program nc              ""                       bash "$here/nc.sh"
 program wrk             "wrk"                    bash "$here/wrk.sh"
+if can_run shell_login "redis-cli curl"; then log_in shell_login bash "$here/login.sh"; fi
 
 python_library redis_py_7    ""                redis-7    redis_py
 python_library redis_py_8    ""                redis-8    redis_py

@@ -1,6 +1,7 @@
 // ioredis, which asks with INFO whether a node is ready.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { Redis } from "ioredis";
 
 export const LIBRARY = "ioredis";
@@ -65,4 +66,11 @@ export async function connect(host, port) {
   const redis = client(host, port);
   const put = async (key, value) => assert.equal(await redis.set(key, value), "OK");
   return { put, get: (key) => redis.get(key), close: () => redis.quit() };
+}
+
+export async function logIn(url, tls, protocol) {
+  const client = new Redis(url, { tls, protocol, retryStrategy: null });
+  client.on("error", () => {});
+  await once(client, "ready");
+  return client;
 }

@@ -3,6 +3,7 @@
 // A module exports the same functions as those for Python (main.py), but all are async, and
 // connect also returns close: { put, get, close }.
 
+import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 
@@ -49,5 +50,20 @@ async function check(client, host, port) {
   console.log(client.LIBRARY, JSON.parse(readFileSync(manifest, "utf8")).version);
 }
 
+// run.sh describes this job. A module's logIn returns a connected client of its library.
+async function login(client, host, port, scheme) {
+  const tls = scheme === "rediss" ? { ca: readFileSync(process.env.SSL_CERT_FILE) } : undefined;
+  for (const protocol of [2, 3]) {
+    const url = (password) => `${scheme}://app:${password}@${host}:${port}`;
+    await assert.rejects(client.logIn(url("wrong"), tls, protocol), /WRONGPASS/);
+    const app = await client.logIn(url("app-secret"), tls, protocol);
+    assert.equal(await app.set("app:node", scheme), "OK");
+    assert.equal(await app.get("app:node"), scheme);
+    await assert.rejects(app.get("other"), /NOPERM/);
+    await app.quit();
+  }
+  console.log("logs in");
+}
+
 const [module, job, ...rest] = process.argv.slice(2);
-await { check, failover }[job](await import(`./${module}.mjs`), ...rest);
+await { check, failover, login }[job](await import(`./${module}.mjs`), ...rest);

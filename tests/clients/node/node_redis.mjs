@@ -108,3 +108,8 @@ export async function connect(host, port) {
   const put = async (key, value) => assert.equal(await client.set(key, value), "OK");
   return { put, get: (key) => client.get(key), close: () => client.close() };
 }
+
+export function logIn(url, tls, RESP) {
+  const client = createClient({ url, RESP, socket: { ...tls, reconnectStrategy: false } });
+  return client.on("error", () => {}).connect();
+}

@@ -71,6 +71,9 @@ function failover(string $host, int $port, int $leader): void
 require __DIR__ . "/$module.php";
 if ($job === 'failover') {
     failover($host, (int) $port, (int) $argv[5]);
+} elseif ($job === 'login') {
+    login($host, (int) $port, $argv[5]);
+    echo "logs in\n";
 } else {
     check($host, (int) $port, ...array_slice($argv, 5));
     echo 'phpredis ', phpversion('redis'), ' of PHP ', PHP_VERSION, "\n";

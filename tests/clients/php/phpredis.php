@@ -213,3 +213,26 @@ function connect(string $host, int $port): array
         fn (string $key) => $ask(fn (Redis $redis) => $redis->get($key)),
     ];
 }
+
+/** Checks that a call throws an error that begins with this word. */
+function denied(string $word, callable $call): void
+{
+    try {
+        $call();
+        expect(false, "expected $word");
+    } catch (RedisException $error) {
+        same($word, strtok($error->getMessage(), ' '));
+    }
+}
+
+/** run.sh describes this job. */
+function login(string $host, int $port, string $scheme): void
+{
+    $redis = new Redis();
+    $redis->connect($scheme === 'rediss' ? "tls://$host" : $host, $port);
+    denied('WRONGPASS', fn () => $redis->auth(['app', 'wrong']));
+    same(true, $redis->auth(['app', 'app-secret']));
+    same(true, $redis->set('app:php', $scheme));
+    same($scheme, $redis->get('app:php'));
+    denied('NOPERM', fn () => $redis->get('other'));
+}

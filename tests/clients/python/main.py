@@ -6,6 +6,7 @@ A module has:
 - check(host, port): uses the library as applications do, and checks the results.
 - connect(host, port): returns the functions put(key, value) and get(key), for text. Both raise an
   exception if the request fails. put returns only if the write was acknowledged.
+- login(host, port, scheme), in some modules: the job `login`, which run.sh describes.
 """
 
 import importlib
@@ -53,5 +54,11 @@ def check(client, host, port):
     print(client.LIBRARY, importlib.metadata.version(client.LIBRARY))
 
 
+def login(client, *arguments):
+    client.login(*arguments)
+    print("logs in")
+
+
 module, job, *arguments = sys.argv[1:]
-{"check": check, "failover": failover}[job](importlib.import_module(module), *arguments)
+jobs = {"check": check, "failover": failover, "login": login}
+jobs[job](importlib.import_module(module), *arguments)

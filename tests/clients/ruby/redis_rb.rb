@@ -215,5 +215,18 @@ def failover(host, port, leader)
   puts "#{written.size} writes are there"
 end
 
+# run.sh describes this job.
+def login(host, port, scheme)
+  connect = ->(password) { Redis.new(url: "#{scheme}://app:#{password}@#{host}:#{port}") }
+  redis = connect.call("app-secret")
+  same "OK", redis.set("app:ruby", scheme)
+  same scheme, redis.get("app:ruby")
+  refused(/NOPERM/) { redis.get("other") }
+  # The class of this error differs between versions of the library.
+  error = (connect.call("wrong").get("app:ruby") rescue $!)
+  same "WRONGPASS", error.to_s[/WRONGPASS/]
+  puts "logs in"
+end
+
 job, *arguments = ARGV
-{ "check" => method(:check), "failover" => method(:failover) }.fetch(job).call(*arguments)
+method(job).call(*arguments)

@@ -4,6 +4,7 @@
 //! returns a [`Store`].
 
 mod fred_rs;
+mod login;
 mod redis_rs;
 
 use std::error::Error;
@@ -78,6 +79,13 @@ async fn main() -> Outcome {
         }
         ["fred", "failover", host, port, leader] => {
             return failover(fred_rs::connect(host, port.parse()?).await?, leader).await;
+        }
+        [library, "login", host, port, scheme] => {
+            let url = |password| format!("{scheme}://app:{password}@{host}:{port}");
+            match library {
+                "fred" => login::with_fred(&url("app-secret"), &url("wrong")).await?,
+                _ => login::with_redis(&url("app-secret"), &url("wrong")).await?,
+            }
         }
         _ => return Err("MODULE check HOST PORT, or MODULE failover HOST PORT LEADER".into()),
     }
