@@ -150,8 +150,12 @@ impl User {
 
     /// Whether the user can read, write or administer, and not only check the node's health.
     pub(super) fn has_access(&self) -> bool {
-        let is_harmless = |command| [PING, INFO, LEADER, WAIT, DBSIZE].contains(command);
-        NATIVE_COMMANDS.iter().any(|command| !is_harmless(command) && self.may_run(command))
+        const HARMLESS: &str = "auth client|id client|setinfo client|setname command dbsize echo \
+                                hello info leader ping quit reset role select time wait";
+        let mut native = NATIVE_COMMANDS.iter().filter(|it| self.may_run(it)).map(|it| it.name);
+        // A rule may also name a command that only RESP has, such as MGET.
+        let gives_access = |name: &str| !HARMLESS.split(' ').any(|it| it == name);
+        self.named_commands().any(gives_access) || native.any(gives_access)
     }
 
     /// Checks the rights to a request.

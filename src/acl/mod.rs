@@ -18,6 +18,8 @@
 #![doc = include_str!("../docs/security.md")]
 
 mod claim;
+#[cfg(test)]
+mod tests;
 mod user;
 mod users;
 

@@ -146,6 +146,14 @@ impl User {
         self.keys.iter().any(|(access, _)| access.write)
     }
 
+    /// The commands that rules permit by name.
+    pub(super) fn named_commands(&self) -> impl Iterator<Item = &str> {
+        self.exceptions.iter().filter_map(|exception| match exception {
+            (true, Target::Command(name)) => Some(name.as_str()),
+            _ => None,
+        })
+    }
+
     /// Whether the user may run every command on every key.
     pub fn is_unrestricted(&self) -> bool {
         self.permits_all && self.exceptions.is_empty() && self.has_all_keys()
@@ -166,12 +174,21 @@ impl User {
     /// Checks the right to a key. As in Redis, a single pattern has to permit all that is needed.
     pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
         let permits = |(access, pattern): &(KeyAccess, Bytes)| {
-            access.with(needed) == *access && Pattern::new(pattern).matches(name)
+            access.with(needed) == *access && matches(pattern, name)
         };
         if self.has_all_keys() || self.keys.iter().any(permits) {
             return Ok(());
         }
         let shown = String::from_utf8_lossy(&name[..name.len().min(SHOWN_KEY_BYTES)]);
         Err(Denial::Key(self.name.clone(), shown.into_owned()))
+    }
+}
+
+/// Most patterns are a prefix and a star. For these, the length of the name doesn't matter.
+fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    let is_plain = |text: &&[u8]| !text.iter().any(|byte| b"*?[\\".contains(byte));
+    match pattern.strip_suffix(b"*").filter(is_plain) {
+        Some(prefix) => name.starts_with(prefix),
+        None => Pattern::new(pattern).matches(name),
     }
 }

@@ -124,6 +124,7 @@ impl Wire for Category {
 }
 
 const SYNTAX: &str = "Syntax error";
+const TOO_LONG: &str = "A password or pattern can have at most 4096 bytes";
 
 impl Rule {
     /// The error for a rule that names an unknown command or category.
@@ -140,7 +141,7 @@ impl Rule {
     /// that a command exists.
     pub fn parse(word: &[u8]) -> Result<Option<Self>, &'static str> {
         if word.len() > 1 + MAX_PASSWORD_BYTES {
-            return Err("A password or pattern can have at most 4096 bytes");
+            return Err(TOO_LONG);
         }
         let rest = word.get(1..).unwrap_or_default();
         let hash = || PasswordHash::from_hex(rest).ok_or("A hash needs 64 lowercase hex digits");
@@ -196,6 +197,7 @@ impl Rule {
             Self::Commands(_, Target::Command(name)) if !name.bytes().all(is_in_name) => {
                 Err(Self::UNKNOWN_NAME)
             }
+            _ if self.to_word().len() > 1 + MAX_PASSWORD_BYTES => Err(TOO_LONG),
             _ => Ok(()),
         }
     }

@@ -1,0 +1,195 @@
+//! Tests of rules, users and their stored form.
+
+mod fuzz;
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::encoding::{Reader, Wire};
+use crate::fsm::{Action, Proposal};
+use crate::protocol::resp::find_declaration;
+use crate::request::glob::Pattern;
+use crate::request::security::{KeyAccess, LoginMode, PasswordHash, Rule};
+use crate::request::{Category, Declaration, Request, SecurityChange};
+
+const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a* %W~a* %R~* %W~* \
+                     %W~?b ~[ab] ~a\\* resetkeys &* &news resetchannels +@all -@all +@read -@write \
+                     +@admin -@dangerous -@slow +get -get +set +config -config +config|get \
+                     -config|set";
+
+fn pick<T: Copy>(rng: &mut SmallRng, from: &[T]) -> T {
+    from[rng.random_range(0..from.len())]
+}
+
+fn random_word(rng: &mut SmallRng) -> &'static str {
+    pick(rng, &WORDS.split(' ').collect::<Vec<_>>())
+}
+
+fn set(name: &str, words: &str) -> SecurityChange {
+    let rules = words.split(' ').filter_map(|word| Rule::parse(word.as_bytes()).unwrap());
+    SecurityChange::SetUser { name: name.to_owned(), rules: rules.collect() }
+}
+
+fn after(changes: &[SecurityChange]) -> Users {
+    let entries = changes.iter().zip(1..);
+    entries.fold(Users::default(), |users, (change, index)| users.changed(index, change).unwrap())
+}
+
+fn decoded<T: Wire>(bytes: Vec<u8>) -> Option<T> {
+    T::decode(&mut Reader::new(bytes.into())).ok()
+}
+
+/// The obvious model of a user: all words since the last `reset`, the newest first.
+struct Model(Vec<&'static str>);
+
+impl Model {
+    fn since(&self, ends: &[&str]) -> Vec<&str> {
+        self.0.iter().copied().take_while(|word| !ends.contains(word)).collect()
+    }
+
+    fn may_run(&self, command: &Declaration) -> bool {
+        let mut names = vec!["@all", command.name, command.name.split('|').next().unwrap()];
+        names.extend(Category::ALL.iter().filter(|it| command.is_in(it.0)).map(|it| it.1));
+        self.0.iter().find(|word| names.contains(&&word[1..])).is_some_and(|it| it.starts_with('+'))
+    }
+
+    fn may_use(&self, key: &str, needed: KeyAccess) -> bool {
+        let words = self.since(&["resetkeys"]);
+        words.iter().filter_map(|word| word.split_once('~')).any(|(_, pattern)| {
+            let has = |kind| words.contains(&&*format!("{kind}~{pattern}"));
+            Pattern::new(pattern.as_bytes()).matches(key.as_bytes())
+                && (has("") || ((has("%R") || !needed.read) && (has("%W") || !needed.write)))
+        })
+    }
+
+    fn accepts(&self, password: &str) -> bool {
+        let added = self.since(&["nopass", "resetpass", &format!("<{password}")]);
+        let needs_none = self.since(&["resetpass", ">one", ">two"]).contains(&"nopass");
+        self.since(&["off"]).contains(&"on")
+            && (needs_none || added.contains(&&*format!(">{password}")))
+    }
+}
+
+#[test]
+fn rules_have_the_effects_of_the_obvious_model() {
+    let (rng, mut users) = (&mut SmallRng::seed_from_u64(1), Users::default());
+    let mut model = Model(Vec::new());
+    for index in 1..5000 {
+        let word = random_word(rng);
+        let Ok(changed) = users.changed(index, &set("u", word)) else {
+            assert!(word.contains(['~', '&', '<']), "{word} was refused");
+            continue;
+        };
+        users = changed;
+        model.0.insert(0, word);
+        model.0.retain(|_| word != "reset");
+        let (user, words) = (users.find(b"u").unwrap(), &model.0);
+        for name in "get getdel set ping keys config|get config|set config|help".split(' ') {
+            let command = find_declaration(name.as_bytes()).unwrap();
+            assert_eq!(user.may_run(command), model.may_run(command), "{name} {words:?}");
+        }
+        for key in ["", "a", "a*", "ab", "b", "bb"] {
+            for needed in [KeyAccess::INSPECT, KeyAccess::READ, KeyAccess::WRITE, KeyAccess::ALL] {
+                let may_use = user.check_key(key.as_bytes(), needed).is_ok();
+                assert_eq!(may_use, model.may_use(key, needed), "{key} {needed:?} {words:?}");
+            }
+        }
+        for password in ["one", "two", "three"] {
+            let login = users.log_in(b"u", PasswordHash::of(password.as_bytes()));
+            assert_eq!(login.is_ok(), model.accepts(password), "{password} {words:?}");
+        }
+        assert_eq!(decoded::<Users>(users.encoded()).as_ref(), Some(&users), "{words:?}");
+    }
+}
+
+#[test]
+fn entries_and_users_keep_their_bytes() {
+    let hash = "68".repeat(32);
+    let words = format!(
+        "reset nopass resetpass #{hash} !{hash} resetkeys on %R~k resetchannels &c -@all +@read -get"
+    );
+    let rights: &[u8] = b"\0\x01\x06\x01\0\x01\0\0\0k\x09\x08\x01\0\0\0c\x0a\0\0\
+                          \x0a\x01\x01\x04\0\0\0read\x0a\0\x02\x03\0\0\0get";
+    let hash: &[u8] = &[0x68; 32];
+    let set_user =
+        [b"\0\x01\0\0\0u\x0d\0\0\0\x01\x02\x03\x04", hash, b"\x05", hash, b"\x07", rights];
+    let changes = [
+        (set("u", &words), set_user.concat()),
+        (SecurityChange::DeleteUsers(vec!["v".into()]), b"\x01\x01\0\0\0\x01\0\0\0v".into()),
+        (SecurityChange::OfferPassword(PasswordHash([0x68; 32])), [b"\x02", hash].concat()),
+        (SecurityChange::RequirePassword, vec![3]),
+        (SecurityChange::NewNodeKey, vec![4]),
+        (SecurityChange::RequireTls(true), vec![5, 1]),
+    ];
+    for (change, bytes) in &changes {
+        let action = Action::Secure { change: change.clone(), by: Some("me".into()) };
+        let entry = Proposal { stamp_ms: 7, action }.encode();
+        assert_eq!(
+            entry,
+            [b"\x01\x07\0\0\0\0\0\0\0\x04", &bytes[..], b"\x01\x02\0\0\0me"].concat()
+        );
+        assert_eq!(Proposal::security_change(&entry).as_ref(), Some(change));
+    }
+    let expected = [
+        b"\0\x01\x01\x05\0\0\0\0\0\0\0\x02\0\0\0",
+        &b"\0\0\0\0\0\0\0\0\x07\0\0\0default\x05\0\0\0\0\x01\x04"[..],
+        hash,
+        b"\x06\x01\x01\x01\0\0\0*\x08\x01\0\0\0*\x0a\x01\0",
+        b"\x01\0\0\0\0\0\0\0\x01\0\0\0u\x07\0\0\0",
+        rights,
+    ];
+    assert_eq!(after(&changes.map(|(change, _)| change)).encoded(), expected.concat());
+}
+
+#[test]
+fn users_have_limits() {
+    let accepted = |change: &dyn Fn(u64) -> SecurityChange| {
+        let mut users = Users::default();
+        (1..2000).map_while(|n| users.changed(n, &change(n)).map(|new| users = new).ok()).count()
+    };
+    assert_eq!(accepted(&|n| set(&n.to_string(), "")), 1023);
+    assert_eq!(accepted(&|n| set(&"u".repeat(n as usize), "")), 256);
+    assert_eq!(accepted(&|n| set("u", &"on ".repeat(n as usize))), 512);
+    assert_eq!(accepted(&|n| set("u", &format!("~{n}"))), 509);
+    assert_eq!(accepted(&|n| set("u", &format!("~{n:04096}"))), 255);
+    for name in ["", "a b", "a\n", "a\x1b", "a\u{2028}"] {
+        assert_eq!(accepted(&|_| set(name, "")), 0, "{name:?}");
+    }
+    // The binary protocol brings rules that were never words.
+    let rules = vec![Rule::Channels(vec![b'c'; 4097].into())];
+    assert_eq!(
+        accepted(&|_| SecurityChange::SetUser { name: "u".into(), rules: rules.clone() }),
+        0
+    );
+}
+
+#[test]
+fn a_cluster_counts_as_closed_only_if_strangers_can_do_no_more_than_check_its_health() {
+    let mode = |words| after(&[set("default", words)]).login_mode();
+    for words in ["off", ">one", "resetpass", "-@all +ping +info +client|setinfo"] {
+        assert_eq!(mode(words), LoginMode::Required, "{words}");
+    }
+    for words in ["on", "-@admin", "-@all +@read", "-@all +mget", "-@all +config|set"] {
+        assert_eq!(mode(words), LoginMode::Open, "{words}");
+    }
+}
+
+#[test]
+fn a_new_user_of_the_same_name_inherits_no_login() {
+    let create = || set("u", "on >one");
+    let login = after(&[create()]).log_in(b"u", PasswordHash::of(b"one")).unwrap();
+    let users = after(&[create(), SecurityChange::DeleteUsers(vec!["u".into()]), create()]);
+    assert_eq!(users.user_of(login), Err(Denial::NoLogin));
+}
+
+#[test]
+fn native_commands_have_the_categories_of_resp() {
+    let categories = |command: &Declaration| Category::ALL.map(|it| command.is_in(it.0));
+    for native in NATIVE_COMMANDS {
+        match find_declaration(native.name.as_bytes()) {
+            Some(resp) => assert_eq!(categories(native), categories(resp), "{}", native.name),
+            None => assert_eq!(native.categories, [Category::Admin], "{}", native.name),
+        }
+    }
+}
