@@ -9,7 +9,7 @@ use crate::encoding::parse_i64;
 use crate::protocol::node_context::LoginScope;
 use crate::request::security::DEFAULT_USER;
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
-use crate::request::{Batch, Command, Consistency, Guard, Key, Request};
+use crate::request::{Batch, Category, Command, Consistency, Guard, Key, Request};
 
 commands! {
     group "connection"
@@ -251,6 +251,16 @@ fn watch(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn exec(call: &mut Call<'_>) -> PlanResult {
+    // After READONLY, a lagging node would judge an administrator's commands by old rights.
+    let administers = |it: &Transaction| {
+        it.previous_settings.consistency == Consistency::Stale
+            && it.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
+    };
+    if call.session.transaction.as_ref().is_some_and(administers)
+        && call.node.catch_up().is_pending()
+    {
+        return Ok(Plan::Pending);
+    }
     let transaction = call.session.transaction.take().ok_or("ERR EXEC without MULTI")?;
     let guards = std::mem::take(&mut call.session.watched);
     let after = std::mem::replace(&mut call.session.settings, transaction.previous_settings);
