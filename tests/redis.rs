@@ -9,6 +9,8 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+#[path = "redis/acl.rs"]
+mod acl;
 #[expect(dead_code, reason = "other tests use the rest")]
 mod cluster;
 #[path = "redis/declared.rs"]

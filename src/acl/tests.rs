@@ -2,6 +2,9 @@
 
 mod fuzz;
 
+use std::panic::catch_unwind;
+use std::time::{Duration, Instant};
+
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -17,6 +20,17 @@ const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a
                      %W~?b ~[ab] ~a\\* resetkeys &* &news resetchannels +@all -@all +@read -@write \
                      +@admin -@dangerous -@slow +get -get +set +config -config +config|get \
                      -config|set";
+
+fn for_seeds(test: fn(&mut SmallRng)) {
+    let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
+    let (first, end) =
+        (number("FUZZ_SEED"), Instant::now() + Duration::from_secs(number("FUZZ_SECONDS")));
+    let seeds = (first..).take_while(|seed| seed - first < 3000 || Instant::now() < end);
+    for seed in seeds {
+        let result = catch_unwind(|| test(&mut SmallRng::seed_from_u64(seed)));
+        assert!(result.is_ok(), "repeat with: FUZZ_SEED={seed} cargo test --lib fuzz");
+    }
+}
 
 fn pick<T: Copy>(rng: &mut SmallRng, from: &[T]) -> T {
     from[rng.random_range(0..from.len())]

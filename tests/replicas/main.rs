@@ -22,6 +22,7 @@ mod released;
 mod slow_links;
 mod turns;
 mod upgrade;
+mod users;
 
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};

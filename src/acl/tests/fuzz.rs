@@ -2,10 +2,8 @@
 //!
 //! Each test goes on for `FUZZ_SECONDS` if that is set. `FUZZ_SEED` chooses the first seed.
 
-use std::panic::catch_unwind;
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
-use std::time::{Duration, UNIX_EPOCH};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -18,17 +16,6 @@ use crate::protocol::node_context::{NodeContext, Verdict};
 use crate::protocol::slow_log::SlowLog;
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{Password, Reply};
-
-fn for_seeds(test: fn(&mut SmallRng)) {
-    let number = |name| std::env::var(name).map_or(0, |text| text.parse::<u64>().unwrap());
-    let now = || UNIX_EPOCH.elapsed().unwrap();
-    let (first, end) = (number("FUZZ_SEED"), now() + Duration::from_secs(number("FUZZ_SECONDS")));
-    let seeds = (first..).take_while(|seed| seed - first < 3000 || now() < end);
-    for seed in seeds {
-        let result = catch_unwind(|| test(&mut SmallRng::seed_from_u64(seed)));
-        assert!(result.is_ok(), "repeat with: FUZZ_SEED={seed} cargo test --lib fuzz");
-    }
-}
 
 /// Makes up to three random edits.
 fn damaged(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {

@@ -1,0 +1,135 @@
+//! A request is judged by the users of the state that answers it.
+
+use raftcache::acl::{Claim, Login};
+use raftcache::group::{Input, Ticket};
+use raftcache::raft::{NodeId, ReadMode};
+use raftcache::request::security::Rule;
+use raftcache::request::{ErrorKind, Reply, Request, SecurityChange, SessionStamp};
+
+use crate::cluster::{Cluster, remaining_node};
+use crate::lease_reads::read_without_turn;
+use crate::{error, get, increment, is_stored, set, stale, value};
+
+fn set_user(name: &str, words: &str) -> Request {
+    let rules = words.split(' ').filter_map(|word| Rule::parse(word.as_bytes()).unwrap());
+    Request::Secure(SecurityChange::SetUser { name: name.to_owned(), rules: rules.collect() })
+}
+
+/// Changes the user `default` through the leader.
+fn change(cluster: &mut Cluster, words: &str) {
+    let reply = cluster.call(cluster.leader().unwrap(), 9, set_user("default", words));
+    assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+}
+
+/// Three nodes in format 2 with the key `k`: the leader, and both followers.
+fn three(settings: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
+    let mut cluster = Cluster::with(3, settings);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.call(leader, 9, Request::Upgrade { check: false });
+    assert!(is_stored(&cluster.call(leader, 9, set("k", "v"))));
+    cluster.run_ms(200);
+    (cluster, [leader, follower, remaining_node(leader, follower)])
+}
+
+fn users_hash(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.group().users().hash()
+}
+
+fn is_denied(reply: Reply) -> bool {
+    matches!(reply, Reply::Error(ErrorKind::NoPermission, _))
+}
+
+#[test]
+fn on_a_lagging_follower_only_stale_reads_are_judged_by_old_rights() {
+    for mode in [ReadMode::Lease, ReadMode::ReadIndex] {
+        let (mut cluster, [leader, follower, _]) = three(|cluster| cluster.read_mode = mode);
+        for (rule, denies) in [("resetkeys", true), ("allkeys", false)] {
+            cluster.cut_links.insert((leader, follower));
+            change(&mut cluster, rule);
+            let is_served = read_without_turn(&mut cluster, leader, 1, "k").is_some();
+            assert_eq!(is_served, !denies && mode == ReadMode::Lease);
+            assert_eq!(is_denied(cluster.call(follower, 1, stale("k"))), !denies);
+            cluster.cut_links.clear();
+            let read = cluster.send(follower, 2, get("k"));
+            let write = cluster.send(follower, 3, set("k", "v"));
+            assert_eq!([read, write].map(|it| is_denied(cluster.wait_for(it))), [denies; 2]);
+            assert_eq!(is_denied(cluster.call(follower, 1, stale("k"))), denies);
+        }
+    }
+}
+
+#[test]
+fn a_new_leader_applies_the_last_change_before_it_judges_a_write() {
+    let (mut cluster, [leader, one, another]) = three(|_| {});
+    change(&mut cluster, "-set");
+    cluster.kill(leader);
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some());
+    assert_eq!(users_hash(&cluster, cluster.leader().unwrap()), 0, "the change isn't applied yet");
+    for write in [one, another].map(|node| cluster.send(node, 1, set("k", "w"))) {
+        assert!(is_denied(cluster.wait_for(write)));
+    }
+    assert_eq!(value(&cluster.call(one, 1, get("k"))).unwrap(), "v");
+}
+
+#[test]
+fn a_restarted_node_forgets_a_change_that_was_never_committed() {
+    let (mut cluster, [leader, one, another]) = three(|_| {});
+    cluster.cut_links.extend([(leader, one), (leader, another)]);
+    cluster.send(leader, 1, set_user("default", "-get"));
+    cluster.run_ms(20);
+    cluster.restart(leader);
+    assert_ne!(users_hash(&cluster, leader), 0);
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some());
+    cluster.cut_links.clear();
+    assert_eq!(value(&cluster.call(leader, 2, get("k"))).unwrap(), "v");
+}
+
+#[test]
+fn a_follower_gets_the_users_with_a_snapshot() {
+    let (mut cluster, [leader, follower, _]) = three(|cluster| cluster.snapshot_log_bytes = 4000);
+    let journal = cluster.kill(follower);
+    change(&mut cluster, "-get");
+    let changed = cluster.nodes[&leader].router.group().raft().applied();
+    cluster.run_until_mut("a compaction", |cluster| {
+        cluster.call(leader, 1, set("k", &"v".repeat(500)));
+        cluster.nodes[&leader].journal_entries().iter().all(|entry| entry.id > changed)
+    });
+    cluster.start(follower.0, journal);
+    assert!(is_denied(cluster.call(follower, 1, get("k"))));
+    assert_eq!(users_hash(&cluster, follower), users_hash(&cluster, leader));
+}
+
+#[test]
+fn format_1_has_no_users() {
+    let mut cluster = Cluster::new(3);
+    for node in [cluster.leader().unwrap(), cluster.follower()] {
+        let reply = cluster.call(node, 1, set_user("default", "off"));
+        assert!(matches!(error(&reply), (ErrorKind::Refused, why) if why.contains("upgrade")));
+        assert!(is_stored(&cluster.call(node, 1, set("k", "v"))));
+    }
+}
+
+/// Otherwise a user could read the stored replies of another, or use up its sequence numbers, so
+/// that its writes are acknowledged without being executed.
+#[test]
+fn a_session_serves_only_the_user_who_opened_it() {
+    let (mut cluster, [leader, ..]) = three(|_| {});
+    cluster.call(leader, 1, set_user("app", "on nopass ~own +set"));
+    let user = cluster.nodes[&leader].router.group().users().find(b"app").unwrap().id;
+    let Reply::SessionOpened { session } = cluster.call(leader, 1, Request::OpenSession) else {
+        panic!("no session")
+    };
+    let stamped = |request, sequence| {
+        let Request::Run { batch, consistency, .. } = request else { unreachable!() };
+        Request::Run { batch, consistency, session: Some(SessionStamp { session, sequence }) }
+    };
+    let private = cluster.call(leader, 1, stamped(increment("n"), 1));
+    for number in [1, 2] {
+        let (ticket, request) = (Ticket { connection: 2, number }, stamped(set("own", ""), number));
+        let claim = Claim { login: Login { user, password: None }, ..Claim::default() };
+        cluster.input(leader, Input::Request { ticket, request, claim });
+        assert_ne!(cluster.wait_for((leader, ticket)), private);
+    }
+    assert!(is_stored(&cluster.call(leader, 1, stamped(set("k", "w"), 2))));
+    assert_eq!(value(&cluster.call(leader, 1, get("k"))).unwrap(), "w");
+}
