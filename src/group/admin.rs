@@ -12,6 +12,7 @@
 use super::await_durable::Wait;
 use super::core::Core;
 use super::messages::Peer;
+use super::node_keys::await_newcomer;
 use super::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
 use super::turn::Output;
 use super::upgrade::{UpgradeProgress, upgrade};
@@ -298,7 +299,8 @@ fn add_or_update_member(
     }
     match membership.by_name(name) {
         Some((old, _)) => remove_namesake(core, now, name, old, peer),
-        None => propose_change(core, now, &Change::AddLearner(peer.node, member)),
+        None => await_newcomer(core, peer.node, address)
+            .unwrap_or_else(|| propose_change(core, now, &Change::AddLearner(peer.node, member))),
     }
 }
 

@@ -41,6 +41,8 @@ pub struct Config {
     pub memory: MemoryLimit,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
+    /// Whether the node has a certificate for its links to other nodes.
+    pub has_certificate: bool,
 }
 
 impl Config {
@@ -51,6 +53,7 @@ impl Config {
             name: name.into(),
             cluster: None,
             credentials: None,
+            has_certificate: false,
             request_timeout: Duration::from_secs(3),
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,

@@ -8,6 +8,7 @@ use super::clock::{LogClock, Now};
 use super::config::Config;
 use super::early_users::EarlyUsers;
 use super::eviction::Evictions;
+use super::key_holders::KeyHolders;
 use super::messages::{PeerMessage, Probe};
 use super::pending::Ticket;
 use super::turn::{Effects, Outcome, Output};
@@ -60,6 +61,7 @@ pub struct Core {
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
     pub counts: Counts,
+    pub keys: KeyHolders,
     pub leads: bool,
     /// Why this node doesn't serve clients, if so.
     pub fault: Option<String>,
@@ -84,6 +86,7 @@ impl Core {
             writes: Writes::default(),
             programs: BTreeMap::new(),
             counts: Counts::default(),
+            keys: KeyHolders::default(),
             leads: false,
             fault: None,
             out: Effects::default(),

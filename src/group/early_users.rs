@@ -9,6 +9,7 @@ use super::config::Config;
 use crate::acl::Users;
 use crate::fsm::{Fsm, Proposal};
 use crate::raft::{EntryId, Payload, Raft};
+use crate::request::security::{DEFAULT_USER, Rule, SecurityChange};
 
 /// The users that stand in for those of the state.
 pub struct EarlyUsers {
@@ -38,6 +39,13 @@ impl EarlyUsers {
             }
         }
         until.is_some().then_some(Self { users, until })
+    }
+
+    /// A newcomer to a closed cluster that knows no password serves no client.
+    pub fn locked() -> Self {
+        let (name, rules) = (DEFAULT_USER.to_owned(), vec![Rule::ResetPasswords]);
+        let users = Users::default().changed(1, &SecurityChange::SetUser { name, rules });
+        Self { users: Arc::new(users.expect("the rule is valid")), until: None }
     }
 
     /// Whether the state has caught up.

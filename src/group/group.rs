@@ -13,7 +13,7 @@ use super::snapshots::Snapshots;
 use super::stopping::Stopping;
 use super::streams::Streams;
 use super::turn::{Effects, Input, Output};
-use super::{admission, log_time, upgrade};
+use super::{admission, log_time, node_keys, upgrade};
 use crate::fsm::Fsm;
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::{ErrorKind, Reply};
@@ -69,9 +69,14 @@ impl Group {
                 self.streams.active.remove(&connection);
                 self.tasks.drop_waits(connection);
             }
-            Input::PeerConnected(node, program) => upgrade::note_program(core, node, Some(program)),
+            Input::PeerConnected(node, program) => {
+                // The node may have restarted with another certificate, or without its key.
+                core.keys.visits.remove(&node);
+                upgrade::note_program(core, node, Some(program));
+            }
             Input::PeerDisconnected(node) => {
                 self.passwords.tags.remove(&node);
+                core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
             }
             Input::Peer { from, message } => self.on_peer(now, from, message),
@@ -87,6 +92,7 @@ impl Group {
             Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
             Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
             Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
+            Input::NodeKey(report) => node_keys::on_report(core, now.time, *report),
             Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
             Input::MemoryLimit(limit) => {
                 core.config.memory = limit;
@@ -135,6 +141,7 @@ impl Group {
             PeerMessage::PasswordTag(tag) => {
                 self.passwords.tags.insert(from, tag);
             }
+            PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
                 unreachable!("the router handles forwarding")
             }
@@ -178,6 +185,7 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
+        node_keys::begin_turn(core);
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
         self.passwords.advance(core, now);
         log_time::tick(core, &self.streams.reads, now);

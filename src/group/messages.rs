@@ -25,6 +25,8 @@ pub enum PeerMessage {
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.
     PasswordTag(u64),
+    /// Proves the sender's node keys again, after they have changed. It ends at the link.
+    KeyProofs(Vec<[u8; 32]>),
     /// A client's request that a follower forwards to the leader. The receiver never forwards it
     /// again.
     Forward(Forward),

@@ -24,10 +24,12 @@
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
+//! | `node_keys` | when the leader draws, hands out and drops a node key |
 //! | `core`, `early_users` | the state that these parts share; the users until the log is replayed |
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
 //! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
+//! | `key_holders`, `key_ring` | which nodes have which node keys; why members always share one |
 //!
 #![doc = include_str!("../docs/design.md")]
 
@@ -43,9 +45,12 @@ mod early_users;
 pub mod eviction;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
+mod key_holders;
+mod key_ring;
 mod lease_reads;
 mod log_time;
 mod messages;
+mod node_keys;
 mod own_snapshots;
 mod passwords;
 pub(crate) mod pending;
@@ -65,8 +70,11 @@ pub use self::core::Counts;
 pub use clock::Now;
 pub use config::Config;
 pub use group::Group;
+pub use key_holders::{KeyReport, Visit};
+pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use lease_reads::ReadPermit;
 pub use messages::{Forward, LeaderReply, Peer, PeerMessage, Probe, StateMessage};
+pub use node_keys::KeyWork;
 pub use pending::Ticket;
 pub use snapshot_jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 pub use turn::{Effects, Input};

@@ -7,14 +7,16 @@ use super::messages::PeerMessage;
 use super::pending::{PendingRequest, Route, Ticket, is_retryable, reads_of};
 use super::reads::Read;
 use super::turn::Output;
-use super::upgrade;
 use super::writes::PendingWrite;
+use super::{node_keys, upgrade};
 use crate::acl::{Calls, Users};
 use crate::format::Format;
 use crate::fsm::Action;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
-use crate::request::{Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request};
+use crate::request::{
+    Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
+};
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
@@ -85,6 +87,10 @@ impl Group {
                 let is_new = self.core.applied.term < raft.term();
                 if is_new && self.core.latest_format() >= Format::V2 {
                     Route::Queue
+                } else if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
+                    && pending.claim.check(self.core.users(), &pending.request).is_ok()
+                {
+                    node_keys::route_require_tls(&self.core)
                 } else {
                     Route::Local
                 }

@@ -6,6 +6,7 @@ use super::clock::Now;
 use super::config::Config;
 use super::core::Counts;
 use super::group::Group;
+use super::node_keys::{self, KeyWork};
 use super::upgrade::explain_too_old;
 use crate::acl::Users;
 use crate::fsm::Fsm;
@@ -43,6 +44,16 @@ impl Group {
     /// The users by which this node judges requests.
     pub fn users(&self) -> &Arc<Users> {
         self.core.users()
+    }
+
+    /// Whether this member has a leader, and has applied the entries of all earlier ones.
+    pub fn is_current(&self) -> bool {
+        self.core.is_current()
+    }
+
+    /// The work on node keys that is due. Only a leader has any.
+    pub fn key_work(&self, now: Now) -> Option<KeyWork> {
+        node_keys::work(&self.core, now.time)
     }
 
     /// The counters since the start, with the router's.
@@ -133,6 +144,7 @@ impl Group {
         let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
         warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
         warnings.extend(self.passwords.warning(&self.core));
+        warnings.extend(node_keys::warning(&self.core));
         warnings
     }
 

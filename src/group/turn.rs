@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::key_holders::KeyReport;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pending::{PendingRequest, Ticket};
 use super::snapshot_jobs::{SnapshotJob, SnapshotReport};
@@ -80,6 +81,8 @@ pub enum Input {
     },
     /// This node was started to join a cluster, and now belongs to this one.
     JoinedCluster(ClusterId),
+    /// A node key was stored, here or on another node.
+    NodeKey(Box<KeyReport>),
     /// A [`SnapshotJob`] has a result.
     Snapshot(SnapshotReport),
     /// The memory limit of the data set has changed.

@@ -6,6 +6,7 @@
 //!
 //! - The leader proposes the entry that raises the format only when an operator asks for it, and
 //!   only if every member, learners included, responds, stores entries, and reads the new format.
+//!   Each of them has to store the node key first.
 //! - Once that entry is in its log, the leader admits no node that can't read the format.
 //! - Once a node has applied the entry, it accepts the commands of the new format.
 //! - A member can still go back to an older program after the leader's check and before it has
@@ -18,6 +19,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::messages::PeerMessage;
+use super::node_keys::await_members;
 use super::pending::{Route, Step, refused};
 use crate::format::{Format, Program};
 use crate::mutants::{self, Mutant};
@@ -131,6 +133,9 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     }
     if check {
         return Step::Finished(Reply::Upgrade(upgrade));
+    }
+    if let Some(step) = await_members(core) {
+        return step;
     }
     match core.raft.propose_format(to) {
         Ok(entry) => {

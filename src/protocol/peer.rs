@@ -20,6 +20,7 @@
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
 //!                                               5 the hello names no cluster
+//!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
 //! ```
@@ -27,6 +28,10 @@
 //! The first 16 bytes are the same in every version. A node connects with version 2, and with
 //! version 1 if that is refused. A welcome has the version of its hello, and a refusal has
 //! version 1. Later cluster formats keep this handshake and only name a higher number in it.
+//!
+//! A hello of version 2 is first answered with a challenge. The nodes then prove the node key in
+//! encrypted [`Step`]s, which `peer/channel.rs` draws, and one of these has the welcome. Nodes with
+//! certificates do all of this inside TLS.
 //!
 //! After a welcome, only frames follow:
 //!
@@ -54,6 +59,7 @@
 //!        33 reply to 32         id u64, applied id, reply
 //!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls
 //!        35 password tag        tag u64 (format 2)
+//!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -76,11 +82,14 @@
 //! against the bytes that are there. Terms and indexes must be below 2^62, so that arithmetic on
 //! them can't overflow. An error closes the connection and has no other effect.
 
+mod channel;
 mod frames;
+mod fuzz;
 mod handshake;
 #[cfg(test)]
 mod tests;
 
+pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
 
@@ -90,6 +99,13 @@ use crate::raft::Message;
 
 /// The highest version of the handshake.
 pub const VERSION: u16 = 2;
+
+/// A joining node sends this line to a port for clients. The answer is the same line, and then the
+/// address for nodes. Version 0.1 answers with an error of the text protocol.
+pub const JOIN_QUESTION: &str = "RAFTJOIN\n";
+
+/// The answer of the port for nodes to every other protocol.
+pub const NOT_FOR_CLIENTS: &str = "-ERR this is not the port for clients\r\n";
 
 /// The purpose of a connection. A node has one for each purpose to every other node, so that urgent
 /// messages never wait behind large ones.
@@ -113,7 +129,9 @@ impl LinkClass {
             },
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => Self::Entries,
             PeerMessage::Snapshot(_) => Self::Snapshot,
-            PeerMessage::State(_) | PeerMessage::PasswordTag(_) => Self::Urgent,
+            PeerMessage::State(_) | PeerMessage::PasswordTag(_) | PeerMessage::KeyProofs(_) => {
+                Self::Urgent
+            }
         }
     }
 }

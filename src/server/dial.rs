@@ -33,6 +33,7 @@ pub async fn dial(
         Ok((_, Welcome::Refused(refusal))) => {
             Err(format!("{address} refuses this node: {refusal}"))
         }
+        Ok((_, Welcome::Challenge(_))) => Err(format!("{address} demands a node key")),
         Err(error) => Err(format!("cannot reach {address}: {}", describe_error(&error))),
     }
 }

@@ -33,6 +33,7 @@ const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
 const FORWARD_WITH_CLAIM: u8 = 34;
 const PASSWORD_TAG: u8 = 35;
+const KEY_PROOFS: u8 = 36;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -134,6 +135,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             encode_reply(buffer, &answer.reply);
         }
         PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
+        PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
     }
@@ -223,6 +225,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             answer: LeaderReply { applied: Wire::decode(reader)?, reply: decode_reply(reader)? },
         },
         PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
+        KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         STATE_ASK..=STATE_VERDICT => PeerMessage::State(decode_state(kind, reader)?),
         _ => return Err(Malformed("unknown kind of frame")),

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::{LinkClass, PeerError, VERSION};
-use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::{Format, Program};
 use crate::group::Peer;
 use crate::raft::{ClusterId, Membership, NodeId};
@@ -92,6 +92,8 @@ pub enum Welcome {
     Accepted(Peer),
     /// The node refused the connection. Nothing may follow.
     Refused(Refusal),
+    /// The node wants to see proofs first. This is its fresh key for the key exchange.
+    Challenge([u8; 32]),
 }
 
 /// Why a hello was refused.
@@ -147,6 +149,7 @@ impl Welcome {
             Self::Refused(Refusal::UnknownVersion) => body.put_u8(3),
             Self::Refused(Refusal::TooMany) => body.put_u8(4),
             Self::Refused(Refusal::NoCluster) => body.put_u8(5),
+            Self::Challenge(key) => (6_u8, *key).encode(&mut body),
         }
         with_header(WELCOME, version, &body)
     }
@@ -162,6 +165,7 @@ impl Welcome {
             3 => Self::Refused(Refusal::UnknownVersion),
             4 => Self::Refused(Refusal::TooMany),
             5 => Self::Refused(Refusal::NoCluster),
+            6 => Self::Challenge(Wire::decode(&mut reader)?),
             _ => return Err(Malformed("unknown answer to a hello").into()),
         };
         reader.finish()?;

@@ -1,14 +1,17 @@
 //! Handshakes and frames as bytes, delivery in pieces, and damaged input.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
 
 use super::*;
+use crate::acl::{Claim, Login};
+use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::clock::ClockReading;
-use crate::group::{Forward, LeaderReply, Peer, SnapshotMessage, StateMessage};
+use crate::group::{Forward, KeyRing, LeaderReply, NodeKey, Peer, SnapshotMessage, StateMessage};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
@@ -194,6 +197,30 @@ fn the_bytes_of_handshakes_and_frames_do_not_change() {
     let frames = every_message();
     lines.extend(frames.iter().map(|(name, frame)| format!("{name}: {}", hex(&encoded(frame)))));
     assert_eq!(lines.join("\n"), include_str!("../peer_golden.txt").trim_end());
+}
+
+#[test]
+fn the_bytes_of_format_2_do_not_change() {
+    let claim =
+        Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };
+    let (term, timeout, request) = (Term(3), Duration::from_secs(3), Request::OpenSession);
+    let forward = Forward { id: 1, term, timeout, connection: 8, request, claim: Some(claim) };
+    let keys = vec![NodeKey([7; 32])];
+    let ring = KeyRing { cluster: 9, stamp: (3, 4), keys, epoch: 5, ..KeyRing::default() };
+    let binding = Binding::new(&[1; 32], &hello(Some(TO)), &[2; 32], &[3; 32]);
+    let mut lines = Vec::new();
+    for (name, frame) in [
+        ("forward with a login", PeerMessage::Forward(forward)),
+        ("password tag", PeerMessage::PasswordTag(7)),
+        ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
+    ] {
+        lines.push(format!("{name}: {}", hex(&encoded(&frame))));
+        assert_eq!(decoded(&encoded(&frame)), Ok(Some(frame)));
+    }
+    lines.push(format!("challenge: {}", hex(&Welcome::Challenge([2; 32]).encode())));
+    let sealed = Channel::new(binding, Side::Dialer).seal(Step::Ring(ring).encoded());
+    lines.push(format!("ring: {}", hex(&sealed)));
+    assert_eq!(lines.join("\n"), include_str!("../peer_golden_2.txt").trim_end());
 }
 
 #[test]

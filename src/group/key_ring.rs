@@ -1,0 +1,144 @@
+//! The node keys that one node holds, and the rules by which they change.
+//!
+//! Any two members must always share a key, or they could never connect again. Three rules make
+//! sure of that:
+//!
+//! 1. Only a leader changes a ring. It stamps the ring with its term and stores it before it hands
+//!    it out.
+//! 2. A node replaces its ring only by one with a higher stamp.
+//! 3. A leader drops the old key only when all members have stored the new one, in a ring of its
+//!    own term. So every later leader had the new key before it stamped a ring, and passes it on.
+
+use std::fmt;
+
+use crate::encoding::{Malformed, Reader, Wire, wire_structs};
+
+/// The term of the leader that made a ring, and a number that grows with each change.
+pub type Stamp = (u64, u64);
+
+/// The secret that members prove to each other. `Debug` doesn't show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct NodeKey(pub [u8; 32]);
+
+impl fmt::Debug for NodeKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("NodeKey(…)")
+    }
+}
+
+/// The keys of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyRing {
+    /// The id of the cluster, or 0 while a newcomer knows none.
+    pub cluster: u128,
+    /// Orders the rings of a cluster.
+    pub stamp: Stamp,
+    /// The key in use, and during a change the new one. Empty before an upgrade.
+    pub keys: Vec<NodeKey>,
+    /// The [epoch](crate::acl::Users::key_epoch) for which the last key was drawn.
+    pub epoch: u64,
+    /// Whether format 2 is known to be committed, so that other nodes have to prove a key.
+    pub is_demanded: bool,
+    /// Whether the cluster was last known as closed. This is for a node that has no users yet.
+    pub is_closed: bool,
+}
+
+/// A leader's change to its ring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyChange {
+    /// Adds a new key for this epoch.
+    Draw(u64),
+    /// Changes only the stamp, so that members refuse the rings of earlier leaders.
+    Restamp,
+    /// Drops the old key.
+    Retire,
+}
+
+impl KeyRing {
+    /// Whether the ring has a new key beside the old one.
+    pub fn is_changing(&self) -> bool {
+        self.keys.len() > 1
+    }
+
+    /// The next change for the leader of `term`. `others` has the stamp that each other member has
+    /// confirmed. A further key waits for the end of a change, because the old one counts anyway.
+    pub fn next_change(
+        &self,
+        term: u64,
+        epoch: u64,
+        others: &[Option<Stamp>],
+    ) -> Option<KeyChange> {
+        let is_overtaken = others.iter().any(|&other| other > Some(self.stamp));
+        if self.stamp.0 > term {
+            None
+        } else if self.keys.is_empty() || (!self.is_changing() && self.epoch != epoch) {
+            Some(KeyChange::Draw(epoch))
+        } else if self.stamp.0 < term && (self.is_changing() || !self.is_demanded || is_overtaken) {
+            Some(KeyChange::Restamp)
+        } else {
+            let is_confirmed = others.iter().all(|&other| other == Some(self.stamp));
+            (self.is_changing() && is_confirmed).then_some(KeyChange::Retire)
+        }
+    }
+
+    /// Makes a change as the leader of `term`. `random` becomes the new key, if one is drawn.
+    pub fn change(&mut self, change: KeyChange, term: u64, random: [u8; 32]) {
+        self.stamp = (term, self.stamp.1.saturating_add(1));
+        match change {
+            KeyChange::Draw(epoch) => {
+                self.keys.push(NodeKey(random));
+                self.epoch = epoch;
+            }
+            KeyChange::Restamp => {}
+            KeyChange::Retire => drop(self.keys.remove(0)),
+        }
+    }
+
+    /// Takes what is newer in the ring of a trusted node. Only a newcomer may be given the ring of
+    /// another cluster.
+    pub fn adopt(&mut self, other: Self) {
+        let is_same_cluster = self.cluster == other.cluster;
+        let is_demanded = other.is_demanded || (is_same_cluster && self.is_demanded);
+        if !is_same_cluster || other.stamp >= self.stamp {
+            *self = other;
+        }
+        self.is_demanded = is_demanded;
+    }
+}
+
+impl Wire for [u8; 32] {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(self);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Ok(reader.take(32)?[..].try_into().expect("32 bytes were taken"))
+    }
+}
+
+impl Wire for u128 {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(&self.to_le_bytes());
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        reader.u128()
+    }
+}
+
+impl Wire for NodeKey {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.0.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Wire::decode(reader).map(Self)
+    }
+}
+
+fn decode_keys(reader: &mut Reader) -> Result<Vec<NodeKey>, Malformed> {
+    let keys = Vec::decode(reader)?;
+    if keys.len() > 2 { Err(Malformed("more than two node keys")) } else { Ok(keys) }
+}
+
+wire_structs! { KeyRing { cluster, stamp, keys = decode_keys, epoch, is_demanded, is_closed } }

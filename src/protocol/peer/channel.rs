@@ -1,0 +1,210 @@
+//! The encrypted part of a handshake: its messages, the proofs of the node key, and who is let in.
+//!
+//! After the challenge, the node that connects sends its own X25519 key of 32 bytes. Both sides
+//! derive a [`Binding`] from the shared secret, both keys, and the hello, which names both nodes.
+//! Proofs depend on it, so they are worthless on any other connection.
+//!
+//! ```text
+//!  message  length u32 | step, encrypted with ChaCha20-Poly1305; the nonce counts the messages
+//!
+//!  always     -> Open        <- Proofs
+//!  link       <- Welcome     then frames follow, unless the hello was a probe
+//!  join       an admission, unless a key was proved        <- Done
+//!  delivery   <- Done, or an admission      -> Ring        <- Stored
+//!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
+//!             An open cluster answers Apply with Ring.
+//! ```
+//!
+//! `Failed` can take the place of any step, and ends the connection.
+
+use bytes::{Buf, Bytes, BytesMut};
+use ring::{aead, hmac};
+use subtle::ConstantTimeEq;
+
+use super::{Hello, PeerError};
+use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum};
+use crate::group::{KeyRing, Stamp};
+use crate::request::security::MAX_PASSWORD_BYTES;
+
+/// The largest encrypted message.
+const LIMIT_BYTES: usize = MAX_PASSWORD_BYTES + 4096;
+
+/// A MAC that shows the knowledge of a key.
+pub type Proof = [u8; 32];
+
+/// The reason for which a node connects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Intent {
+    /// It wants to send frames, or only probes.
+    Link,
+    /// It asks to be a member, at the address in its hello.
+    Join,
+    /// It leads, and hands over its ring.
+    Deliver,
+}
+
+wire_enum! { Intent, "unknown intent of a connection";
+    0 (Intent::Link);
+    1 (Intent::Join);
+    2 (Intent::Deliver);
+}
+
+/// An encrypted message. It has no `Debug`, because it may hold a password.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Step {
+    /// The intent of the node that connects, and a proof for each of its keys.
+    Open(Intent, Vec<Proof>),
+    /// The proofs of the node that accepts; none for a stranger.
+    Proofs(Vec<Proof>),
+    /// An encoded [`Welcome`](super::Welcome).
+    Welcome(Bytes),
+    /// A user, whether the sender would trust an open cluster, and its SPAKE2 messages.
+    Apply(String, bool, Vec<Bytes>),
+    /// For each of these messages, the member's own, and a proof of the resulting key.
+    Answers(Vec<(Bytes, Proof)>),
+    /// The position of the answer with the right proof. Its key encrypts all further steps.
+    Chosen(u8),
+    /// The password itself.
+    Password(Bytes),
+    /// The node keys.
+    Ring(KeyRing),
+    /// The stamp of the ring on the sender's disk.
+    Stored(Stamp),
+    /// The sender agrees.
+    Done,
+    /// The sender gives up, for this reason.
+    Failed(String),
+}
+
+wire_enum! { Step, "unknown step of a handshake";
+    0 (Step::Open(intent, proofs)) intent, proofs;
+    1 (Step::Proofs(proofs)) proofs;
+    2 (Step::Welcome(welcome)) welcome;
+    3 (Step::Apply(user, trusts_open, shares)) user, trusts_open, shares;
+    4 (Step::Answers(answers)) answers;
+    5 (Step::Chosen(position)) position;
+    6 (Step::Password(password)) password;
+    7 (Step::Ring(ring)) ring;
+    8 (Step::Stored(stamp)) stamp;
+    9 (Step::Done);
+    10 (Step::Failed(reason)) reason;
+}
+
+/// An end of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    /// The node that connects.
+    Dialer,
+    /// The node that accepts.
+    Acceptor,
+}
+
+fn mac(key: &[u8], parts: &[&[u8]]) -> Proof {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &parts.concat());
+    tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+}
+
+/// A secret that only the two ends of one connection know.
+#[derive(Clone, Copy)]
+pub struct Binding([u8; 32]);
+
+impl Binding {
+    /// Derives it from the result of the key exchange, and from all that was sent before.
+    pub fn new(shared: &[u8], hello: &Hello, challenge: &[u8; 32], response: &[u8; 32]) -> Self {
+        Self(mac(shared, &[b"raftcache handshake", challenge, response, &hello.encode()]))
+    }
+
+    /// Proves each key of a ring.
+    pub fn prove(&self, side: Side, ring: &KeyRing) -> Vec<Proof> {
+        let parts: [&[u8]; 4] = [b"node key", &[side as u8], &ring.cluster.to_le_bytes(), &self.0];
+        ring.keys.iter().map(|key| mac(&key.0, &parts)).collect()
+    }
+
+    /// Whether that side has proved any key of a ring.
+    pub fn verify(&self, side: Side, ring: &KeyRing, proofs: &[Proof]) -> bool {
+        let is_given = |right: &Proof| proofs.iter().take(2).any(|it| it.ct_eq(right).into());
+        self.prove(side, ring).iter().any(is_given)
+    }
+
+    /// Proves a key that SPAKE2 has agreed on.
+    pub fn confirm(&self, key: &[u8]) -> Proof {
+        mac(key, &[b"confirmation", &self.0])
+    }
+}
+
+/// Encrypts and decrypts the steps at one end of a connection.
+pub struct Channel {
+    /// The secret of the connection.
+    pub binding: Binding,
+    side: Side,
+    /// The number of messages that each side has sent.
+    counts: [u64; 2],
+}
+
+impl Channel {
+    /// Starts a channel on which nothing was sent yet.
+    pub fn new(binding: Binding, side: Side) -> Self {
+        Self { binding, side, counts: [0; 2] }
+    }
+
+    /// Makes all further steps depend on this key as well.
+    pub fn mix(&mut self, key: &[u8]) {
+        self.binding = Binding(mac(key, &[b"next binding", &self.binding.0]));
+    }
+
+    fn next_cipher(&mut self, sender: usize) -> (aead::LessSafeKey, aead::Nonce) {
+        let key = mac(&self.binding.0, &[b"cipher", &[sender as u8]]);
+        let key = aead::UnboundKey::new(&aead::CHACHA20_POLY1305, &key).expect("it has 32 bytes");
+        let mut nonce = [0; aead::NONCE_LEN];
+        nonce[..8].copy_from_slice(&self.counts[sender].to_le_bytes());
+        self.counts[sender] += 1;
+        (aead::LessSafeKey::new(key), aead::Nonce::assume_unique_for_key(nonce))
+    }
+
+    /// Returns the message for an encoded step.
+    pub fn seal(&mut self, mut step: Vec<u8>) -> Vec<u8> {
+        let ((key, nonce), mut message) = (self.next_cipher(self.side as usize), Vec::new());
+        key.seal_in_place_append_tag(nonce, aead::Aad::empty(), &mut step).expect("it is small");
+        put_bytes(&mut message, &step);
+        message
+    }
+
+    /// Takes a message off the front of `input`, or returns `None` while it is incomplete.
+    pub fn open(&mut self, input: &mut BytesMut) -> Result<Option<Step>, PeerError> {
+        let Some(size) = input.get(..4).map(|mut head| head.get_u32_le() as usize) else {
+            return Ok(None);
+        };
+        if size > LIMIT_BYTES {
+            return Err(PeerError::OverLimit { size, limit: LIMIT_BYTES });
+        }
+        if input.len() < 4 + size {
+            return Ok(None);
+        }
+        let mut body = input.split_to(4 + size).split_off(4);
+        let (key, nonce) = self.next_cipher(1 - self.side as usize);
+        let plain = key.open_in_place(nonce, aead::Aad::empty(), &mut body);
+        let mut reader = Reader::new(plain.map_err(|_| PeerError::Checksum)?.to_vec().into());
+        let step = Step::decode(&mut reader)?;
+        reader.finish()?;
+        Ok(Some(step))
+    }
+}
+
+/// Whether a node lets in the link, the probe or the delivery of a node that has proved no key.
+pub fn trusts_unproved(
+    hello: &Hello,
+    ring: &KeyRing,
+    has_joined: bool,
+    has_password: bool,
+) -> bool {
+    match hello.to {
+        _ if has_joined => !ring.is_demanded,
+        // The leader has to find a waiting node that an administrator adds.
+        None => true,
+        // With a password, a newcomer goes only to the cluster that it has found by `--join`.
+        Some(_) => {
+            let is_expected = hello.sender.cluster.is_some_and(|it| it.0 == ring.cluster);
+            !ring.is_demanded && (!has_password || (is_expected && ring.cluster != 0))
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Seeded fuzzing of the handshake and of key changes. It goes on for `FUZZ_SECONDS` if that is
+//! set, and begins with the seed `FUZZ_SEED`.
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use bytes::BytesMut;
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+
+    use super::super::*;
+    use crate::encoding::Wire;
+    use crate::format::Program;
+    use crate::group::{KeyRing, NodeKey, Peer};
+    use crate::raft::{ClusterId, NodeId};
+
+    fn ring(rng: &mut SmallRng) -> KeyRing {
+        let keys = vec![NodeKey(rng.random())];
+        KeyRing { cluster: 9, keys, is_demanded: true, ..KeyRing::default() }
+    }
+
+    fn hello(rng: &mut SmallRng) -> Hello {
+        let sender = Peer {
+            node: NodeId(rng.random()),
+            cluster: rng.random_bool(0.8).then(|| ClusterId(rng.random_range(0..10))),
+            name: "n".repeat(rng.random_range(0..256)),
+            client_address: "a:1".to_owned(),
+            rebuild: rng.random(),
+            member: rng.random(),
+            program: if rng.random() { Program::current() } else { Program::first() },
+        };
+        let to = rng.random_bool(0.8).then(|| NodeId(rng.random()));
+        Hello { class: LinkClass::Urgent, sender, peer_address: "a:2".to_owned(), to }
+    }
+
+    fn damaged(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
+        let mut bytes = bytes.to_vec();
+        for _ in 0..rng.random_range(1..4) {
+            let at = rng.random_range(0..=bytes.len());
+            match (rng.random_range(0..8), bytes.get_mut(at)) {
+                (0, _) => bytes.truncate(at),
+                (1, _) | (_, None) => bytes.insert(at, rng.random()),
+                (2, Some(byte)) => *byte = rng.random_range(0..12),
+                (_, Some(byte)) => *byte = rng.random(),
+            }
+        }
+        bytes
+    }
+
+    /// The checksum is corrected, so that the damage reaches the fields.
+    fn plain_messages(rng: &mut SmallRng) {
+        let hello = hello(rng);
+        let welcomes = [Welcome::Accepted(hello.sender.clone()), Welcome::Challenge(rng.random())];
+        for good in welcomes.iter().map(Welcome::encode).chain([hello.encode()]) {
+            let body = damaged(rng, &good[16..]);
+            let (length, crc) = (body.len() as u16, crc32fast::hash(&body));
+            let fixed = [&good[..10], &length.to_le_bytes(), &crc.to_le_bytes(), &body].concat();
+            for bytes in [fixed, damaged(rng, &good)] {
+                let _ = Welcome::decode(&mut bytes[..].into());
+                if let Ok(Some(hello)) = Hello::decode(&mut bytes[..].into()) {
+                    Binding::new(b"", &hello, &[0; 32], &[0; 32]);
+                    assert!(!trusts_unproved(&hello, &ring(rng), true, rng.random()));
+                    let is_trusted = trusts_unproved(&hello, &KeyRing::default(), false, true);
+                    assert_eq!(is_trusted, hello.to.is_none());
+                }
+            }
+        }
+    }
+
+    fn proofs_and_steps(rng: &mut SmallRng) {
+        let (first, ring, [a, b, c]) = (hello(rng), ring(rng), rng.random::<[[u8; 32]; 3]>());
+        let binding = Binding::new(&a, &first, &b, &c);
+        let proofs = binding.prove(Side::Dialer, &ring);
+        assert!(binding.verify(Side::Dialer, &ring, &proofs));
+        assert!(!binding.verify(Side::Acceptor, &ring, &proofs), "a reflected proof");
+        for other in [KeyRing { cluster: 8, ..ring.clone() }, self::ring(rng), KeyRing::default()] {
+            assert!(!binding.verify(Side::Dialer, &other, &proofs));
+        }
+        for (hello, b, c) in [(&hello(rng), b, c), (&first, c, c), (&first, b, b)] {
+            assert!(!Binding::new(&a, hello, &b, &c).verify(Side::Dialer, &ring, &proofs));
+        }
+        for step in [
+            Step::Open(Intent::Join, proofs.clone()),
+            Step::Proofs(proofs),
+            Step::Welcome("welcome".into()),
+            Step::Apply("user".to_owned(), true, vec!["share".into(); 4]),
+            Step::Answers(vec![("share".into(), a); 4]),
+            Step::Chosen(1),
+            Step::Password("password".into()),
+            Step::Ring(ring.clone()),
+            Step::Stored((1, 2)),
+            Step::Done,
+            Step::Failed("reason".to_owned()),
+        ] {
+            let ends = || [Side::Dialer, Side::Acceptor].map(|side| Channel::new(binding, side));
+            let [mut sender, mut receiver] = ends();
+            let (sealed, mut input) = (sender.seal(step.encoded()), BytesMut::new());
+            assert!(!sealed.windows(32).any(|bytes| bytes == ring.keys[0].0));
+            for piece in sealed.chunks(rng.random_range(1..50)) {
+                assert!(receiver.open(&mut input) == Ok(None));
+                input.extend_from_slice(piece);
+            }
+            assert!(receiver.open(&mut input) == Ok(Some(step.clone())));
+            // A stranger can encrypt whatever it likes.
+            let hostile = sender.seal(damaged(rng, &step.encoded()));
+            assert!(receiver.open(&mut hostile[..].into()) != Err(PeerError::Checksum));
+            assert!(receiver.open(&mut sealed[..].into()).is_err(), "a repeated step");
+            assert!(sender.open(&mut sealed[..].into()).is_err(), "a reflected step");
+            let changed = damaged(rng, &sealed);
+            let is_taken = matches!(ends()[1].open(&mut changed[..].into()), Ok(Some(_)));
+            assert_eq!(is_taken, changed.starts_with(&sealed));
+        }
+    }
+
+    /// Former leaders keep acting, and deliveries are late, repeated or lost.
+    fn key_changes(rng: &mut SmallRng) {
+        let mut rings = vec![ring(rng); 3];
+        // Each node has the term in which it last led, its epoch, and the confirmed stamps.
+        let mut leaders = [(0, 0, [None; 3]); 3];
+        let (mut term, mut epoch, mut sent) = (0, 0, Vec::new());
+        for round in 0..420 {
+            let is_calm = round >= 400;
+            let node = if is_calm { 0 } else { rng.random_range(0..3) };
+            if round == 400 || (!is_calm && rng.random_bool(0.05)) {
+                (term, epoch) = (term + 1, epoch + rng.random_range(0..2));
+                leaders[node] = (term, epoch, [None; 3]);
+            }
+            let (own_term, own_epoch, mut stamps) = leaders[node];
+            stamps[node] = Some(rings[node].stamp);
+            if let Some(change) = rings[node].next_change(own_term, own_epoch, &stamps) {
+                rings[node].change(change, own_term, rng.random());
+            }
+            sent.push((node, rings[node].clone()));
+            let delay = if is_calm { 0 } else { rng.random_range(0..sent.len().min(20)) };
+            let (from, ring) = sent[sent.len() - 1 - delay].clone();
+            let to = if is_calm { round % 3 } else { rng.random_range(0..3) };
+            rings[to].adopt(ring);
+            leaders[from].2[to] = Some(rings[to].stamp);
+            let is_shared = |key| rings.iter().all(|ring| ring.keys.contains(key));
+            assert!(rings[0].keys.iter().any(is_shared), "a member is locked out");
+        }
+        assert!(rings.iter().all(|ring| ring.keys.len() == 1 && ring.epoch == epoch), "{rings:?}");
+    }
+
+    #[test]
+    fn fuzz_the_handshake_and_key_changes() {
+        let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
+        let (first, seconds) = (number("FUZZ_SEED"), number("FUZZ_SECONDS"));
+        let until = Instant::now() + Duration::from_secs(seconds);
+        for seed in (first..).take_while(|seed| seed - first < 1000 || Instant::now() < until) {
+            let parts = [plain_messages, proofs_and_steps, key_changes];
+            let run = || parts.map(|part| part(&mut SmallRng::seed_from_u64(seed)));
+            assert!(
+                std::panic::catch_unwind(run).is_ok(),
+                "FUZZ_SEED={seed} cargo test --lib fuzz"
+            );
+        }
+    }
+}
