@@ -66,6 +66,7 @@
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How does a node join, move or leave? | `group/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
+//! | Which nodes may connect? | `server/reception.rs`; `group/key_ring.rs` says how the node key changes |
 //! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
 //! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
 //! | How do I add a command? | [`request::operation`] |
@@ -81,6 +82,7 @@
 //! | journal, mark | The journal is the write-ahead log. Its mark records up to where it was synced, so that recovery can tell damage from a write that a power cut interrupted. |
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
+//! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |

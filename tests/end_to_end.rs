@@ -18,6 +18,8 @@ mod full_disk;
 mod many_nodes;
 #[path = "end_to_end/membership.rs"]
 mod membership;
+#[path = "end_to_end/node_key.rs"]
+mod node_key;
 #[path = "end_to_end/one_node.rs"]
 mod one_node;
 #[path = "end_to_end/operators.rs"]

@@ -15,15 +15,16 @@ use std::time::Duration;
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
 use raftcache::frontend::Metrics;
-use raftcache::group::{Input, LeaderReply, Peer, PeerMessage, Probe};
+use raftcache::group::{Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe};
 use raftcache::protocol::peer::{
     Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
 };
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
 use raftcache::request::{Answer, Item, Reply};
+use raftcache::server::access::Access;
 use raftcache::server::config::PeerLimits;
-use raftcache::server::dial::dial;
+use raftcache::server::conversation::Stream;
 use raftcache::server::inbox::Inbox;
 use raftcache::server::incoming;
 use raftcache::server::journal::{Journal, Unjoined};
@@ -81,7 +82,15 @@ impl Node {
         let sync_duration = Metrics::default().sync;
         let journal = Rc::new(Journal::new(unjoined, reports, sync_duration));
         let own = peer(id, cluster);
-        let peers = Peers::new(own, address.clone(), limits, Rc::clone(&inbox), journal, |_| None);
+        let peers = Peers::new(
+            own,
+            address.clone(),
+            limits,
+            Rc::clone(&inbox),
+            journal,
+            Rc::default(),
+            |_| None,
+        );
         let peers = Rc::new(peers);
         let accepting = spawn_local(incoming::accept(listener, Rc::clone(&peers)));
         Self {
@@ -194,6 +203,14 @@ fn append(index: u64, size: usize) -> Message {
     Message::Append(Append { prev: EntryId::new(1, index), entries, commit: Index(0) })
 }
 
+/// Connects as a node without a key and without a certificate.
+async fn dial(address: &str, hello: &Hello, time: Duration) -> Result<(TcpStream, Peer), String> {
+    let (opened, peer) =
+        raftcache::server::dial::dial(address, hello, &Access::default(), time).await?;
+    let Stream::Left(socket) = opened.talk.stream else { panic!("the connection has TLS") };
+    Ok((socket, peer))
+}
+
 async fn is_closed(stream: &mut TcpStream) -> bool {
     let mut rest = Vec::new();
     timeout(TIMEOUT, stream.read_to_end(&mut rest)).await.is_ok()
@@ -216,6 +233,53 @@ fn messages_arrive_in_order() {
         a.send(B, Message::TimeoutNow);
         assert_eq!(b.next_message().await, (A, Message::TimeoutNow));
         assert!(a.take_inputs().is_empty(), "no message was lost");
+    });
+}
+
+/// Gives a node these keys, as a leader would.
+async fn give_keys(node: &Node, keys: &[u8], is_demanded: bool) {
+    let keys = keys.iter().map(|&byte| NodeKey([byte; 32])).collect();
+    let ring = KeyRing { cluster: CLUSTER.0, keys, is_demanded, ..KeyRing::default() };
+    node.peers.access.update(|file| file.ring = ring).await.unwrap();
+}
+
+#[test]
+fn a_link_outlasts_an_upgrade_and_new_keys_only_if_it_proves_them() {
+    run(async {
+        let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
+        a.set_peers(&[&b]);
+        let greeting = hello(NodeId(9), CLUSTER, Some(B));
+        let (mut stranger, _) = dial(&b.address, &greeting, TIMEOUT).await.unwrap();
+        let stages: [&[u8]; 5] = [&[], &[1], &[1], &[1, 2], &[2]];
+        for (stage, keys) in stages.into_iter().enumerate() {
+            for node in [&b, &a] {
+                give_keys(node, keys, stage >= 2).await;
+            }
+            // The new proofs arrive before the second message.
+            for _ in 0..2 {
+                a.send(B, Message::Outdated);
+                assert_eq!(b.next_message().await, (A, Message::Outdated));
+            }
+        }
+        assert!(a.take_inputs().is_empty(), "the link was never lost");
+        assert!(is_closed(&mut stranger).await);
+        assert!(dial(&b.address, &greeting, TIMEOUT).await.unwrap_err().contains("node key"));
+        give_keys(&b, &[3], true).await;
+        a.send(B, Message::TimeoutNow);
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        assert!(b.take_inputs().is_empty());
+    });
+}
+
+#[test]
+fn a_member_sends_nothing_to_a_node_without_the_key() {
+    run(async {
+        let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
+        give_keys(&a, &[1], true).await;
+        a.set_peers(&[&b]);
+        a.send(B, Message::TimeoutNow);
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        assert!(b.take_inputs().is_empty());
     });
 }
 

@@ -115,6 +115,8 @@ pub struct Common {
     pub http: Arc<HttpSettings>,
     /// The certificate of the node, if it has one.
     pub tls: Option<Arc<Tls>>,
+    /// The address for nodes, which a joining node asks for.
+    pub peer_address: String,
     denials: DenialLog,
     slow_log: SlowLog,
     ignored_settings: BTreeMap<&'static str, String>,

@@ -17,6 +17,7 @@ use super::context::Context;
 use super::pipeline::Pipeline;
 use super::worker::{Job, Worker};
 use crate::protocol::binary::{BinaryCodec, encode_request};
+use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::{Codec, Limits, Protocol, Recognition, recognise};
 use crate::request::{ErrorKind, Reply, Request};
 use crate::tls::{FIRST_BYTE, Session, Tls};
@@ -91,7 +92,7 @@ impl Encryption {
                 Session::new(connection.map_err(io::Error::other)?)
             }
             State::Unknown => {
-                if self.acceptor.tls.is_only() {
+                if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
                     refuse(&std::mem::take(input), &mut pipeline.output);
                     pipeline.is_closing = true;

@@ -153,6 +153,11 @@ impl<S: Sockets> Frontend<S> {
         self.acceptor = Some(Arc::new(Acceptor::new(tls, worker)));
     }
 
+    /// Sets the address to which joining nodes are sent.
+    pub fn set_peer_address(&mut self, address: &str) {
+        self.common.peer_address = address.to_owned();
+    }
+
     /// Prepares for logins. Passwords are hashed on `worker`, and `key` is a random number.
     pub fn set_up_logins(&mut self, worker: Worker, key: u128, http: HttpSettings) {
         self.common.logins.worker = worker;

@@ -21,6 +21,7 @@ use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol::binary::BinaryCodec;
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
+use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
@@ -102,6 +103,11 @@ impl Pipeline {
 
     /// Creates the codec for the client's protocol, if enough bytes have arrived to tell.
     fn recognise(&mut self, cx: &mut Context) {
+        if self.input.starts_with(JOIN_QUESTION.as_bytes()) {
+            self.is_closing = true;
+            let answer = format!("{JOIN_QUESTION}{}\n", cx.common.peer_address);
+            return self.output.extend_from_slice(answer.as_bytes());
+        }
         let protocol = match recognise(&self.input) {
             Recognition::NeedMore => return,
             Recognition::Protocol(protocol) => protocol,

@@ -257,7 +257,7 @@ pub struct PeerLimits {
     pub entries_queue_bytes: usize,
     /// Maximum number of connections that other nodes have opened.
     pub incoming_connections: usize,
-    /// Maximum number of connections that haven't sent a hello yet. A further one closes the
+    /// Maximum number of silent connections, and of those in a handshake. A further one closes the
     /// oldest.
     pub unidentified_connections: usize,
     /// Bytes of incomplete frames on all connections together. A connection that grows beyond this

@@ -4,16 +4,18 @@
 use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 
+use super::access::Access;
+use super::conversation::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::os;
-use crate::format::Program;
+use super::reception::NO_COMMON_KEY;
+use crate::format::{Format, Program};
 use crate::group::Peer;
-use crate::protocol::peer::{Hello, Refusal, Welcome};
+use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
+use crate::tls;
 
 /// The system checks a connection that was idle for this time, and repeats the check at this
 /// interval (TCP keep-alive).
@@ -22,19 +24,39 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 /// After this number of unanswered checks, the connection counts as broken.
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// Connects to a node and exchanges the handshake. The error is a sentence for the operator.
+/// A connection on which both nodes have shown what keys they have.
+pub struct Opened {
+    /// The connection.
+    pub talk: Conversation,
+    /// Whether the other node has proved a node key.
+    pub is_proved: bool,
+    /// Why the connection has no TLS; `None` if it has.
+    pub tls_problem: Option<String>,
+    /// The last answer to the hello.
+    welcome: Welcome,
+}
+
+/// Connects a link or a probe. The error is a sentence for the operator.
 pub async fn dial(
     address: &str,
     hello: &Hello,
+    access: &Access,
     patience: Duration,
-) -> Result<(TcpStream, Peer), String> {
-    match negotiate(address, hello, patience).await {
-        Ok((stream, Welcome::Accepted(peer))) => Ok((stream, peer)),
-        Ok((_, Welcome::Refused(refusal))) => {
-            Err(format!("{address} refuses this node: {refusal}"))
+) -> Result<(Opened, Peer), String> {
+    let negotiated = negotiate(address, hello, access, patience).await;
+    let opened = negotiated.map_err(|error| explain_failure(address, &error))?;
+    match opened.welcome.clone() {
+        Welcome::Accepted(peer) => {
+            let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
+            if opened.is_proved || is_newcomer || !access.ring().is_demanded {
+                return Ok((opened, peer));
+            }
+            let name = format!("the node at {address}");
+            let too_old = peer.program.explain_too_old(&name, Format::V2);
+            Err(too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}")))
         }
-        Ok((_, Welcome::Challenge(_))) => Err(format!("{address} demands a node key")),
-        Err(error) => Err(format!("cannot reach {address}: {}", describe_error(&error))),
+        Welcome::Refused(refusal) => Err(format!("{address} refuses this node: {refusal}")),
+        Welcome::Challenge(_) => Err(explain_failure(address, &out_of_turn())),
     }
 }
 
@@ -42,41 +64,98 @@ pub async fn dial(
 async fn negotiate(
     address: &str,
     hello: &Hello,
+    access: &Access,
     patience: Duration,
-) -> io::Result<(TcpStream, Welcome)> {
+) -> io::Result<Opened> {
     const IS_OLD: Welcome = Welcome::Refused(Refusal::UnknownVersion);
-    let first = shake_hands(address, hello, patience).await?;
-    if first.1 != IS_OLD {
+    let first = open(address, hello, Intent::Link, access, patience).await?;
+    if first.welcome != IS_OLD {
         return Ok(first);
     }
     let mut old_hello = hello.clone();
     old_hello.sender.program = Program::first();
-    let fallback = shake_hands(address, &old_hello, patience).await?;
+    let fallback = open(address, &old_hello, Intent::Link, access, patience).await?;
     // The node may have been replaced by a newer one between the two attempts. It would take this
     // node for an old one as long as the connection lasts, so the new form gets another try.
-    let again = shake_hands(address, hello, patience).await?;
-    Ok(if again.1 == IS_OLD { fallback } else { again })
+    let again = open(address, hello, Intent::Link, access, patience).await?;
+    Ok(if again.welcome == IS_OLD { fallback } else { again })
 }
 
-async fn shake_hands(
+/// Connects, sends the hello, and exchanges the proofs. The caller has to judge the result.
+pub async fn open(
     address: &str,
     hello: &Hello,
+    intent: Intent,
+    access: &Access,
     patience: Duration,
-) -> io::Result<(TcpStream, Welcome)> {
+) -> io::Result<Opened> {
     let exchange = async {
-        let mut stream = TcpStream::connect(address).await?;
-        configure_socket(&stream, patience)?;
-        stream.write_all(&hello.encode()).await?;
-        let mut input = BytesMut::new();
-        while stream.read_buf(&mut input).await? > 0 {
-            if let Some(welcome) = Welcome::decode(&mut input).map_err(io::Error::other)? {
-                return Ok((stream, welcome));
-            }
+        let mut opened = greet(address, hello, access, patience).await?;
+        let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
+        let talk = &mut opened.talk;
+        let binding = talk.exchange_keys(hello, Some(challenge)).await?;
+        talk.send(Step::Open(intent, binding.prove(Side::Dialer, &access.ring()))).await?;
+        let answer = talk.receive().await.map_err(|error| match &opened.tls_problem {
+            Some(problem) if access.tls.is_some() => denied(format!("{error}; {problem}")),
+            _ => error,
+        });
+        let Step::Proofs(proofs) = answer? else { return Err(out_of_turn()) };
+        opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
+        if intent == Intent::Link {
+            let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
+            let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
+            opened.welcome = welcome.ok_or_else(out_of_turn)?;
         }
-        Err(io::Error::other("it closed the connection without a word"))
+        Ok(opened)
     };
-    let too_late = |_| io::Error::other(format!("no answer in {} ms", patience.as_millis()));
-    timeout(patience, exchange).await.map_err(too_late)?
+    within(patience, exchange).await
+}
+
+/// Sends the hello with TLS if that works, and otherwise without, unless the cluster forbids that.
+async fn greet(
+    address: &str,
+    hello: &Hello,
+    access: &Access,
+    patience: Duration,
+) -> io::Result<Opened> {
+    let connect = async || {
+        let socket = TcpStream::connect(address).await?;
+        configure_socket(&socket, patience).map(|()| socket)
+    };
+    let say_hello = async |stream, tls_problem| {
+        let mut talk = Conversation::new(stream, patience);
+        talk.write(&hello.encode()).await?;
+        let welcome = talk.read(Welcome::decode).await?;
+        io::Result::Ok(Opened { talk, is_proved: false, tls_problem, welcome })
+    };
+    let mut problem = format!("TLS wasn't tried, because {} has no --tls-ca", hello.sender.name);
+    if let Some((config, name)) = access.tls.as_ref().and_then(|tls| tls.dial_nodes()) {
+        let socket = connect().await?;
+        let shake_hands = async { TlsConnector::from(config).connect(name, socket).await };
+        // In TLS 1.3, only the first answer shows that this node's certificate was accepted.
+        let attempt = async {
+            say_hello(Stream::Right(Box::new(aside(shake_hands).await?.into())), None).await
+        };
+        problem = match attempt.await {
+            Ok(opened) => return Ok(opened),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                format!("TLS failed: {}", tls::explain(&error))
+            }
+            Err(_) => "it doesn't accept TLS".to_owned(),
+        };
+    }
+    if access.users().requires_tls {
+        return Err(denied(format!("the cluster requires TLS between nodes, but {problem}")));
+    }
+    say_hello(Stream::Left(connect().await?), Some(problem)).await
+}
+
+/// Says to the operator why a handshake has failed.
+pub fn explain_failure(address: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => format!("{address}: {error}"),
+        _ => format!("cannot reach {address}: {}", describe_error(error)),
+    }
 }
 
 /// Makes sure that small frames are sent at once, and that the connection breaks if the other

@@ -1,13 +1,14 @@
 //! Receives the messages of other nodes.
 //!
-//! A connection has to begin with a hello: which node it belongs to, and which node it is meant
-//! for. If that is right, its messages go to the replica. If not, or if a message can't be decoded,
-//! the connection is closed and the log says why.
+//! A connection has to pass the [handshake](super::reception). Then its messages go to the replica,
+//! for as long as it has proved a node key that is still valid. If a message can't be decoded, the
+//! connection is closed and the log says why.
 //!
-//! Connections without a hello have a limit of their own. Otherwise, strangers that connect and
-//! stay silent could keep the members out. The bytes of incomplete frames are limited for all
+//! Silent connections have a limit of their own, and so have those in a handshake. Otherwise,
+//! strangers could keep the members out. The bytes of incomplete frames are limited for all
 //! connections together, because many connections with one large frame each could fill the memory.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -15,21 +16,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use tokio::io::AsyncWriteExt;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_util::codec::{Decoder, FramedRead};
 
+use super::conversation::{Conversation, Stream};
 use super::dial::configure_socket;
-use super::listen;
 use super::peers::Peers;
+use super::{listen, reception};
 use crate::format::{Format, Program};
 use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
-    Endpoints, FRAME_HEAD_BYTES, Hello, PeerError, Refusal, Welcome, decode_frame,
+    Endpoints, FRAME_HEAD_BYTES, Hello, PeerError, Proof, Refusal, Side, Step, Welcome,
+    decode_frame,
 };
 use crate::raft::NodeId;
 
@@ -39,39 +40,56 @@ const READ_BYTES: usize = 64 << 10;
 /// A connection that has delivered this many bytes waits for the next turn.
 const TURN_BYTES: usize = 256 << 10;
 
+/// Connections in one stage of their handshake, the oldest first.
+#[derive(Default)]
+struct Stage(RefCell<VecDeque<oneshot::Sender<()>>>);
+
+impl Stage {
+    /// Does the work of a connection, unless `limit` newer ones in this stage displace it.
+    async fn run<T>(&self, limit: usize, work: impl Future<Output = T>) -> Result<T, LinkError> {
+        let (place, displaced) = oneshot::channel();
+        {
+            let mut places = self.0.borrow_mut();
+            places.retain(|place| !place.is_closed());
+            if places.len() >= limit {
+                places.pop_front();
+            }
+            places.push_back(place);
+        }
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            _ = displaced => Err(LinkError::Displaced),
+        }
+    }
+}
+
+/// The places that the connections to one listener compete for.
+struct Places {
+    silent: Stage,
+    shaking_hands: Stage,
+    links: Arc<Semaphore>,
+}
+
 /// Accepts connections of other nodes. This never ends.
 pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
-    let permits = Arc::new(Semaphore::new(peers.limits.incoming_connections));
-    // Connections that haven't sent a hello yet, the oldest first. A connection closes when its
-    // sender is dropped. Those that have sent one are removed at the next accept.
-    let mut unidentified: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+    let links = Arc::new(Semaphore::new(peers.limits.incoming_connections));
+    let places =
+        Rc::new(Places { silent: Stage::default(), shaking_hands: Stage::default(), links });
     let serve = |stream, source: SocketAddr| {
-        unidentified.retain(|connection| !connection.is_closed());
-        if unidentified.len() >= peers.limits.unidentified_connections {
-            unidentified.pop_front();
-        }
-        let (connection, displaced) = oneshot::channel();
-        unidentified.push_back(connection);
-        let (peers, permits) = (Rc::clone(&peers), Arc::clone(&permits));
-        tokio::task::spawn_local(serve(stream, source.ip(), peers, permits, displaced));
+        tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&places)));
     };
     listen::accept(listener, serve).await;
 }
 
-async fn serve(
-    stream: TcpStream,
-    source: IpAddr,
-    peers: Rc<Peers>,
-    permits: Arc<Semaphore>,
-    displaced: oneshot::Receiver<()>,
-) {
-    if let Err(error) = exchange(stream, source, &peers, permits, displaced).await {
-        let level = match error {
-            LinkError::Io(_) => log::Level::Debug,
-            _ => log::Level::Warn,
-        };
-        let subject = format!("closed a connection from {source} to the port for nodes");
-        peers.log_rate_limited(subject, level, &error.to_string());
+async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, places: Rc<Places>) {
+    let subject = format!("closed a connection from {source} to the port for nodes");
+    match exchange(stream, source, &peers, &places).await {
+        Ok(()) => {}
+        Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::PermissionDenied => {
+            log::debug!("{subject}: {error}");
+        }
+        Err(error) => peers.log_rate_limited(subject, log::Level::Warn, &error.to_string()),
     }
 }
 
@@ -79,93 +97,87 @@ async fn exchange(
     stream: TcpStream,
     source: IpAddr,
     peers: &Rc<Peers>,
-    permits: Arc<Semaphore>,
-    displaced: oneshot::Receiver<()>,
+    places: &Places,
 ) -> Result<(), LinkError> {
     configure_socket(&stream, peers.limits.stall_timeout)?;
-    let (input, mut output) = stream.into_split();
-    let mut frames = FramedRead::with_capacity(input, LinkDecoder::new(peers), READ_BYTES);
-    let accepted = tokio::select! {
-        accepted = shake_hands(&mut frames, &mut output, peers, permits) => accepted?,
-        _ = displaced => return Err(LinkError::Displaced),
+    let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
+    let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
+    places.silent.run(limit, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    let handshake = async {
+        let (mut talk, hello) = reception::greet(stream, first[0], peers).await?;
+        let Some(proofs) = reception::check(&mut talk, &hello, source, peers).await? else {
+            return Ok::<_, LinkError>(None);
+        };
+        let link = welcome(&mut talk, &hello, peers, places).await?;
+        Ok(link.map(|link| (talk, hello, RefCell::new(proofs), link)))
     };
-    let Some((hello, _permit)) = accepted else { return Ok(()) };
+    let accepted = places.shaking_hands.run(limit, handshake).await??;
+    let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
+    let (access, binding, has_tls) = (&peers.access, talk.binding(), talk.has_tls());
+    let is_valid = || {
+        let ring = access.ring();
+        let is_proved = binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs.borrow()));
+        (is_proved || !ring.is_demanded) && (has_tls || !access.users().requires_tls)
+    };
+    let mut changes = access.changes();
+    let outdated = async { while is_valid() && changes.changed().await.is_ok() {} };
+    let decoder = LinkDecoder::new(endpoints, peers);
+    let mut frames = FramedRead::with_capacity(talk.stream, decoder, READ_BYTES);
+    frames.read_buffer_mut().extend_from_slice(&talk.input);
     let close_requested = peers.register_incoming(&hello, source);
     let ended = tokio::select! {
-        ended = receive(&mut frames, hello.sender.node, peers) => ended,
+        // The check comes first, so that no frame passes after a change.
+        biased;
+        () = outdated => Err(LinkError::Outdated),
         () = close_requested.notified() => Ok(()),
+        ended = receive(&mut frames, hello.sender.node, &proofs, peers) => ended,
     };
     peers.unregister_incoming(&hello, &close_requested);
+    if let Err(LinkError::Outdated) = ended {
+        peers.forget_probed_addresses();
+    }
     ended
 }
 
-/// Reads the hello and replies to it. Returns `None` if no messages will follow, because the
-/// connection was only a probe or has closed.
-async fn shake_hands(
-    frames: &mut FramedRead<OwnedReadHalf, LinkDecoder>,
-    output: &mut OwnedWriteHalf,
+/// Replies to the hello of a trusted node. Returns `None` if it was only a probe.
+async fn welcome(
+    talk: &mut Conversation,
+    hello: &Hello,
     peers: &Peers,
-    permits: Arc<Semaphore>,
-) -> Result<Option<(Hello, OwnedSemaphorePermit)>, LinkError> {
-    let hello = match timeout(peers.limits.hello_timeout, frames.next()).await {
-        Err(_) => return Err(LinkError::Unidentified),
-        Ok(None) => return Ok(None),
-        Ok(Some(Ok(Item::Hello(hello)))) => hello,
-        Ok(Some(Ok(Item::Message(_)))) => unreachable!("the decoder expects a hello first"),
-        Ok(Some(Err(error))) => {
-            if let LinkError::Peer(PeerError::OtherVersion(_)) = error {
-                send_welcome(output, peers, &Welcome::Refused(Refusal::UnknownVersion)).await?;
-            }
-            return Err(error);
-        }
-    };
-    let checked = peers.check_hello(&hello);
+    places: &Places,
+) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
+    let permit = Arc::clone(&places.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
+    let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
+    let checked = peers.check_hello(hello).and_then(with_permit);
     let mut own = peers.own();
     if hello.sender.program.reads == Format::V1 {
         // Version 0.1 understands only a welcome in its own form.
         own.program = Program::first();
     }
-    let refusal = match (checked, permits.try_acquire_owned()) {
-        (Ok(Some(endpoints)), Ok(permit)) => {
-            send_welcome(output, peers, &Welcome::Accepted(own)).await?;
-            frames.decoder_mut().endpoints = Some(endpoints);
-            return Ok(Some((hello, permit)));
-        }
-        (Ok(Some(_)), Err(_)) => Refusal::TooMany,
-        (Ok(None), _) => {
-            send_welcome(output, peers, &Welcome::Accepted(own)).await?;
-            peers.note_claim(&hello);
-            return Ok(None);
-        }
-        (Err(refusal), _) => refusal,
-    };
-    send_welcome(output, peers, &Welcome::Refused(refusal)).await?;
-    peers.note_claim(&hello);
-    Err(LinkError::Refused(
-        hello.sender.name.escape_debug().to_string(),
-        explain(&hello, refusal, peers),
-    ))
-}
-
-async fn send_welcome(
-    output: &mut OwnedWriteHalf,
-    peers: &Peers,
-    welcome: &Welcome,
-) -> io::Result<()> {
-    let bytes = welcome.encode();
-    timeout(peers.limits.hello_timeout, output.write_all(&bytes)).await?
+    let welcome = checked.as_ref().err().map_or(Welcome::Accepted(own), |&it| Welcome::Refused(it));
+    match talk.channel {
+        Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
+        None => talk.write(&welcome.encode()).await?,
+    }
+    peers.note_claim(hello);
+    let name = hello.sender.name.escape_debug();
+    checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
 }
 
 async fn receive(
-    frames: &mut FramedRead<OwnedReadHalf, LinkDecoder>,
+    frames: &mut FramedRead<Stream, LinkDecoder>,
     from: NodeId,
+    proofs: &RefCell<Vec<Proof>>,
     peers: &Peers,
 ) -> Result<(), LinkError> {
-    while let Some(item) = frames.next().await {
-        let Item::Message(message) = item? else {
-            unreachable!("the decoder expects only one hello")
-        };
-        peers.inbox.submit(Input::Peer { from, message });
+    while let Some(message) = frames.next().await {
+        match message? {
+            PeerMessage::KeyProofs(new) => {
+                proofs.replace(new.iter().copied().take(2).collect());
+                continue;
+            }
+            message => peers.inbox.submit(Input::Peer { from, message }),
+        }
         // The inbox has no limit, so this waits until the next turn has emptied it.
         if frames.decoder().bytes_this_turn >= TURN_BYTES {
             frames.decoder_mut().bytes_this_turn = 0;
@@ -182,6 +194,8 @@ enum LinkError {
     Unidentified,
     #[error("it hasn't said which node it belongs to, and too many others haven't either")]
     Displaced,
+    #[error("it lacks the node key or the TLS that the cluster now requires")]
+    Outdated,
     #[error("the incomplete messages of all nodes together exceed {0} bytes")]
     PartialFrames(usize),
     #[error("refused node {0}: {1}")]
@@ -212,15 +226,9 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
     }
 }
 
-/// A part of what a connection carries: first a hello, then messages.
-enum Item {
-    Hello(Hello),
-    Message(PeerMessage),
-}
-
-/// Decodes the hello, and then the messages between the two endpoints.
+/// Decodes the messages between two endpoints.
 struct LinkDecoder {
-    endpoints: Option<Endpoints>,
+    endpoints: Endpoints,
     peers: Rc<Peers>,
     /// Bytes of messages that were decoded since the connection last waited for a turn.
     bytes_this_turn: usize,
@@ -229,13 +237,8 @@ struct LinkDecoder {
 }
 
 impl LinkDecoder {
-    fn new(peers: &Rc<Peers>) -> Self {
-        Self {
-            endpoints: None,
-            peers: Rc::clone(peers),
-            bytes_this_turn: 0,
-            partial_frame_bytes: 0,
-        }
+    fn new(endpoints: Endpoints, peers: &Rc<Peers>) -> Self {
+        Self { endpoints, peers: Rc::clone(peers), bytes_this_turn: 0, partial_frame_bytes: 0 }
     }
 
     /// Updates the share of this connection, which now holds `now` bytes of an incomplete frame.
@@ -259,15 +262,12 @@ impl Drop for LinkDecoder {
 }
 
 impl Decoder for LinkDecoder {
-    type Item = Item;
+    type Item = PeerMessage;
     type Error = LinkError;
 
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Item>, LinkError> {
-        let Some(endpoints) = &self.endpoints else {
-            return Ok(Hello::decode(input)?.map(Item::Hello));
-        };
+    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<PeerMessage>, LinkError> {
         let before = input.len();
-        let message = decode_frame(endpoints, self.peers.limits.frame_bytes, input)?;
+        let message = decode_frame(&self.endpoints, self.peers.limits.frame_bytes, input)?;
         self.bytes_this_turn += before - input.len();
         self.count(input.len())?;
         if message.is_none() && before >= FRAME_HEAD_BYTES {
@@ -275,6 +275,6 @@ impl Decoder for LinkDecoder {
             // arrive.
             input.reserve(READ_BYTES);
         }
-        Ok(message.map(Item::Message))
+        Ok(message)
     }
 }

@@ -6,6 +6,9 @@
 //! node. No reply ends the process: the operator can read the reason in the log and correct it
 //! while the node keeps asking.
 //!
+//! `--join` names ports for clients. These only tell the address for nodes, where the request is
+//! made after a proof of the node key or an [`admission`]. Version 0.1 is asked as by a client.
+//!
 //! A member that restarts doesn't join again. But if it has no leader, or if the others know it
 //! under another address, then it or the others may have moved. It then sends the same request, and
 //! the node that receives it checks where this one is. If all nodes of a cluster move at once, all
@@ -16,17 +19,22 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::dial::dial;
+use super::access::Access;
+use super::admission;
+use super::conversation::{denied, out_of_turn, within};
+use super::dial::{Opened, explain_failure, open};
+use super::reception::NOT_A_MEMBER;
 use crate::address;
-use crate::client::{Client, Error};
-use crate::group::Peer;
-use crate::protocol::peer::{Hello, LinkClass};
+use crate::client::Client;
+use crate::group::{KeyRing, Peer};
+use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
 use crate::raft::{ClusterId, Raft};
 
 const FIRST_WAIT: Duration = Duration::from_millis(300);
@@ -41,6 +49,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Number of different results that are logged, once each.
 const MAX_LOGGED_OUTCOMES: usize = 64;
+
+const NO_LEADER: &str = "can't reach a leader; check that most nodes run";
 
 /// The relation of a node to its cluster.
 #[derive(Debug, Default)]
@@ -76,6 +86,10 @@ impl MembershipStatus {
 pub struct Joiner {
     /// Client addresses of members, as given by `--join`.
     pub join_addresses: Vec<String>,
+    /// Client addresses of the members that this node knew before it was rebuilt.
+    pub remembered: Vec<String>,
+    /// The keys and the password of this node.
+    pub access: Rc<Access>,
     /// Describes this node.
     pub own: Peer,
     /// Where other nodes can reach this one.
@@ -145,51 +159,81 @@ impl Joiner {
     /// Asks once, and describes the success or the failure for the log.
     async fn ask(&self, round: usize) -> Result<String, String> {
         let (addresses, peer_address) = self.addresses_to_ask(round);
-        let mut client = Client::new(&addresses).with_timeout(REQUEST_TIMEOUT);
-        let outcome = client.join(self.own.name.clone(), peer_address).await;
-        let address = client.address();
-        let is_accepted = outcome.is_ok();
-        let text = match (outcome, (self.status)().is_member) {
-            (Ok(()), false) => format!("{address} has accepted the request to join"),
-            (Ok(()), true) => format!("{address} knows the address of this node"),
-            (Err(error), true) => {
-                format!("can't reach a leader; check that most nodes run: {error}")
+        let mut failures = Vec::new();
+        for address in &addresses {
+            let outcome = self.ask_at(address, peer_address.clone()).await;
+            match (outcome, (self.status)().is_member) {
+                (Ok(()), false) => {
+                    return Ok(format!("{address} has accepted the request to join"));
+                }
+                (Ok(()), true) => return Ok(format!("{address} knows the address of this node")),
+                (Err(error), is_member) if is_answer(&error) => {
+                    return Err(match is_member {
+                        true => format!("{NO_LEADER}: {error}"),
+                        false => format!("can't join yet, trying again: {error}"),
+                    });
+                }
+                (Err(error), _) => failures.push(explain_failure(address, &error)),
             }
-            (Err(Error::Unreachable(reason)), false) => format!(
-                "can't join yet, because no member answers ({reason}); this node keeps trying: \
-                 start a member there, or name another one with --join"
-            ),
-            (Err(Error::Unknown(reason)), false) => {
-                let reason = self.explain_silence(address).await.unwrap_or(reason);
-                format!("can't join yet, trying again: {reason}")
-            }
-            (Err(error), false) => format!("can't join yet, trying again: {address}: {error}"),
-        };
-        if is_accepted { Ok(text) } else { Err(text) }
+        }
+        failures.sort();
+        let reason = failures.join("; ");
+        if (self.status)().is_member {
+            return Err(format!("{NO_LEADER}: {reason}"));
+        }
+        Err(format!(
+            "can't join yet, because no member answers ({reason}); this node keeps trying: start a \
+             member there, or name another one with --join"
+        ))
     }
 
-    /// Finds out whether an address that didn't reply as a member does is the port for other nodes,
-    /// or a Redis server. Returns `None` if it is neither.
-    async fn explain_silence(&self, address: &str) -> Option<String> {
-        if Client::new([address]).with_timeout(PROBE_TIMEOUT).ping().await.is_ok() {
-            return None;
-        }
-        // Without a cluster, the other node can't mistake this probe for a claim.
-        let sender = Peer { cluster: None, ..self.own.clone() };
-        let peer_address = self.peer_address.clone();
+    async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
+        let access = &self.access;
+        // An open cluster can prove nothing. So a newcomer trusts only the one that the operator
+        // has named, and a member only if it knows that its own cluster is open.
+        let trusts_open = match access.cluster() {
+            None => self.join_addresses.iter().any(|named| named == address),
+            Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
+        };
+        let Some(member) = within(LONGEST_WAIT, find_peer_address(address)).await? else {
+            return self.ask_first_release(address, peer_address, trusts_open).await;
+        };
+        let sender = Peer { cluster: access.cluster(), ..self.own.clone() };
         let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
-        if let Ok((_, found)) = dial(address, &hello, PROBE_TIMEOUT).await {
-            let client_address = address::with_host_of(&found.client_address, address);
-            return Some(format!(
-                "{address} is the port of {} for other nodes; --join needs the one for clients, \
-                 {client_address}",
-                found.name.escape_debug()
-            ));
+        let opened = open(&member, &hello, Intent::Join, access, LONGEST_WAIT).await;
+        let explain = |it: io::Error| io::Error::other(explain_failure(&member, &it));
+        let Opened { mut talk, is_proved, .. } =
+            opened.map_err(|error| if is_answer(&error) { error } else { explain(error) })?;
+        talk.patience = REQUEST_TIMEOUT;
+        if !is_proved {
+            admission::apply(&mut talk, access, trusts_open).await?;
+            talk.send(Step::Done).await?;
         }
-        let speaks_resp = timeout(PROBE_TIMEOUT, speaks_resp(address)).await;
-        matches!(speaks_resp, Ok(Ok(true))).then(|| {
-            format!("{address} is a Redis server; name a member of a raftcache cluster with --join")
-        })
+        let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+        Ok(())
+    }
+
+    /// Asks a node of version 0.1, whose cluster is always open.
+    async fn ask_first_release(
+        &self,
+        address: &str,
+        own: String,
+        is_trusted: bool,
+    ) -> io::Result<()> {
+        let cluster = match Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await {
+            Ok(status) if is_trusted && status.cluster != 0 => status.cluster,
+            Ok(_) => return Err(denied(NOT_A_MEMBER)),
+            Err(error) => {
+                return Err(match timeout(PROBE_TIMEOUT, speaks_resp(address)).await {
+                    Ok(Ok(true)) => io::Error::other("it is a Redis server, not a raftcache node"),
+                    _ => io::Error::other(error),
+                });
+            }
+        };
+        let expected = KeyRing { cluster, ..KeyRing::default() };
+        self.access.update(|file| file.ring.adopt(expected)).await.map_err(io::Error::other)?;
+        let mut client = Client::new([address]).with_timeout(REQUEST_TIMEOUT);
+        client.join(self.own.name.clone(), own).await.map_err(|error| denied(error.to_string()))
     }
 
     /// Returns the addresses to ask, and the address of this node for the request. Each round
@@ -198,7 +242,8 @@ impl Joiner {
     /// fills in its own address.
     fn addresses_to_ask(&self, round: usize) -> (Vec<String>, String) {
         let mut addresses = self.join_addresses.clone();
-        for other in (self.status)().others {
+        let status = (self.status)();
+        for other in if status.is_in_log { status.others } else { self.remembered.clone() } {
             if !addresses.contains(&other) {
                 addresses.push(other);
             }
@@ -214,6 +259,26 @@ impl Joiner {
     }
 }
 
+/// Whether an error is the answer of a member, so that no other one has to be asked in this round.
+fn is_answer(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied && error.to_string() != NOT_A_MEMBER
+}
+
+/// Asks a port for clients for the address for nodes. `None` if it doesn't know the question.
+async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(JOIN_QUESTION.as_bytes()).await?;
+    let mut lines = BufReader::new(stream.take(1024)).lines();
+    let first = lines.next_line().await?.unwrap_or_default();
+    if first == NOT_FOR_CLIENTS.trim_end() {
+        return Err(io::Error::other("it is a port for nodes; --join needs the one for clients"));
+    } else if first != JOIN_QUESTION.trim_end() {
+        return Ok(None);
+    }
+    let found = lines.next_line().await?.filter(|line| !line.contains(char::is_control));
+    Ok(found.map(|found| address::with_host_of(&found, address)))
+}
+
 /// Whether a server replies to PING as Redis does: with PONG, or with an error such as `-NOAUTH`.
 pub async fn speaks_resp(address: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
@@ -224,14 +289,12 @@ pub async fn speaks_resp(address: &str) -> io::Result<bool> {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::rc::Rc;
 
     use bytes::BytesMut;
     use tokio::net::TcpListener;
 
     use super::*;
     use crate::format::Program;
-    use crate::protocol::peer::Welcome;
     use crate::raft::NodeId;
 
     fn run(test: impl Future<Output = ()>) {
@@ -255,6 +318,8 @@ mod tests {
         Joiner {
             join_addresses: vec![join_address],
             own: peer("a", ":2"),
+            remembered: Vec::new(),
+            access: Rc::default(),
             peer_address: ":1".to_owned(),
             status: Box::new(status),
         }
@@ -303,7 +368,7 @@ mod tests {
     /// Returns the address of a server, and what a joining node says about it. The server sends
     /// `reply` if the bytes that it receives begin with `request`. Otherwise it closes the
     /// connection.
-    async fn explanation(request: &[u8], reply: &[u8]) -> (String, Option<String>) {
+    async fn explanation(request: &[u8], reply: &[u8]) -> (String, String) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let serving = async {
@@ -318,7 +383,7 @@ mod tests {
         };
         let joiner = joiner(address.clone(), MembershipStatus::default);
         let explanation = tokio::select! {
-            explanation = joiner.explain_silence(&address) => explanation,
+            explanation = joiner.ask(0) => explanation.unwrap_err(),
             () = serving => unreachable!("it serves forever"),
         };
         (address, explanation)
@@ -328,25 +393,13 @@ mod tests {
     fn a_wrong_join_address_is_explained() {
         run(async {
             let (address, redis) = explanation(b"PING\r\n", b"-NOAUTH\r\n").await;
-            let redis = redis.unwrap();
             assert!(redis.contains(&address) && redis.contains("is a Redis server"), "{redis}");
 
-            let welcome = Welcome::Accepted(peer("b", ":3001")).encode();
-            let hello = Hello {
-                class: LinkClass::Urgent,
-                sender: peer("a", ":2"),
-                peer_address: String::new(),
-                to: None,
-            };
-            let (address, node) = explanation(&hello.encode()[..4], &welcome).await;
-            let node = node.unwrap();
-            assert!(
-                node.contains(&format!("{address} is the port of b for other nodes")),
-                "{node}"
-            );
-            assert!(node.ends_with("127.0.0.1:3001"), "{node}");
+            let (address, node) = explanation(b"RAFT", NOT_FOR_CLIENTS.as_bytes()).await;
+            assert!(node.contains(&format!("{address}: it is a port for nodes")), "{node}");
 
-            assert_eq!(explanation(b"GET /", b"HTTP/1.1 200 OK\r\n").await.1, None);
+            let (_, other) = explanation(b"GET /", b"HTTP/1.1 200 OK\r\n").await;
+            assert!(!other.contains("it is a"), "{other}");
         });
     }
 }

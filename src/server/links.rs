@@ -18,19 +18,26 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
+use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_rustls::TlsStream;
 
+use super::conversation::{Conversation, Stream};
 use super::peers::Peers;
 use crate::group::{Input, LeaderReply, PeerMessage};
-use crate::protocol::peer::{Endpoints, LinkClass, encode_frame};
+use crate::protocol::peer::{Endpoints, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
+use crate::tls::Session;
 
 /// An empty buffer that has grown larger than this is freed.
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
+
+/// Bytes of frames that are encrypted at a time.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// The link to one node for one class of frames.
 pub struct Link {
@@ -55,6 +62,9 @@ struct State {
     output: Vec<u8>,
     /// Number of bytes of `output` that are written.
     written: usize,
+    tls: Option<Session>,
+    /// Encrypted bytes that aren't written yet. In `output`, they count as written.
+    encrypted: BytesMut,
     /// When the socket last accepted bytes, or when the oldest waiting ones were queued.
     stalled_since: Instant,
     /// Number of frames that were dropped since the queue was last empty.
@@ -72,6 +82,8 @@ impl State {
             address: String::new(),
             output: Vec::new(),
             written: 0,
+            tls: None,
+            encrypted: BytesMut::new(),
             stalled_since: Instant::now(),
             dropped: 0,
             closing,
@@ -80,7 +92,21 @@ impl State {
     }
 
     fn queued_bytes(&self) -> usize {
-        self.output.len() - self.written
+        self.output.len() - self.written + self.encrypted.len()
+    }
+
+    /// Writes some of the queued bytes.
+    fn write_to(&mut self, stream: &TcpStream) -> io::Result<()> {
+        let waiting = &self.output[self.written..];
+        let Some(tls) = &mut self.tls else {
+            return stream.try_write(waiting).map(|count| self.written += count);
+        };
+        if self.encrypted.is_empty() {
+            let count = waiting.len().min(PIECE_BYTES);
+            tls.encrypt(&waiting[..count], &mut self.encrypted)?;
+            self.written += count;
+        }
+        stream.try_write(&self.encrypted).map(|count| self.encrypted.advance(count))
     }
 }
 
@@ -138,11 +164,8 @@ impl Link {
     fn flush(&self, state: &mut State) {
         let Some(stream) = state.stream.clone() else { return };
         while state.queued_bytes() > 0 {
-            match stream.try_write(&state.output[state.written..]) {
-                Ok(count) => {
-                    state.written += count;
-                    state.stalled_since = Instant::now();
-                }
+            match state.write_to(&stream) {
+                Ok(()) => state.stalled_since = Instant::now(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => {
                     state.broken = Some(error.to_string());
@@ -197,7 +220,7 @@ impl Link {
         while self.wait_for_frames().await {
             let started_at = Instant::now();
             let reason = match peers.dial(&self).await {
-                Ok((stream, address)) => self.use_connection(stream, address).await,
+                Ok((talk, address)) => self.use_connection(talk, address).await,
                 Err(reason) => reason,
             };
             if self.reset() {
@@ -225,7 +248,12 @@ impl Link {
     }
 
     /// Uses a connection until it breaks, and returns the reason.
-    async fn use_connection(&self, stream: TcpStream, address: String) -> String {
+    async fn use_connection(&self, talk: Conversation, address: String) -> String {
+        let (access, binding, has_tls) = (&self.peers.access, talk.binding(), talk.has_tls());
+        let (mut changes, mut keys) = (access.changes(), Vec::new());
+        // The keys may have changed during the handshake.
+        changes.mark_changed();
+        let (stream, tls) = split(talk.stream);
         let stream = Rc::new(stream);
         {
             let mut state = self.state.borrow_mut();
@@ -236,7 +264,7 @@ impl Link {
                 _ => log::Level::Debug,
             };
             log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
-            state.stream = Some(Rc::clone(&stream));
+            (state.stream, state.tls) = (Some(Rc::clone(&stream)), tls);
             (state.address, state.stalled_since) = (address, Instant::now());
             self.flush(&mut state);
         }
@@ -265,6 +293,20 @@ impl Link {
                     Err(error) => return error.to_string(),
                 },
                 () = self.wake.notified() => {}
+                _ = changes.changed() => {
+                    let ring = access.ring();
+                    if !has_tls && access.users().requires_tls {
+                        return "the cluster now requires TLS".to_owned();
+                    } else if let Some(binding) = binding.filter(|_| keys != ring.keys) {
+                        self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));
+                    } else if binding.is_none() && ring.is_demanded {
+                        return "the cluster now requires the node key".to_owned();
+                    }
+                    if ring.keys.len() < keys.len() {
+                        self.peers.forget_probed_addresses();
+                    }
+                    keys = ring.keys;
+                }
                 () = sleep_until(stalled_since + patience), if waits => {
                     if self.state.borrow().stalled_since == stalled_since {
                         return format!("it has accepted no data for {patience:?}");
@@ -283,6 +325,18 @@ impl Link {
             self.peers.inbox.submit(Input::LinkLost(self.to));
         }
         state.closing
+    }
+}
+
+/// Separates the socket from its encryption, so that a turn can write without waiting.
+fn split(stream: Stream) -> (TcpStream, Option<Session>) {
+    match stream {
+        Stream::Left(socket) => (socket, None),
+        Stream::Right(tls) => {
+            let TlsStream::Client(tls) = *tls else { unreachable!("a link connects as a client") };
+            let (socket, connection) = tls.into_inner();
+            (socket, Some(Session::new(connection)))
+        }
     }
 }
 

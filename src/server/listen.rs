@@ -92,7 +92,11 @@ pub fn fill_in_port(address: &str, listeners: &[StdListener]) -> io::Result<Stri
 pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, SocketAddr)) {
     loop {
         match listener.accept().await {
-            Ok((stream, source)) => serve(stream, source),
+            Ok((stream, source)) => {
+                serve(stream, source);
+                // In a flood, a member's hello has to be read before newer connections displace it.
+                tokio::task::yield_now().await;
+            }
             Err(error) => {
                 let delay_ms = ACCEPT_RETRY_DELAY.as_millis();
                 log::warn!("cannot accept a connection: {error}; trying again in {delay_ms} ms");

@@ -9,7 +9,8 @@
 //! which serves the clients, so a request needs no lock and no switch between threads. The links
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
-//! [`disk`]), and one frees the disk space of deleted files ([`discard`]).
+//! [`disk`]), and one frees the disk space of deleted files ([`discard`]). The cryptography of
+//! handshakes between nodes has a thread too ([`conversation`]).
 //!
 //! # The event loop
 //!
@@ -57,6 +58,9 @@
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | [`incoming`] | receives what other nodes send |
+//! | [`reception`], [`conversation`] | shake hands with a node that connects; encrypt a handshake |
+//! | [`access`], [`key_file`] | hold and store the node keys |
+//! | [`admission`], [`courier`] | give the node key to a newcomer, and a new one to the members |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`] | runs the thread for deleted files |
@@ -66,7 +70,11 @@
 //!
 #![doc = include_str!("../docs/operations.md")]
 
+pub mod access;
+pub mod admission;
 pub mod config;
+pub mod conversation;
+pub mod courier;
 pub mod credentials;
 pub mod dial;
 pub mod discard;
@@ -76,6 +84,7 @@ pub mod inbox;
 pub mod incoming;
 pub mod join;
 pub mod journal;
+pub mod key_file;
 pub mod links;
 pub mod listen;
 pub mod memory;
@@ -84,6 +93,7 @@ pub mod os;
 pub mod own_requests;
 pub mod password_reset;
 pub mod peers;
+pub mod reception;
 pub mod start;
 pub mod turn_timer;
 
@@ -114,6 +124,7 @@ use crate::raft::Index;
 use crate::request::{Expected, Reply, Request};
 use crate::router::Router;
 use crate::storage::JournalJob;
+use access::Access;
 use config::PeerLimits;
 use disk::Report;
 use inbox::Inbox;
@@ -247,6 +258,7 @@ impl EventLoop {
         let hasher = sockets.start_worker("passwords", os::lower_priority)?;
         let mut frontend = Frontend::new(sockets, limits, port, config.memory);
         frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
+        frontend.set_peer_address(&config.peer_advertise);
         if let Some((tls, worker)) = handshakes {
             tls.watch()?;
             frontend.offer_tls(tls, worker?);
@@ -258,12 +270,15 @@ impl EventLoop {
         }
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
+        let remembered = started.keys.addresses.clone();
+        let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
         let peers = Rc::new(Peers::new(
             started.own,
             config.peer_advertise.clone(),
             PeerLimits::default(),
             Rc::clone(&inbox),
             Rc::clone(&journal),
+            Rc::clone(&access),
             move |node| {
                 Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
             },
@@ -278,17 +293,20 @@ impl EventLoop {
         let joiner = Joiner {
             join_addresses: config.join.clone(),
             own: peers.own(),
+            remembered,
+            access: Rc::clone(&access),
             peer_address: config.peer_advertise.clone(),
             status: Box::new(move || {
                 MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
             }),
         };
-        let own_requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
+        let own_requests = Rc::clone(&access.requests);
         spawn_local(password_reset::propose_note(
             config.data_dir.clone(),
             Rc::clone(&own_requests),
         ));
         spawn_local(joiner.run());
+        spawn_local(courier::run(Rc::clone(&router), Rc::clone(&peers)));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             name: config.name.clone(),
@@ -403,6 +421,7 @@ impl EventLoop {
         let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
+        self.peers.access.observe(router.group());
         drop(router);
         if let Some(write) = effects.write.take() {
             self.journal.submit(JournalJob::Write(write));
@@ -440,14 +459,16 @@ impl EventLoop {
 
     /// Handles the claim of a node in another cluster that this node is a member there. The node
     /// stops only if its own cluster has no other member and no data, so that a message from
-    /// outside can never end a node that is in use.
+    /// outside can never end a node that is in use. A claim proves nothing, so it never ends a node
+    /// of a closed cluster.
     fn handle_claim(&self, ForeignClaim { by, cluster }: ForeignClaim) -> Result<(), StartError> {
-        if start::is_pristine(self.router.borrow().group()) {
+        let router = self.router.borrow();
+        if start::is_pristine(router.group()) && router.group().users().admits_any_node() {
             return Err(StartError::Claimed { by, cluster });
         }
-        let problem = "expects this node there, but it belongs to another cluster and has data or \
-                       other members: to move it anyway, start it with --join and an empty data \
-                       directory";
+        let problem = "expects this node there, but it belongs to another cluster and has data, a \
+                       password or other members: to move it anyway, start it with --join and an \
+                       empty data directory";
         let node = format!("node {by:?} of cluster {cluster}");
         self.peers.log_rate_limited(node, log::Level::Warn, problem);
         Ok(())

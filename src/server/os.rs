@@ -46,6 +46,13 @@ pub fn random_u128() -> u128 {
     u128::from(word()) << 64 | u128::from(word())
 }
 
+/// Random bytes from the system, for a key.
+pub fn random_key() -> [u8; 32] {
+    let mut key = [0; 32];
+    SysRng.try_fill_bytes(&mut key).expect("the system provides random numbers");
+    key
+}
+
 /// The memory that this process occupies, in bytes. `None` if the system doesn't tell.
 pub fn resident_bytes() -> Option<u64> {
     // The second number counts pages. This assumes that they have 4 KiB, as on x86. Some ARM

@@ -11,7 +11,11 @@ use crate::acl::Claim;
 use crate::group::{Input, Ticket};
 use crate::request::{Reply, Request};
 
+/// The numbers of these requests lie above those of all connections.
+const FIRST_NUMBER: u64 = 1 << 62;
+
 /// The requests that wait for their replies.
+#[derive(Default)]
 pub struct OwnRequests {
     inbox: Rc<Inbox>,
     last_number: Cell<u64>,
@@ -26,11 +30,22 @@ impl OwnRequests {
 
     /// Makes a request. Like any other, it has a reply within the request timeout.
     pub async fn call(&self, request: Request) -> Reply {
+        let ticket = |number| Ticket { connection: Ticket::OWN, number };
+        self.ask(|number| Input::Request { ticket: ticket(number), request, claim: Claim::OF_NODE })
+            .await
+    }
+
+    /// Waits until this node has applied all that is committed. Returns whether a leader has
+    /// confirmed that in time.
+    pub async fn catch_up(&self) -> bool {
+        matches!(self.ask(|connection| Input::CatchUp { connection }).await, Reply::Answers(_))
+    }
+
+    async fn ask(&self, input: impl FnOnce(u64) -> Input) -> Reply {
         self.last_number.update(|number| number + 1);
-        let ticket = Ticket { connection: Ticket::OWN, number: self.last_number.get() };
-        let (sender, reply) = oneshot::channel();
-        self.waiting.borrow_mut().insert(ticket.number, sender);
-        self.inbox.submit(Input::Request { ticket, request, claim: Claim::OF_NODE });
+        let (number, (sender, reply)) = (FIRST_NUMBER + self.last_number.get(), oneshot::channel());
+        self.waiting.borrow_mut().insert(number, sender);
+        self.inbox.submit(input(number));
         reply.await.expect("the sender is kept until it has sent")
     }
 
@@ -40,7 +55,10 @@ impl OwnRequests {
         if waiting.is_empty() {
             return;
         }
-        for (ticket, reply) in replies.extract_if(.., |it| it.0.connection == Ticket::OWN) {
+        let is_own = |it: Ticket| {
+            [Ticket::OWN, Ticket::CATCH_UP].contains(&it.connection) && it.number > FIRST_NUMBER
+        };
+        for (ticket, reply) in replies.extract_if(.., |it| is_own(it.0)) {
             // The task may have stopped waiting.
             let _ = waiting.remove(&ticket.number).map(|sender| sender.send(reply));
         }

@@ -25,11 +25,12 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
+use super::access::Access;
 use super::config::PeerLimits;
+use super::conversation::Conversation;
 use super::dial::dial;
 use super::inbox::Inbox;
 use super::journal::Journal;
@@ -74,6 +75,8 @@ pub struct Peers {
     pub limits: PeerLimits,
     /// Receives the messages of other nodes.
     pub inbox: Rc<Inbox>,
+    /// Decides which nodes are let in.
+    pub access: Rc<Access>,
     /// Describes this node to the others.
     own: RefCell<Peer>,
     own_peer_address: String,
@@ -104,10 +107,15 @@ impl Peers {
         limits: PeerLimits,
         inbox: Rc<Inbox>,
         journal: Rc<Journal>,
+        access: Rc<Access>,
         member_name: impl Fn(NodeId) -> Option<String> + 'static,
     ) -> Self {
+        if let Some(cluster) = own.cluster {
+            access.bind(cluster);
+        }
         Self {
             limits,
+            access,
             inbox,
             own: RefCell::new(own),
             own_peer_address,
@@ -219,12 +227,18 @@ impl Peers {
         });
     }
 
+    /// Moves the links away from addresses that a node with an old key may have named.
+    pub fn forget_probed_addresses(&self) {
+        self.probed_addresses.take();
+        self.update_links();
+    }
+
     /// Connects a link. Returns the connection and its address.
-    pub async fn dial(&self, link: &Link) -> Result<(TcpStream, String), String> {
+    pub async fn dial(&self, link: &Link) -> Result<(Conversation, String), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
-        match dial(&address, &hello, self.limits.dial_timeout).await {
-            Ok((stream, found)) if self.is_peer(&found, link.to) => Ok((stream, address)),
+        match dial(&address, &hello, &self.access, self.limits.dial_timeout).await {
+            Ok((opened, found)) if self.is_peer(&found, link.to) => Ok((opened.talk, address)),
             outcome => {
                 // The node may have moved since a probe found it there.
                 self.probed_addresses
@@ -240,7 +254,8 @@ impl Peers {
         found.node == node && found.cluster.is_some() && found.cluster == self.own.borrow().cluster
     }
 
-    fn hello(&self, class: LinkClass, to: Option<NodeId>) -> Hello {
+    /// The hello of this node.
+    pub fn hello(&self, class: LinkClass, to: Option<NodeId>) -> Hello {
         Hello { class, sender: self.own(), peer_address: self.own_peer_address.clone(), to }
     }
 
@@ -268,7 +283,11 @@ impl Peers {
 
     async fn probe_address(&self, address: &str) -> Result<Peer, String> {
         let hello = self.hello(LinkClass::Urgent, None);
-        let (_, peer) = dial(address, &hello, self.limits.probe_timeout).await?;
+        let (opened, peer) = dial(address, &hello, &self.access, self.limits.probe_timeout).await?;
+        let is_member = (self.member_name)(peer.node).is_some();
+        if is_member && !opened.is_proved && self.access.ring().is_demanded {
+            return Err(format!("the node at {address} has a member's id, but not the node key"));
+        }
         // If the probe has found a member, its links use this address from now on.
         if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer, peer.node) {
             self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
@@ -316,6 +335,7 @@ impl Peers {
                 member.escape_debug()
             );
             self.own.borrow_mut().cluster = Some(cluster);
+            self.access.bind(cluster);
             self.inbox.submit(Input::JoinedCluster(cluster));
         }
         has_joined

@@ -2,16 +2,18 @@
 
 use std::fs::{DirEntry, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::config::ServerConfig;
 use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
+use super::key_file::{self, KeyFile};
 use super::{StartError, modes, os};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
-use crate::group::{self, Group, Peer};
+use crate::group::{self, Group, KeyChange, Peer};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
 use crate::request::security::{PasswordHash, SecurityChange};
 use crate::storage;
@@ -27,6 +29,10 @@ pub struct Started {
     pub unjoined: Option<Unjoined>,
     /// Describes this node to the others.
     pub own: Peer,
+    /// The data directory.
+    pub disk: StdDisk,
+    /// The node keys.
+    pub keys: KeyFile,
 }
 
 /// Opens the data directory. If it is empty, the node creates a cluster of its own, or becomes a
@@ -44,6 +50,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     }
     let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
     let identity = load_identity(config, &disk)?;
+    let keys = load_keys(config, &disk, &identity).map_err(unusable)?;
     modes::restrict(&config.data_dir);
     let own = Peer {
         node: identity.node,
@@ -61,6 +68,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
         credentials: config.credentials.as_ref().map(hashed),
+        has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         ..group::Config::new(config.name.clone(), config.memory.bytes)
     };
     let (mut journal, mut unjoined) = (None, None);
@@ -74,7 +82,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         None => {
             log::info!("{}: asking to join the cluster of {}", config.name, config.join.join(", "));
             let segment_bytes = config.segment_bytes;
-            unjoined = Some(Unjoined { disk, identity, segment_bytes });
+            unjoined = Some(Unjoined { disk: disk.clone(), identity, segment_bytes });
             (Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
@@ -90,7 +98,54 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
             config.name
         );
     }
-    Ok(Started { group, journal, unjoined, own })
+    if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
+        log::warn!(
+            "{}: the file node-key is missing, so the members have to admit this node again; if \
+             they have no leader, copy the file from one of them",
+            config.name
+        );
+    }
+    Ok(Started { group, journal, unjoined, own, disk, keys })
+}
+
+/// Loads the node keys. A founder draws one before it writes its first entry, and a rebuilt node
+/// takes those of its old directory.
+fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::Result<KeyFile> {
+    let is_ours = |file: &KeyFile| identity.cluster.is_none_or(|it| it.0 == file.ring.cluster);
+    if let Some(file) = KeyFile::load(&config.data_dir)?.filter(is_ours) {
+        return Ok(file);
+    }
+    let mut file = KeyFile::default();
+    file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
+    file.ring.is_demanded = identity.format >= Format::V2;
+    if identity.founder && !identity.has_journal {
+        file.ring.change(KeyChange::Draw(0), 0, os::random_key());
+        (file.ring.is_demanded, file.ring.is_closed) = (true, config.credentials.is_some());
+    } else if config.rebuild
+        && let Some(old) = keys_set_aside(&config.data_dir)
+    {
+        file = old;
+    } else {
+        return Ok(file);
+    }
+    file.save(disk).map(|()| file)
+}
+
+/// Finds the newest key file that was set aside, also by an earlier start that was interrupted.
+fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
+    let beside = format!("{}.{OLD}", dir.file_name().unwrap_or_default().display());
+    let mut old = Vec::new();
+    for (place, prefix) in [(dir.to_owned(), OLD), (dir.join(".."), &beside)] {
+        let names = names_in(&place).unwrap_or_default().into_iter();
+        old.extend(names.filter(|name| name.starts_with(prefix)).map(|name| place.join(name)));
+    }
+    // In a shared directory such as /tmp, another user could have planted a key.
+    let owner = dir.join(Identity::NAME).metadata().ok()?.uid();
+    let dated = old.into_iter().filter_map(|old| {
+        let file = old.join(key_file::NAME).metadata().ok().filter(|it| it.uid() == owner)?;
+        Some((file.modified().ok()?, old))
+    });
+    KeyFile::load(&dated.max()?.1).ok()?.filter(|file| file.ring.is_demanded)
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
@@ -380,6 +435,8 @@ mod tests {
             let aside = StdDisk::open(dir.join(format!("old-{round}"))).unwrap();
             assert_eq!(Identity::load(&aside).unwrap().unwrap().node, old);
             std::fs::remove_file(dir.join(Identity::NAME)).unwrap();
+            assert_eq!(KeyFile::load(&dir).unwrap().unwrap().ring.keys.len(), 1);
+            std::fs::remove_file(dir.join(key_file::NAME)).unwrap();
         }
     }
 

@@ -9,7 +9,7 @@
 //!
 //!  always     -> Open        <- Proofs
 //!  link       <- Welcome     then frames follow, unless the hello was a probe
-//!  join       an admission, unless a key was proved        <- Done
+//!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             An open cluster answers Apply with Ring.

@@ -1,0 +1,151 @@
+//! All that decides which nodes this one talks to: node keys, users and the certificate.
+//!
+#![doc = include_str!("../docs/node-key.md")]
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, watch};
+use tokio::task::{spawn_blocking, spawn_local};
+
+use super::config::ServerConfig;
+use super::credentials::Credentials;
+use super::inbox::Inbox;
+use super::key_file::KeyFile;
+use super::own_requests::OwnRequests;
+use crate::acl::Users;
+use crate::format::Format;
+use crate::group::{Group, Input, KeyReport, KeyRing};
+use crate::protocol::peer::{Hello, trusts_unproved};
+use crate::raft::ClusterId;
+use crate::tls::Tls;
+use crate::wal::StdDisk;
+
+/// The secrets of a node. The default has none, and keeps any that it gets only in memory.
+#[derive(Default)]
+pub struct Access {
+    /// The certificate, if it serves the links between nodes.
+    pub tls: Option<Arc<Tls>>,
+    /// The user and the password that the node was started with.
+    pub credentials: Option<Credentials>,
+    /// Makes the requests for nodes that ask to join.
+    pub requests: Rc<OwnRequests>,
+    /// Newcomers wait for this lock, so that they can't guess passwords in parallel.
+    pub admitting: Mutex<()>,
+    inbox: Rc<Inbox>,
+    disk: Option<StdDisk>,
+    cluster: Cell<Option<ClusterId>>,
+    users: RefCell<Arc<Users>>,
+    /// A key gets here only when it is on the disk.
+    ring: watch::Sender<KeyRing>,
+    /// The content of the file. It is locked during a write.
+    saved: Arc<Mutex<KeyFile>>,
+}
+
+impl Access {
+    /// Starts with the key file of a data directory, and tells the replica its ring.
+    pub fn new(config: &ServerConfig, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
+        let access = Self {
+            tls: config.tls.clone().filter(|tls| tls.serves_nodes()),
+            credentials: config.credentials.clone(),
+            requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
+            inbox,
+            disk: Some(disk),
+            saved: Arc::new(Mutex::new(saved.clone())),
+            ..Self::default()
+        };
+        access.publish(saved.ring);
+        access
+    }
+
+    /// The node keys.
+    pub fn ring(&self) -> KeyRing {
+        self.ring.borrow().clone()
+    }
+
+    /// The node keys, as a member hands them to another node.
+    pub fn ring_to_send(&self) -> KeyRing {
+        KeyRing { is_closed: !self.users().admits_any_node(), ..self.ring() }
+    }
+
+    /// The users after the last turn.
+    pub fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.borrow())
+    }
+
+    /// The cluster that this node has joined, if any.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster.get()
+    }
+
+    /// Whether a node is let in that has proved no key.
+    pub fn trusts_unproved(&self, hello: &Hello) -> bool {
+        trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())
+    }
+
+    /// Signals each change after which open connections have to be checked again.
+    pub fn changes(&self) -> watch::Receiver<KeyRing> {
+        self.ring.subscribe()
+    }
+
+    /// Notes the cluster of this node. From now on, it takes no key of another one.
+    pub fn bind(&self, cluster: ClusterId) {
+        self.cluster.set(Some(cluster));
+        if self.ring().cluster != cluster.0 {
+            self.publish(KeyRing { cluster: cluster.0, ..KeyRing::default() });
+        }
+    }
+
+    /// Follows the replicated state, after each turn.
+    pub fn observe(&self, group: &Group) {
+        let users = group.users();
+        if self.users.borrow().hash() != users.hash()
+            && self.users.replace(Arc::clone(users)).requires_tls != users.requires_tls
+        {
+            self.ring.send_modify(|_| {});
+        }
+        // A change of the users in the log shows that format 2 is committed, even before a replay.
+        let has_users = || !users.is_initial() && group.raft().format() >= Some(Format::V2);
+        if !self.ring.borrow().is_demanded && (group.fsm().format() >= Format::V2 || has_users()) {
+            self.publish(KeyRing { is_demanded: true, ..self.ring() });
+        }
+    }
+
+    fn is_foreign(&self, ring: &KeyRing) -> bool {
+        self.cluster().is_some_and(|own| own.0 != ring.cluster)
+    }
+
+    fn publish(&self, ring: KeyRing) {
+        if !self.is_foreign(&ring) {
+            self.ring.send_modify(|own| own.adopt(ring));
+            self.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(self.ring()))));
+        }
+    }
+
+    /// Changes the key file, and uses its ring once it is durable.
+    pub async fn update(self: &Rc<Self>, change: impl FnOnce(&mut KeyFile)) -> Result<(), String> {
+        let mut saved = Arc::clone(&self.saved).lock_owned().await;
+        let mut new = KeyFile { ring: self.ring(), addresses: saved.addresses.clone() };
+        change(&mut new);
+        if self.is_foreign(&new.ring) {
+            return Err("the node key belongs to another cluster".to_owned());
+        }
+        if new == *saved {
+            return Ok(());
+        }
+        let access = Rc::clone(self);
+        // A task of its own finishes the write even if the caller stops waiting.
+        let write = spawn_local(async move {
+            if let Some(disk) = access.disk.clone().filter(|_| !new.ring.keys.is_empty()) {
+                let content = new.clone();
+                spawn_blocking(move || content.save(&disk)).await??;
+            }
+            access.publish(new.ring.clone());
+            *saved = new;
+            std::io::Result::Ok(())
+        });
+        let written = write.await.unwrap_or_else(|error| Err(error.into()));
+        written.map_err(|error| format!("cannot store the node key: {error}"))
+    }
+}

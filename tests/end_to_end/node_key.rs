@@ -1,0 +1,316 @@
+//! Only nodes with the node key or a password get into a cluster, and nodes use TLS with each other.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+
+use raftcache::format::Program;
+use raftcache::group::{KeyRing, NodeKey, Peer};
+use raftcache::protocol::peer::{Hello, Intent, LinkClass, NOT_FOR_CLIENTS, Step};
+use raftcache::raft::{ClusterId, NodeId};
+use raftcache::request::security::{PasswordHash, Rule};
+use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
+use raftcache::server::access::Access;
+use raftcache::server::dial::{dial, open};
+use raftcache::server::key_file::KeyFile;
+use spake2::{Ed25519Group, Identity, Spake2};
+
+use crate::cluster::load::Load;
+use crate::cluster::{Cluster, Node, PATIENCE, contents, eventually};
+
+const PASSWORD: &str = "right";
+
+/// Makes a request as the user `default`.
+fn call(node: &Node, request: Request) -> Result<Reply, String> {
+    let login = Request::Login { user: "default".into(), password: Password(PASSWORD.into()) };
+    let reply = node.user().ask(async |client| {
+        client.call(login).await?;
+        client.call(request).await
+    });
+    match reply.map_err(|error| error.to_string())? {
+        Reply::Error(_, reason) => Err(reason),
+        reply => Ok(reply),
+    }
+}
+
+fn secure(node: &Node, change: SecurityChange) {
+    eventually("the change is made", || call(node, Request::Secure(change.clone())));
+}
+
+fn wait_status(node: &Node, is_right: impl Fn(&Status) -> bool) -> Box<Status> {
+    eventually(&format!("the status of {}", node.name), || match call(node, Request::Status)? {
+        Reply::Status(status) if is_right(&status) => Ok(status),
+        other => Err(format!("{other:?}")),
+    })
+}
+
+fn wait_voter(node: &Node) {
+    wait_status(node, |status| {
+        let own = status.members.iter().find(|it| it.node == status.node && it.voter);
+        status.leader.is_some() && own.is_some_and(|it| it.peer_address == node.peer_address)
+    });
+}
+
+fn wait_log(node: &Node, text: &str) {
+    eventually(text, || if node.log().contains(text) { Ok(()) } else { Err(node.log()) });
+}
+
+/// Starts or restarts a node with this password, or with none if it is empty.
+fn start(node: &mut Node, password: &str) {
+    let file = node.data_dir.with_extension("password");
+    fs::write(&file, password).unwrap();
+    node.flags.retain(|flag| !flag.starts_with("--password-file"));
+    node.flags
+        .extend((!password.is_empty()).then(|| format!("--password-file={}", file.display())));
+    if node.is_running() { node.restart() } else { node.start() }
+}
+
+fn closed(count: usize) -> Cluster {
+    let mut cluster = Cluster::empty(&[]);
+    for node in 0..count {
+        cluster.add_joining();
+        start(&mut cluster.nodes[node], PASSWORD);
+        wait_voter(&cluster.nodes[node]);
+    }
+    cluster
+}
+
+fn keys(node: &Node) -> Vec<NodeKey> {
+    KeyFile::load(&node.data_dir).unwrap().unwrap_or_default().ring.keys
+}
+
+fn wait_new_key(cluster: &Cluster, old: &[NodeKey]) {
+    eventually("all have only the new key", || match &keys(&cluster.nodes[0])[..] {
+        new @ [key] if !old.contains(key) && cluster.nodes.iter().all(|it| keys(it) == new) => {
+            Ok(())
+        }
+        _ => Err("not yet".to_owned()),
+    });
+}
+
+fn hello(cluster: u128, to: Option<u128>) -> Hello {
+    let sender = Peer {
+        node: NodeId(1),
+        cluster: Some(ClusterId(cluster)),
+        name: "stranger".to_owned(),
+        client_address: "127.0.0.1:0".to_owned(),
+        rebuild: false,
+        member: false,
+        program: Program::current(),
+    };
+    let peer_address = sender.client_address.clone();
+    Hello { class: LinkClass::Urgent, sender, peer_address, to: to.map(NodeId) }
+}
+
+#[test]
+fn only_the_password_of_an_administrator_admits_a_node() {
+    let mut cluster = closed(1);
+    let set_user = |rules| SecurityChange::SetUser { name: "ops".to_owned(), rules };
+    let [one, two] = [b"one", b"two"].map(|it| Rule::AddPassword(PasswordHash::of(it)));
+    secure(&cluster.nodes[0], set_user(vec![Rule::Enable(true), one, two]));
+    for (user, password, said) in [
+        ("default", "", "has no password"),
+        ("default", "wrong", "password is wrong"),
+        ("ops", "one", "lacks @admin"),
+    ] {
+        let number = cluster.add_joining();
+        let node = &mut cluster.nodes[number];
+        node.flags.push(format!("--user={user}"));
+        start(node, password);
+        wait_log(node, said);
+    }
+    assert!(cluster.nodes[1..].iter().all(|node| keys(node).is_empty()));
+    secure(&cluster.nodes[0], set_user(Rule::FULL_ACCESS.into()));
+    wait_voter(&cluster.nodes[3]);
+    assert_eq!(wait_status(&cluster.nodes[0], |_| true).members.len(), 2);
+    assert_eq!(cluster.nodes[2].log().matches("password is wrong").count(), 1);
+}
+
+#[test]
+fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
+    let mut cluster = closed(1);
+    let node = &cluster.nodes[0];
+    let (status, address) = (wait_status(node, |_| true), node.peer_address.clone());
+    let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
+    stream.write_all(b"PING\r\n").unwrap();
+    stream.read_to_string(&mut answer).unwrap();
+    assert_eq!(answer, NOT_FOR_CLIENTS);
+    node.user().ask(async |_| {
+        let access = Access::default();
+        for program in [Program::current(), Program::first()] {
+            let mut refusals = Vec::new();
+            for mut hello in
+                [hello(status.cluster, Some(status.node)), hello(5, Some(5)), hello(5, None)]
+            {
+                hello.sender.program = program.clone();
+                refusals.push(dial(&address, &hello, &access, PATIENCE).await.err().unwrap());
+            }
+            assert!(refusals.iter().all(|it| *it == refusals[0]), "{refusals:?}");
+        }
+        let mut talk =
+            open(&address, &hello(5, None), Intent::Join, &access, PATIENCE).await.unwrap().talk;
+        let hash = PasswordHash::of(PASSWORD.as_bytes()).0;
+        let connection = Identity::new(&talk.binding().unwrap().confirm(b"admission"));
+        let (secret, user) = (spake2::Password::new(hash), Identity::new(b"default"));
+        let (exchange, share) = Spake2::<Ed25519Group>::start_a(&secret, &user, &connection);
+        talk.send(Step::Apply("default".to_owned(), true, vec![share.into()])).await.unwrap();
+        let Ok(Step::Answers(answers)) = talk.receive().await else { panic!("no answers") };
+        talk.send(Step::Chosen(0)).await.unwrap();
+        talk.channel().unwrap().mix(&exchange.finish(&answers[0].0).unwrap());
+        talk.send(Step::Password(hash.to_vec().into())).await.unwrap();
+        assert!(talk.receive().await.err().unwrap().to_string().contains("password is wrong"));
+    });
+    raftcache::server::os::raise_descriptor_limit();
+    let _silent: Vec<_> = (0..1000).map(|_| TcpStream::connect(&address).unwrap()).collect();
+    cluster.add_joining();
+    start(&mut cluster.nodes[1], PASSWORD);
+    wait_voter(&cluster.nodes[1]);
+}
+
+#[test]
+fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
+    let mut cluster = closed(1);
+    for password in [PASSWORD, ""] {
+        let number = cluster.add();
+        let node = &mut cluster.nodes[number];
+        node.join = vec![node.address.clone()];
+        start(node, password);
+        let hello = hello(5, Some(wait_status(node, |_| true).node));
+        let (name, peer_address) = (node.name.clone(), node.peer_address.clone());
+        if password == PASSWORD {
+            node.user().ask(async |_| {
+                let access = Access::default();
+                assert!(dial(&peer_address, &hello, &access, PATIENCE).await.is_err());
+                let opened = open(&peer_address, &hello, Intent::Deliver, &access, PATIENCE).await;
+                let mut talk = opened.unwrap().talk;
+                talk.receive().await.unwrap();
+                talk.send(Step::Ring(KeyRing { cluster: 5, ..KeyRing::default() })).await.unwrap();
+                assert!(talk.receive().await.err().unwrap().to_string().contains("proved neither"));
+            });
+        }
+        call(&cluster.nodes[0], Request::Join { name, peer_address }).unwrap();
+        assert_eq!(keys(&cluster.nodes[number]), keys(&cluster.nodes[0]));
+        wait_voter(&cluster.nodes[number]);
+    }
+}
+
+#[test]
+fn the_old_key_counts_until_every_member_has_the_new_one() {
+    let mut cluster = Cluster::of(2, &["--segment-bytes", "65536"]);
+    cluster.add_joining();
+    start(&mut cluster.nodes[2], PASSWORD);
+    wait_voter(&cluster.nodes[2]);
+    cluster.nodes[2].kill9();
+    let hash = PasswordHash::of(PASSWORD.as_bytes());
+    for change in [SecurityChange::administrator("default", hash), SecurityChange::NewNodeKey] {
+        secure(&cluster.nodes[0], change);
+        eventually("the leader names the absent member", || {
+            let all = [0, 1].map(|it| wait_status(&cluster.nodes[it], |_| true).warnings).concat();
+            let is_right = |it: &String| it.contains("node key") && it.contains(": node3");
+            if all.iter().any(is_right) { Ok(()) } else { Err(format!("{all:?}")) }
+        });
+        cluster.nodes[..2].iter_mut().for_each(Node::restart);
+    }
+    let both = keys(&cluster.nodes[0]);
+    assert_eq!((both.len(), &both[..1]), (2, &keys(&cluster.nodes[2])[..]));
+    start(&mut cluster.nodes[2], "");
+    wait_new_key(&cluster, &both);
+    for node in &cluster.nodes {
+        wait_status(node, |status| !status.warnings.concat().contains("node key"));
+    }
+    cluster.nodes[0].kill9();
+    let key = keys(&cluster.nodes[0])[0].0;
+    for (path, bytes) in contents(&cluster.nodes[0].data_dir) {
+        assert_eq!(bytes.windows(32).any(|it| it == key), path.ends_with("node-key"), "{path:?}");
+    }
+}
+
+#[test]
+fn members_move_and_rebuild_without_a_password() {
+    let mut cluster = closed(3);
+    for node in &mut cluster.nodes {
+        node.kill9();
+        node.address = node.address.replace(":3", ":5");
+        node.peer_address = node.peer_address.replace(":4", ":6");
+    }
+    let addresses = cluster.addresses();
+    for (number, node) in cluster.nodes.iter_mut().enumerate() {
+        node.join = vec![addresses[(number + 1) % 3].clone()];
+        start(node, "");
+    }
+    cluster.nodes.iter().for_each(wait_voter);
+    eventually("the addresses are stored", || {
+        let stored = KeyFile::load(&cluster.nodes[2].data_dir).unwrap().unwrap().addresses;
+        if stored.contains(&addresses[0]) { Ok(()) } else { Err(format!("{stored:?}")) }
+    });
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    let node = &mut cluster.nodes[2];
+    (node.join, node.flags) = (vec![node.address.clone()], vec!["--rebuild".to_owned()]);
+    node.start();
+    wait_log(node, "no member answers");
+    let error = node.user().status().unwrap_err().to_string();
+    assert!(error.contains("Authentication required"), "{error}");
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    wait_voter(&cluster.nodes[2]);
+}
+
+#[test]
+fn a_member_that_has_lost_its_key_gets_it_for_the_password() {
+    let mut cluster = closed(3);
+    let node = &mut cluster.nodes[2];
+    node.kill9();
+    fs::write(node.data_dir.join("node-key"), "RAFTKEYS").unwrap();
+    node.start();
+    assert!(!node.wait_for_end().success() && node.log().contains("node-key is damaged"));
+    fs::remove_file(node.data_dir.join("node-key")).unwrap();
+    node.start();
+    wait_voter(node);
+}
+
+#[test]
+fn a_running_cluster_changes_over_to_tls() {
+    let mut cluster = Cluster::of(3, &[]);
+    let dir = cluster.dir.path().to_owned();
+    for authority in ["ours", "theirs"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        command.args(["cert", "any", "--dir", authority]).current_dir(&dir).output().unwrap();
+    }
+    let certify = |node: &mut Node, authority: &str| {
+        let files = [("cert", "any.crt"), ("key", "any.key"), ("ca", "ca.crt")];
+        let flag = |(flag, file)| format!("--tls-{flag}={}/{authority}/{file}", dir.display());
+        node.flags = files.map(flag).into();
+        start(node, "");
+    };
+    let require = SecurityChange::RequireTls(true);
+    for (node, authority) in [(0, "ours"), (1, "ours"), (2, "theirs"), (2, "ours")] {
+        let leader = &cluster.nodes[cluster.wait_leader()];
+        let error = call(leader, Request::Secure(require.clone())).unwrap_err();
+        assert!(error.contains("no working certificate"), "{error}");
+        assert!(node > 0 || error.contains("node3"), "{error}");
+        certify(&mut cluster.nodes[node], authority);
+        cluster.wait_serving(node);
+    }
+    let (load, old) = (Load::start(&cluster, "load", 3), keys(&cluster.nodes[0]));
+    secure(&cluster.nodes[0], require);
+    secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
+    wait_new_key(&cluster, &old);
+    cluster.user().set("large", vec![7; 8 << 20]).unwrap();
+    crate::many_nodes::all_agree(&cluster, &load.stop());
+
+    cluster.nodes[0].flags.push("--tls=only".to_owned());
+    cluster.nodes[0].restart();
+    cluster.add_joining();
+    let node = &mut cluster.nodes[3];
+    node.join.truncate(1);
+    node.start();
+    wait_log(node, "requires TLS");
+    certify(node, "theirs");
+    wait_log(node, "TLS failed");
+    assert!(keys(node).is_empty());
+    certify(node, "ours");
+    wait_voter(node);
+    assert_eq!(node.user().get("large").unwrap().unwrap().len(), 8 << 20);
+}
