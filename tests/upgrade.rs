@@ -272,6 +272,40 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
 
 #[test]
 #[ignore = "needs the first release: run `make upgrades`"]
+fn an_upgrade_waits_until_every_member_has_stored_the_node_key() {
+    let mut cluster = Rollout::start().cluster;
+    let password = cluster.dir.path().join("password");
+    std::fs::write(&password, "a node with a password can join version 0.1").unwrap();
+    cluster.add_joining();
+    cluster.nodes[3].flags.push(format!("--password-file={}", password.display()));
+    cluster.nodes[3].start();
+    cluster.wait_voter(3);
+    let run = |cluster: &mut Cluster, node: usize, program: PathBuf| {
+        cluster.nodes[node].program = program;
+        cluster.nodes[node].restart();
+        cluster.wait_serving(node);
+    };
+    (0..3).for_each(|node| run(&mut cluster, node, CACHED.into()));
+    let leader = cluster.wait_leader();
+    let blocked = &cluster.nodes[(leader + 1) % 4];
+    let obstacle = blocked.data_dir.join("node-key.tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+    let refusal = cli(CACHECLI, &cluster.nodes[leader], "upgrade", 4);
+    assert!(refusal.contains(&format!("node key: {}", blocked.name)), "{refusal}");
+    std::fs::remove_dir(obstacle).unwrap();
+    // The key doesn't keep a member from going back.
+    assert!(cluster.nodes[leader].data_dir.join("node-key").exists());
+    cluster.nodes[3].flags.pop();
+    run(&mut cluster, leader, released("cached"));
+    run(&mut cluster, leader, CACHED.into());
+    cli(CACHECLI, &cluster.nodes[leader], "upgrade", 0);
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    (0..4).for_each(|node| cluster.wait_serving(node));
+    cluster.nodes.iter().for_each(assert_executes_new_command);
+}
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
 fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
     let mut cluster = Cluster::one(&COMPACTING);
     let node = cluster.add_joining();

@@ -149,3 +149,128 @@ impl Access {
         written.map_err(|error| format!("cannot store the node key: {error}"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use bytes::Bytes;
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::super::config::PeerLimits;
+    use super::super::{dial, incoming, journal::Journal, peers::Peers};
+    use super::*;
+    use crate::format::Program;
+    use crate::frontend::Metrics;
+    use crate::group::{NodeKey, Peer, Ticket};
+    use crate::protocol::peer::{Intent, LinkClass, Step};
+    use crate::raft::NodeId;
+    use crate::request::Reply;
+    use crate::request::security::{PasswordHash, SecurityChange};
+
+    fn ring(byte: u8) -> KeyRing {
+        let (keys, stamp) = (vec![NodeKey([byte; 32])], (byte.into(), 0));
+        KeyRing { cluster: 9, keys, stamp, is_demanded: true, ..KeyRing::default() }
+    }
+
+    fn closed_member() -> Rc<Peers> {
+        let inbox = Rc::new(Inbox::default());
+        let requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
+        let access = Rc::new(Access { requests, ..Access::default() });
+        let close = SecurityChange::administrator("default", PasswordHash::of(b"right"));
+        access.users.replace(Arc::new(Users::default().changed(1, &close).unwrap()));
+        access.publish(ring(1));
+        let own = Peer {
+            node: NodeId(1),
+            cluster: Some(ClusterId(9)),
+            name: "a".to_owned(),
+            client_address: String::new(),
+            rebuild: false,
+            member: true,
+            program: Program::current(),
+        };
+        let reports = tokio::sync::mpsc::unbounded_channel().0;
+        let journal = Rc::new(Journal::new(None, reports, Metrics::default().sync));
+        Rc::new(Peers::new(
+            own,
+            String::new(),
+            PeerLimits::default(),
+            inbox,
+            journal,
+            access,
+            |_| None,
+        ))
+    }
+
+    /// Sends steps that mostly follow an admission. Returns whether the member gave nothing away.
+    async fn try_as_stranger(rng: &mut SmallRng, member: &Peers, address: &str) -> bool {
+        let mut hello = member.hello(LinkClass::Urgent, rng.random_bool(0.7).then_some(NodeId(1)));
+        hello.sender.node = NodeId(2);
+        let (access, patience) = (Access::default(), Duration::from_secs(60));
+        access.publish(ring(2));
+        let intent = [Intent::Link, Intent::Join, Intent::Deliver][rng.random_range(0..3)];
+        let mut talk = match dial::open(address, &hello, intent, &access, patience).await {
+            Ok(opened) if intent != Intent::Link => opened.talk,
+            other => return other.is_err() && intent == Intent::Link,
+        };
+        for place in 0..5 {
+            let mut bytes = Bytes::from([&b"A"[..], &rng.random::<[u8; 32]>()].concat());
+            bytes.truncate(rng.random_range(0..200));
+            let user = ["default", "other"][rng.random_range(0..2)].to_owned();
+            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..5) } {
+                0 => Step::Apply(user, rng.random(), vec![bytes; rng.random_range(0..6)]),
+                1 => Step::Chosen(rng.random_range(0..6)),
+                2 => Step::Password(bytes),
+                3 => Step::Done,
+                _ => Step::Ring(ring(2)),
+            };
+            // The member may have closed the connection already.
+            let _ = talk.send(step).await;
+        }
+        let _ = talk.stream.shutdown().await;
+        loop {
+            match talk.receive().await {
+                Ok(Step::Answers(_)) => {}
+                last => return last.is_err() && member.access.ring() == ring(1),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn fuzz_a_closed_member_with_the_steps_of_strangers() {
+        let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
+        let (first, member) = (number("FUZZ_SEED"), closed_member());
+        let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let strangers = async {
+            spawn_local(incoming::accept(listener, Rc::clone(&member)));
+            for seed in (first..).take_while(|seed| seed - first < 100 || Instant::now() < until) {
+                let is_safe =
+                    try_as_stranger(&mut SmallRng::seed_from_u64(seed), &member, &address).await;
+                assert!(is_safe, "FUZZ_SEED={seed} cargo test --lib fuzz");
+            }
+        };
+        let replica = async {
+            loop {
+                member.inbox.turn_requested().await;
+                for input in member.inbox.open().drain(..) {
+                    let Input::CatchUp { connection: number } = input else { return input };
+                    let ticket = Ticket { connection: Ticket::CATCH_UP, number };
+                    member
+                        .access
+                        .requests
+                        .take_replies(&mut vec![(ticket, Reply::Answers(vec![]))]);
+                }
+            }
+        };
+        let tasks = tokio::task::LocalSet::new();
+        tokio::select! {
+            () = tasks.run_until(strangers) => {}
+            input = replica => panic!("a stranger has reached the replica: {input:?}"),
+        }
+    }
+}

@@ -87,7 +87,8 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
     let Step::Apply(name, trusts_open, shares) = application else { return Err(out_of_turn()) };
     // The ring is taken first, so that it isn't newer than the users that decide about it.
     let ring = access.ring_to_send();
-    if ring.is_demanded {
+    // A node with a key may have missed the upgrade, and the closing after it.
+    if ring.is_demanded || !ring.keys.is_empty() {
         let turn = access.admitting.lock().await;
         sleep(DELAY).await;
         drop(turn);

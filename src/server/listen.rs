@@ -51,7 +51,7 @@ pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListene
         let (ip, listener) = bind().map_err(|error| failed(explain_bind(&error)))?;
         if !ip.is_loopback() {
             log::warn!(
-                "{address} can be reached from other machines, and there is no authentication: \
+                "{address} can be reached from other machines, so give the cluster a password, or \
                  make sure that only machines you trust can connect to it"
             );
         }

@@ -116,9 +116,13 @@ async fn serve_join(
         return talk.send(Step::Failed(NOT_A_MEMBER.to_owned())).await;
     }
     if let Some(application) = application {
+        let epoch = access.users().key_epoch;
         admission::admit(talk, access, application).await?;
         // The leader's probe has to find the key on the newcomer.
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+        if access.users().key_epoch != epoch {
+            return talk.fail("the node key has changed during the admission").await;
+        }
     }
     let peer_address = address::with_host(&hello.peer_address, source);
     let request = Request::Join { name: hello.sender.name.clone(), peer_address };

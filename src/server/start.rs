@@ -101,7 +101,8 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
         log::warn!(
             "{}: the file node-key is missing, so the members have to admit this node again; if \
-             they have no leader, copy the file from one of them",
+             they have no leader, copy the file from one of them, and if none has it, found a new \
+             cluster",
             config.name
         );
     }
