@@ -26,6 +26,7 @@ mod growth_chart;
 #[expect(dead_code, reason = "cachecli uses the rest")]
 #[path = "../../cachecli/load/mod.rs"]
 mod load;
+mod logins;
 mod many_keys;
 mod model;
 mod process;
@@ -136,6 +137,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         rows.push(failover::measure(settings)?);
     }
     rows.extend(snapshots::measure(settings)?);
+    rows.extend(logins::measure(settings)?);
     if many_keys::TITLES.iter().any(|title| settings.wants(title)) {
         rows.extend(many_keys::measure(settings)?);
     }

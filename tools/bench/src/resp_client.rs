@@ -26,10 +26,21 @@ impl Connection {
     ///
     /// If the connection fails, the reply is an error, or the key doesn't exist.
     pub fn call(&mut self, words: &[&str]) -> Outcome<String> {
-        let (mut request, mut line) = (Vec::new(), String::new());
+        self.send(words)?;
+        self.receive()
+    }
+
+    /// Sends a command without waiting for its reply.
+    pub fn send(&mut self, words: &[&str]) -> Outcome<()> {
+        let mut request = Vec::new();
         let words: Vec<_> = words.iter().map(|word| word.as_bytes()).collect();
         put_command(&words, &mut request);
-        self.0.get_mut().write_all(&request)?;
+        Ok(self.0.get_mut().write_all(&request)?)
+    }
+
+    /// Returns the next reply, as [`Connection::call`] does.
+    pub fn receive(&mut self) -> Outcome<String> {
+        let mut line = String::new();
         self.0.read_line(&mut line)?;
         match (line.chars().next(), line.get(1..).unwrap_or_default().trim_end()) {
             (Some('+' | ':'), rest) => Ok(rest.to_owned()),
