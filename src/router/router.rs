@@ -124,7 +124,8 @@ impl Router {
     /// Starts an empty linearizable read, which is never forwarded.
     fn catch_up(&mut self, now: Now, connection: u64) {
         let ticket = Ticket { connection: Ticket::CATCH_UP, number: connection };
-        let deadline = self.leaderless_since.unwrap_or(now.time) + CATCH_UP_TIMEOUT;
+        let since = self.leaderless_since.filter(|_| self.group.raft().leader().is_none());
+        let deadline = since.unwrap_or(now.time) + CATCH_UP_TIMEOUT;
         let (batch, consistency) = (Batch::default(), Consistency::Linearizable);
         let request = Request::Run { batch, consistency, session: None };
         self.group.submit(now, PendingRequest::new(ticket, request, Claim::OF_NODE, deadline));
