@@ -4,12 +4,19 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use raftcache::server::config::EXIT_WITH_STDIN;
+use raftcache::server::key_reset::{self, NewNodeKey};
 use raftcache::server::password_reset::{self, ResetPassword};
 use raftcache::server::{Flags, ServerConfig, os, run};
 
 fn main() -> ExitCode {
-    if std::env::args_os().nth(1).is_some_and(|word| word == password_reset::NAME) {
-        match ResetPassword::parse_from(std::env::args_os().skip(1)).run() {
+    let words = || std::env::args_os().skip(1);
+    let offline = match words().next().unwrap_or_default().to_str() {
+        Some(password_reset::NAME) => Some(ResetPassword::parse_from(words()).run()),
+        Some(key_reset::NAME) => Some(NewNodeKey::parse_from(words()).run()),
+        _ => None,
+    };
+    if let Some(outcome) = offline {
+        match outcome {
             Ok(next_step) => println!("{next_step}"),
             Err(reason) => return fail(&reason),
         }

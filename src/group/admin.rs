@@ -11,11 +11,13 @@
 
 use super::await_durable::Wait;
 use super::core::Core;
+use super::key_holders::Recipient;
 use super::messages::Peer;
 use super::node_keys::await_newcomer;
 use super::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
 use super::turn::Output;
 use super::upgrade::{UpgradeProgress, upgrade};
+use crate::acl::Calls;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Change, ChangeError, InvalidChange, Member, NodeId, Time};
 use crate::request::{ErrorKind, Reply, Request};
@@ -143,7 +145,7 @@ impl Tasks {
             return;
         }
         for mut task in std::mem::take(&mut self.0) {
-            match take_step(core, now, &mut task.goal, stops) {
+            match take_step(core, now, &mut task, stops) {
                 Step::Finished(reply) => finish_task(core, &task, reply),
                 step => {
                     task.has_effect |= matches!(step, Step::Proposed);
@@ -207,10 +209,11 @@ fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
     core.reply(task.pending.ticket, reply);
 }
 
-fn take_step(core: &mut Core, now: Time, goal: &mut Goal, stops: bool) -> Step {
-    match goal {
+fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
+    match &mut task.goal {
         Goal::Member { name, peer_address, found: Some(peer), .. } => {
-            add_or_update_member(core, now, name, peer_address, peer)
+            let is_invited = task.pending.claim.calls != Calls::Exempt;
+            add_or_update_member(core, now, name, peer_address, peer, is_invited)
         }
         Goal::Member { peer_address, probe, .. } => {
             probe.get_or_insert_with(|| core.probe(peer_address.clone()));
@@ -247,6 +250,7 @@ fn add_or_update_member(
     name: &str,
     address: &str,
     peer: &Peer,
+    is_invited: bool,
 ) -> Step {
     let name = if name.is_empty() { &peer.name } else { name };
     if peer.name != name {
@@ -297,28 +301,24 @@ fn add_or_update_member(
              it with an empty data directory and --join"
         ));
     }
-    match membership.by_name(name) {
-        Some((old, _)) => remove_namesake(core, now, name, old, peer),
-        None => await_newcomer(core, peer.node, address)
-            .unwrap_or_else(|| propose_change(core, now, &Change::AddLearner(peer.node, member))),
-    }
-}
-
-/// Removes the member that has the name of a new node. Two machines may have got the same name
-/// by mistake. So the member is removed only if it isn't heard from, or if the new node was
-/// started with `--rebuild` to replace it.
-fn remove_namesake(core: &mut Core, now: Time, name: &str, old: NodeId, peer: &Peer) -> Step {
-    if !core.raft.is_settled(now) {
-        return Step::Wait;
-    }
-    let is_own = old == core.raft.id();
-    if is_own || (core.raft.heard_lately(old, now) && !peer.rebuild) {
-        return refused(format!(
-            "a member called {name:?} is alive; choose another --id, or stop that node and \
-             start this one with --rebuild"
-        ));
-    }
-    propose_change(core, now, &Change::Remove(old))
+    // Two machines may have got the same name by mistake. So a member with the name is removed only
+    // if it isn't heard from, or if the new node was started with `--rebuild` to replace it.
+    let stays = |old| old == core.raft.id() || (core.raft.heard_lately(old, now) && !peer.rebuild);
+    let change = match membership.by_name(name) {
+        Some(_) if !core.raft.is_settled(now) => return Step::Wait,
+        Some((old, _)) if stays(old) => {
+            return refused(format!(
+                "a member called {name:?} is alive; choose another --id, or stop that node and \
+                 start this one with --rebuild"
+            ));
+        }
+        Some((old, _)) => Change::Remove(old),
+        None => Change::AddLearner(peer.node, member),
+    };
+    // The removal waits too, because it may retire the only key that a rebuilt node has.
+    let (address, newcomer) = (address.to_owned(), Some(name.to_owned()));
+    await_newcomer(core, peer.node, Recipient { address, newcomer, is_invited })
+        .unwrap_or_else(|| propose_change(core, now, &change))
 }
 
 fn remove_member(core: &mut Core, now: Time, name: &str, target: &mut Option<NodeId>) -> Step {

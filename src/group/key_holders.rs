@@ -17,6 +17,17 @@ pub enum KeyReport {
     Visited(NodeId, Visit),
 }
 
+/// A node that the leader visits.
+#[derive(Debug, Clone)]
+pub struct Recipient {
+    /// Its address for nodes.
+    pub address: String,
+    /// Its name, if it isn't a member yet.
+    pub newcomer: Option<String>,
+    /// Whether an administrator adds it. Any other node has to prove a key to get the ring.
+    pub is_invited: bool,
+}
+
 /// The result of a visit.
 #[derive(Debug, Clone)]
 pub struct Visit {
@@ -34,13 +45,27 @@ pub struct KeyHolders {
     /// `None` if the caller has no links that need keys, as in the simulator.
     pub ring: Option<KeyRing>,
     pub visits: BTreeMap<NodeId, (Time, Visit)>,
-    /// The addresses of the nodes that become members once they have the ring.
-    pub newcomers: BTreeMap<NodeId, String>,
+    /// The last stamp that each node has confirmed, even if a later visit has failed.
+    pub confirmed: BTreeMap<NodeId, Stamp>,
+    /// The nodes that become members once they have the ring.
+    pub newcomers: BTreeMap<NodeId, Recipient>,
     /// Whether an upgrade waits until all members have a key.
     pub is_upgrading: bool,
 }
 
 impl KeyHolders {
+    /// Records the end of a visit.
+    pub fn note(&mut self, node: NodeId, now: Time, visit: Visit) {
+        self.confirmed.extend(visit.stored.iter().map(|&stamp| (node, stamp)));
+        self.visits.insert(node, (now, visit));
+    }
+
+    /// Whether a node has yet to confirm a change of this ring.
+    pub fn lags(&self, node: NodeId, ring: &KeyRing) -> bool {
+        let is_outdated = self.confirmed.get(&node).is_some_and(|&it| it != ring.stamp);
+        is_outdated || (ring.is_changing() && self.stamp_of(node).is_none())
+    }
+
     /// The stamp that a node has confirmed at its last visit.
     pub fn stamp_of(&self, node: NodeId) -> Option<Stamp> {
         self.visits.get(&node)?.1.stored.as_ref().ok().copied()
@@ -49,5 +74,22 @@ impl KeyHolders {
     /// Why the last visit to a node has failed, if it has.
     pub fn failure_of(&self, node: NodeId) -> Option<&String> {
         self.visits.get(&node)?.1.stored.as_ref().err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_lags_until_it_has_dropped_the_old_key() {
+        let ring = KeyRing { stamp: (1, 2), ..KeyRing::default() };
+        let (mut holders, down) = (KeyHolders::default(), || Err("down".to_owned()));
+        let lags = [Ok((1, 1)), down(), Ok((1, 2)), down()].map(|stored| {
+            let visit = Visit { offered: ring.stamp, stored, tls_problem: None };
+            holders.note(NodeId(1), Time::ZERO, visit);
+            holders.lags(NodeId(1), &ring)
+        });
+        assert_eq!(lags, [true, true, false, false]);
     }
 }

@@ -13,7 +13,7 @@ use std::fmt;
 
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 
-/// The term of the leader that made a ring, and a number that grows with each change.
+/// The term of the leader that made a ring, and the number of the change in that term.
 pub type Stamp = (u64, u64);
 
 /// The secret that members prove to each other. `Debug` doesn't show it.
@@ -83,7 +83,7 @@ impl KeyRing {
 
     /// Makes a change as the leader of `term`. `random` becomes the new key, if one is drawn.
     pub fn change(&mut self, change: KeyChange, term: u64, random: [u8; 32]) {
-        self.stamp = (term, self.stamp.1.saturating_add(1));
+        self.stamp = (term, if self.stamp.0 == term { self.stamp.1.saturating_add(1) } else { 1 });
         match change {
             KeyChange::Draw(epoch) => {
                 self.keys.push(NodeKey(random));
@@ -96,7 +96,11 @@ impl KeyRing {
 
     /// Takes what is newer in the ring of a trusted node. Only a newcomer may be given the ring of
     /// another cluster.
-    pub fn adopt(&mut self, other: Self) {
+    pub fn adopt(&mut self, mut other: Self) {
+        // A leader that has missed the end of a change must not bring the old key back.
+        if other.is_changing() && other.keys.last() == self.keys.first() {
+            other.keys.remove(0);
+        }
         let is_same_cluster = self.cluster == other.cluster;
         let is_demanded = other.is_demanded || (is_same_cluster && self.is_demanded);
         if !is_same_cluster || other.stamp >= self.stamp {
@@ -142,3 +146,29 @@ fn decode_keys(reader: &mut Reader) -> Result<Vec<NodeKey>, Malformed> {
 }
 
 wire_structs! { KeyRing { cluster, stamp, keys = decode_keys, epoch, is_demanded, is_closed } }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ring(stamp: Stamp, keys: &[u8]) -> KeyRing {
+        let keys = keys.iter().map(|&byte| NodeKey([byte; 32])).collect();
+        KeyRing { stamp, keys, ..KeyRing::default() }
+    }
+
+    #[test]
+    fn a_retired_key_does_not_come_back() {
+        for mut own in [ring((1, 2), &[2]), ring((1, 3), &[2, 3])] {
+            own.adopt(ring((2, 1), &[1, 2]));
+            assert_eq!(own, ring((2, 1), &[2]));
+        }
+    }
+
+    #[test]
+    fn each_term_counts_its_own_changes() {
+        let mut own = ring((1, u64::MAX), &[1]);
+        own.change(KeyChange::Draw(0), 2, [2; 32]);
+        own.change(KeyChange::Retire, 2, [0; 32]);
+        assert_eq!(own, ring((2, 2), &[2]));
+    }
+}

@@ -70,7 +70,7 @@ pub use self::core::Counts;
 pub use clock::Now;
 pub use config::Config;
 pub use group::Group;
-pub use key_holders::{KeyReport, Visit};
+pub use key_holders::{KeyReport, Recipient, Visit};
 pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use lease_reads::ReadPermit;
 pub use messages::{Forward, LeaderReply, Peer, PeerMessage, Probe, StateMessage};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::early_users::EarlyUsers;
-use super::key_holders::KeyReport;
+use super::key_holders::{KeyReport, Recipient};
 use super::key_ring::{KeyChange, KeyRing, Stamp};
 use super::pending::{Route, Step, refused};
 use crate::format::Format;
@@ -19,8 +19,8 @@ const VISIT_INTERVAL: Duration = Duration::from_millis(500);
 pub enum KeyWork {
     /// It makes this change in this term, if its ring still has this stamp.
     Change(KeyChange, u64, Stamp),
-    /// It visits these nodes at these addresses.
-    Visit(Vec<(NodeId, String)>),
+    /// It visits these nodes.
+    Visit(Vec<(NodeId, Recipient)>),
 }
 
 pub fn on_report(core: &mut Core, now: Time, report: KeyReport) {
@@ -32,7 +32,7 @@ pub fn on_report(core: &mut Core, now: Time, report: KeyReport) {
             }
             core.keys.ring = Some(ring);
         }
-        KeyReport::Visited(node, visit) => drop(core.keys.visits.insert(node, (now, visit))),
+        KeyReport::Visited(node, visit) => core.keys.note(node, now, visit),
     }
 }
 
@@ -43,6 +43,7 @@ pub fn begin_turn(core: &mut Core) {
         let newcomers = std::mem::take(&mut keys.newcomers);
         let is_known = |node| raft.membership().contains(node) || newcomers.contains_key(&node);
         keys.visits.retain(|&node, _| *leads && is_known(node));
+        keys.confirmed.retain(|node, _| keys.visits.contains_key(node));
     }
     keys.is_upgrading = false;
 }
@@ -77,7 +78,9 @@ pub fn work(core: &Core, now: Time) -> Option<KeyWork> {
         })
     };
     // An address that a connection has announced isn't used, because the old key is enough for that.
-    let members = core.raft.membership().iter().map(|(node, it)| (node, it.peer_address.clone()));
+    let members = core.raft.membership().iter().map(|(node, it)| {
+        (node, Recipient { address: it.peer_address.clone(), newcomer: None, is_invited: false })
+    });
     let nodes = members.chain(core.keys.newcomers.clone());
     Some(KeyWork::Visit(nodes.filter(|it| it.0 != core.raft.id() && is_due(it.0)).collect()))
 }
@@ -88,14 +91,14 @@ fn settled_stamp(core: &Core) -> Option<Stamp> {
 }
 
 /// Holds back a newcomer until it has the ring on its disk.
-pub fn await_newcomer(core: &mut Core, node: NodeId, address: &str) -> Option<Step> {
+pub fn await_newcomer(core: &mut Core, node: NodeId, recipient: Recipient) -> Option<Step> {
     if core.keys.ring.is_none() || core.latest_format() < Format::V2 {
         return None;
     }
     if let Some(failure) = core.keys.failure_of(node) {
         return Some(refused(format!("the node can't be given the node key: {failure}")));
     }
-    core.keys.newcomers.insert(node, address.to_owned());
+    core.keys.newcomers.insert(node, recipient);
     let has_ring = settled_stamp(core).is_some_and(|it| core.keys.stamp_of(node) == Some(it));
     (!has_ring).then_some(Step::Wait)
 }
@@ -129,9 +132,8 @@ fn joined(mut names: Vec<String>) -> Option<String> {
 pub fn warning(core: &Core) -> Option<String> {
     let ring = leaders_ring(core)?;
     let is_undrawn = !ring.is_changing() && ring.epoch != core.fsm.users().key_epoch;
-    let lags = |node| core.keys.stamp_of(node).map_or(ring.is_changing(), |it| it != ring.stamp);
     let own = || (is_undrawn || ring.is_changing()).then(|| core.config.name.clone());
-    let names = list(core, |node| is_undrawn || lags(node)).or_else(own)?;
+    let names = list(core, |node| is_undrawn || core.keys.lags(node, ring)).or_else(own)?;
     Some(format!(
         "the old node key counts until these members have confirmed the new one, or are removed: \
          {names}"

@@ -36,6 +36,8 @@ pub struct Access {
     inbox: Rc<Inbox>,
     disk: Option<StdDisk>,
     cluster: Cell<Option<ClusterId>>,
+    /// A member refuses rings of this term and later ones. A newcomer doesn't know the term.
+    first_refused_term: Cell<Option<u64>>,
     users: RefCell<Arc<Users>>,
     /// A key gets here only when it is on the disk.
     ring: watch::Sender<KeyRing>,
@@ -84,6 +86,18 @@ impl Access {
         trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())
     }
 
+    /// Checks that a delivered ring can be the leader's. A leader that is refused tries again.
+    pub fn check_delivery(&self, ring: &KeyRing) -> Result<(), String> {
+        let own = self.ring();
+        if self.first_refused_term.get().is_some_and(|term| ring.stamp.0 >= term) {
+            Err("it doesn't follow the leader that offers the node key".to_owned())
+        } else if own.is_demanded && !own.keys.iter().any(|key| ring.keys.contains(key)) {
+            Err("the offered node keys include none of its own".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
     /// Signals each change after which open connections have to be checked again.
     pub fn changes(&self) -> watch::Receiver<KeyRing> {
         self.ring.subscribe()
@@ -99,14 +113,22 @@ impl Access {
 
     /// Follows the replicated state, after each turn.
     pub fn observe(&self, group: &Group) {
-        let users = group.users();
+        let (users, raft) = (group.users(), group.raft());
+        // The entry that adds a learner may be lost. Then no leader tells it of later terms.
+        let is_member = raft.applied_membership().contains(raft.id())
+            || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
+        self.first_refused_term.set(is_member.then(|| match raft.leader() {
+            Some(leader) if leader == raft.id() => 0,
+            Some(_) => raft.term().0.saturating_add(1),
+            None => raft.term().0,
+        }));
         if self.users.borrow().hash() != users.hash()
             && self.users.replace(Arc::clone(users)).requires_tls != users.requires_tls
         {
             self.ring.send_modify(|_| {});
         }
         // A change of the users in the log shows that format 2 is committed, even before a replay.
-        let has_users = || !users.is_initial() && group.raft().format() >= Some(Format::V2);
+        let has_users = || !users.is_initial() && raft.format() >= Some(Format::V2);
         if !self.ring.borrow().is_demanded && (group.fsm().format() >= Format::V2 || has_users()) {
             self.publish(KeyRing { is_demanded: true, ..self.ring() });
         }
@@ -161,7 +183,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::super::config::PeerLimits;
-    use super::super::{dial, incoming, journal::Journal, peers::Peers};
+    use super::super::{admission, dial, incoming, journal::Journal, peers::Peers};
     use super::*;
     use crate::format::Program;
     use crate::frontend::Metrics;
@@ -237,6 +259,28 @@ mod tests {
                 last => return last.is_err() && member.access.ring() == ring(1),
             }
         }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_has_missed_the_upgrade_catches_up_before_it_admits() {
+        let member = closed_member();
+        member.access.users.take();
+        member.access.ring.send_modify(|ring| ring.is_demanded = false);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let newcomer = async {
+            spawn_local(incoming::accept(listener, Rc::clone(&member)));
+            let (hello, access) = (member.hello(LinkClass::Urgent, None), Rc::default());
+            let opened =
+                dial::open(&address, &hello, Intent::Join, &access, Duration::from_secs(60));
+            admission::apply(&mut opened.await?.talk, &access, true).await
+        };
+        let tasks = tokio::task::LocalSet::new();
+        tokio::select! {
+            result = tasks.run_until(newcomer) => panic!("the member didn't wait: {result:?}"),
+            () = member.inbox.turn_requested() => {}
+        }
+        assert!(member.inbox.open().iter().any(|it| matches!(it, Input::CatchUp { .. })));
     }
 
     #[tokio::test]

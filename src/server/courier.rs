@@ -15,7 +15,7 @@ use super::key_file::KeyFile;
 use super::peers::Peers;
 use super::reception::NO_COMMON_KEY;
 use super::{admission, os};
-use crate::group::{Group, Input, KeyChange, KeyReport, KeyWork, Stamp, Visit};
+use crate::group::{Group, Input, KeyChange, KeyReport, KeyWork, Recipient, Stamp, Visit};
 use crate::protocol::peer::{Intent, LinkClass, Step};
 use crate::raft::NodeId;
 use crate::router::Router;
@@ -31,9 +31,8 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
         visits.retain(|_, visit| !visit.is_finished());
         let work = router.borrow().group().key_work(os::now());
         if let Some(KeyWork::Visit(nodes)) = &work {
-            for (node, address) in nodes.iter().cloned() {
-                let is_member = router.borrow().group().raft().membership().contains(node);
-                let start = || spawn_local(visit(Rc::clone(&peers), node, address, is_member));
+            for (node, to) in nodes.iter().cloned() {
+                let start = || spawn_local(visit(Rc::clone(&peers), node, to));
                 visits.entry(node).or_insert_with(start);
             }
         }
@@ -65,23 +64,27 @@ fn note_cluster(file: &mut KeyFile, group: &Group) {
     }
 }
 
-async fn visit(peers: Rc<Peers>, node: NodeId, address: String, is_member: bool) {
+async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
     let (hello, offered) = (peers.hello(LinkClass::Urgent, Some(node)), peers.access.ring().stamp);
-    let opened = open(&address, &hello, Intent::Deliver, &peers.access, peers.limits.dial_timeout);
-    let explain = |error| explain_failure(&address, &error);
+    let opened =
+        open(&to.address, &hello, Intent::Deliver, &peers.access, peers.limits.dial_timeout);
+    let explain = |error| explain_failure(&to.address, &error);
     let (tls_problem, stored) = match opened.await.map_err(explain) {
-        Ok(it) => (it.tls_problem.clone(), deliver(it, &peers, is_member).await.map_err(explain)),
+        Ok(it) => (it.tls_problem.clone(), deliver(it, &peers, &to).await.map_err(explain)),
         Err(reason) => (Some(reason.clone()), Err(reason)),
     };
     let report = KeyReport::Visited(node, Visit { offered, stored, tls_problem });
     peers.inbox.submit(Input::NodeKey(Box::new(report)));
 }
 
-/// Hands over the ring. A newcomer needs no proof, because the request to add it was checked.
-async fn deliver(opened: Opened, peers: &Peers, is_member: bool) -> io::Result<Stamp> {
+/// Hands over the ring. A newcomer whose key is outdated asks again, and needs a new admission.
+async fn deliver(opened: Opened, peers: &Peers, to: &Recipient) -> io::Result<Stamp> {
     let (Opened { mut talk, is_proved, .. }, ring) = (opened, peers.access.ring_to_send());
-    if is_member && !is_proved && ring.is_demanded {
+    if !to.is_invited && !is_proved && ring.is_demanded {
         return Err(denied(NO_COMMON_KEY));
+    }
+    if let Some(name) = &to.newcomer {
+        log::info!("offering the node key to the newcomer {name:?} at {:?}", to.address);
     }
     // The node has to write to its disk.
     talk.patience = peers.limits.stall_timeout;

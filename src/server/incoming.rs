@@ -4,12 +4,12 @@
 //! for as long as it has proved a node key that is still valid. If a message can't be decoded, the
 //! connection is closed and the log says why.
 //!
-//! Silent connections have a limit of their own, and so have those in a handshake. Otherwise,
+//! Each stage of the handshake has its own limit on the number of connections. Otherwise,
 //! strangers could keep the members out. The bytes of incomplete frames are limited for all
 //! connections together, because many connections with one large frame each could fill the memory.
 
 use std::cell::RefCell;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
@@ -42,19 +42,28 @@ const TURN_BYTES: usize = 256 << 10;
 
 /// Connections in one stage of their handshake, the oldest first.
 #[derive(Default)]
-struct Stage(RefCell<VecDeque<oneshot::Sender<()>>>);
+struct Stage(RefCell<Vec<(IpAddr, oneshot::Sender<()>)>>);
 
 impl Stage {
-    /// Does the work of a connection, unless `limit` newer ones in this stage displace it.
-    async fn run<T>(&self, limit: usize, work: impl Future<Output = T>) -> Result<T, LinkError> {
+    /// Does the work of a connection, unless it is displaced. A full stage drops the oldest
+    /// connection of the source that has the most.
+    async fn run<T>(
+        &self,
+        limit: usize,
+        source: IpAddr,
+        work: impl Future<Output = T>,
+    ) -> Result<T, LinkError> {
         let (place, displaced) = oneshot::channel();
         {
             let mut places = self.0.borrow_mut();
-            places.retain(|place| !place.is_closed());
+            places.retain(|(_, place)| !place.is_closed());
             if places.len() >= limit {
-                places.pop_front();
+                let mut counts = BTreeMap::<_, usize>::new();
+                places.iter().for_each(|place| *counts.entry(place.0).or_default() += 1);
+                let oldest = (0..places.len()).rev().max_by_key(|&at| counts[&places[at].0]);
+                drop(oldest.map(|at| places.remove(at)));
             }
-            places.push_back(place);
+            places.push((source, place));
         }
         tokio::select! {
             biased;
@@ -67,15 +76,17 @@ impl Stage {
 /// The places that the connections to one listener compete for.
 struct Places {
     silent: Stage,
-    shaking_hands: Stage,
+    greeting: Stage,
+    unproved: Stage,
+    proved: Stage,
     links: Arc<Semaphore>,
 }
 
 /// Accepts connections of other nodes. This never ends.
 pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
     let links = Arc::new(Semaphore::new(peers.limits.incoming_connections));
-    let places =
-        Rc::new(Places { silent: Stage::default(), shaking_hands: Stage::default(), links });
+    let [silent, greeting, unproved, proved] = Default::default();
+    let places = Rc::new(Places { silent, greeting, unproved, proved, links });
     let serve = |stream, source: SocketAddr| {
         tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&places)));
     };
@@ -102,16 +113,21 @@ async fn exchange(
     configure_socket(&stream, peers.limits.stall_timeout)?;
     let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
     let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
-    places.silent.run(limit, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    places.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    let greeting = reception::greet(stream, first[0], peers);
+    let (mut talk, hello) = places.greeting.run(limit, source, greeting).await??;
+    let opening = reception::open(&mut talk, &hello, peers);
+    let opening = places.unproved.run(limit, source, opening).await??;
+    let stage = if opening.is_proved { &places.proved } else { &places.unproved };
     let handshake = async {
-        let (mut talk, hello) = reception::greet(stream, first[0], peers).await?;
-        let Some(proofs) = reception::check(&mut talk, &hello, source, peers).await? else {
+        let Some(proofs) = reception::check(&mut talk, &hello, opening, source, peers).await?
+        else {
             return Ok::<_, LinkError>(None);
         };
         let link = welcome(&mut talk, &hello, peers, places).await?;
         Ok(link.map(|link| (talk, hello, RefCell::new(proofs), link)))
     };
-    let accepted = places.shaking_hands.run(limit, handshake).await??;
+    let accepted = stage.run(limit, source, handshake).await??;
     let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
     let (access, binding, has_tls) = (&peers.access, talk.binding(), talk.has_tls());
     let is_valid = || {
@@ -276,5 +292,23 @@ impl Decoder for LinkDecoder {
             input.reserve(READ_BYTES);
         }
         Ok(message)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_flood_displaces_its_own_oldest_connections() {
+        let (stage, mut context) = (Stage::default(), Context::from_waker(Waker::noop()));
+        let enter = |host| Box::pin(stage.run(3, [127, 0, 0, host].into(), pending::<()>()));
+        let mut all = [1, 2, 2, 2, 2].map(enter);
+        assert!(all.iter_mut().all(|it| it.as_mut().poll(&mut context).is_pending()));
+        let displaced = all.map(|mut it| it.as_mut().poll(&mut context).is_ready());
+        assert_eq!(displaced, [false, true, true, false, false]);
     }
 }

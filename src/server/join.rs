@@ -192,6 +192,8 @@ impl Joiner {
         // An open cluster can prove nothing. So a newcomer trusts only the one that the operator
         // has named, and a member only if it knows that its own cluster is open.
         let trusts_open = match access.cluster() {
+            // The named node may have lost its volume, and founded another cluster.
+            None if access.ring().is_closed => false,
             None => self.join_addresses.iter().any(|named| named == address),
             Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
         };

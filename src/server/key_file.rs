@@ -61,7 +61,7 @@ impl KeyFile {
         disk.sync_dir()
     }
 
-    fn to_bytes(&self) -> Vec<u8> {
+    pub(super) fn to_bytes(&self) -> Vec<u8> {
         let body = self.encoded();
         [MAGIC, &crc32fast::hash(&body).to_le_bytes(), &body].concat()
     }

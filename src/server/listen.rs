@@ -46,18 +46,21 @@ pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListene
             // The standard library has asked for a backlog of 128.
             SockRef::from(&listener).listen(BACKLOG)?;
             listener.set_nonblocking(true)?;
-            Ok((listener.local_addr()?.ip(), listener))
+            Ok(listener)
         };
-        let (ip, listener) = bind().map_err(|error| failed(explain_bind(&error)))?;
-        if !ip.is_loopback() {
-            log::warn!(
-                "{address} can be reached from other machines, so give the cluster a password, or \
-                 make sure that only machines you trust can connect to it"
-            );
-        }
-        listeners.push(listener);
+        listeners.push(bind().map_err(|error| failed(explain_bind(&error)))?);
     }
     Ok(listeners)
+}
+
+/// The warning for an address at which other machines are served without a login.
+pub fn exposure(address: SocketAddr, requires_login: bool) -> Option<String> {
+    (!requires_login && !address.ip().is_loopback()).then(|| {
+        format!(
+            "{address} can be reached from other machines without a login: found the cluster with \
+             CACHED_PASSWORD, close it with `cachecli passwd`, or let only trusted machines connect"
+        )
+    })
 }
 
 fn explain_lookup(error: &io::Error) -> String {
@@ -112,6 +115,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn only_an_open_node_on_the_network_is_warned() {
+        let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
+        assert!(exposure(all, false).unwrap().contains("CACHED_PASSWORD"));
+        assert_eq!([exposure(all, true), exposure(local, false)], [None, None]);
+    }
 
     #[test]
     fn hundreds_of_clients_can_connect_before_any_is_accepted() {

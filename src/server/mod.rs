@@ -59,7 +59,7 @@
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | [`incoming`] | receives what other nodes send |
 //! | [`reception`], [`conversation`] | shake hands with a node that connects; encrypt a handshake |
-//! | [`access`], [`key_file`] | hold and store the node keys |
+//! | [`access`], [`key_file`], [`key_reset`] | hold and store the node keys; replace lost ones |
 //! | [`admission`], [`courier`] | give the node key to a newcomer, and a new one to the members |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
@@ -85,6 +85,7 @@ pub mod incoming;
 pub mod join;
 pub mod journal;
 pub mod key_file;
+pub mod key_reset;
 pub mod links;
 pub mod listen;
 pub mod memory;
@@ -156,6 +157,10 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     config.peer_advertise = listen::fill_in_port(&config.peer_advertise, &nodes)?;
     config.max_connections = listen::limit_connections(config.max_connections, descriptors);
     let started = start::open(&config)?;
+    let bound = clients.iter().chain(&nodes).flat_map(StdListener::local_addr);
+    for warning in bound.filter_map(|it| listen::exposure(it, started.requires_login())) {
+        log::warn!("{warning}");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = LocalSet::new();
     let result = runtime.block_on(local.run_until(async {

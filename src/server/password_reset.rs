@@ -21,6 +21,7 @@ use super::credentials::{CredentialFlags, Credentials};
 use super::own_requests::OwnRequests;
 use crate::encoding::{Reader, Wire};
 use crate::format::Format;
+use crate::raft::ClusterId;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::wal::{Identity, StdDisk};
 
@@ -48,15 +49,7 @@ impl ResetPassword {
     /// Leaves the note. Returns what the operator has to do next, or what is wrong.
     pub fn run(self) -> Result<String, String> {
         let dir = self.data_dir.display();
-        let owner = fs::metadata(self.data_dir.join(Identity::NAME)).map_err(|error| {
-            format!("cannot find a member in {dir} ({error}): check --data-dir")
-        })?;
-        let disk = StdDisk::open(&self.data_dir)
-            .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
-        let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
-        if identity.is_none_or(|identity| identity.format < Format::V2) {
-            return Err(format!("the node of {dir} isn't a member of a cluster with passwords"));
-        }
+        let (_lock, _, owner) = lock_member(&self.data_dir)?;
         let credentials = match Credentials::load(&self.credentials)? {
             Some(credentials) => credentials,
             None => {
@@ -65,22 +58,44 @@ impl ResetPassword {
                 Credentials::new(self.credentials.user, Password(typed.into()))?
             }
         };
-        write_note(&self.data_dir, &owner, &credentials.to_change().encoded())
+        let change = credentials.to_change().encoded();
+        let note = [&crc32fast::hash(&change).to_le_bytes(), &change[..]].concat();
+        write_private(&self.data_dir, NAME, &owner, &note)
             .map_err(|error| format!("cannot write to {dir}: {error}"))?;
         let user = credentials.user;
         Ok(format!("Start this member. The user {user:?} then gets all rights and this password."))
     }
 }
 
-fn write_note(dir: &Path, owner: &fs::Metadata, change: &[u8]) -> io::Result<()> {
-    let temporary = dir.join(format!("{NAME}.tmp"));
+/// Locks the directory of a stopped member in format 2. The metadata names the owner of its files.
+pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, fs::Metadata), String> {
+    let dir = path.display();
+    let owner = fs::metadata(path.join(Identity::NAME))
+        .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
+    let disk = StdDisk::open(path)
+        .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
+    let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
+    match identity.filter(|it| it.format >= Format::V2).and_then(|it| it.cluster) {
+        Some(cluster) => Ok((disk, cluster, owner)),
+        None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
+    }
+}
+
+/// Writes a file durably, so that only the owner of the node's files can read it.
+pub(super) fn write_private(
+    dir: &Path,
+    name: &str,
+    owner: &fs::Metadata,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}.tmp"));
     let _ = fs::remove_file(&temporary);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
     // Root may run this for a node that runs as another user.
     fchown(&file, Some(owner.uid()), None)?;
-    file.write_all(&[&crc32fast::hash(change).to_le_bytes(), change].concat())?;
+    file.write_all(bytes)?;
     file.sync_all()?;
-    fs::rename(temporary, dir.join(NAME))?;
+    fs::rename(temporary, dir.join(name))?;
     File::open(dir)?.sync_all()
 }
 

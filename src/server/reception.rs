@@ -30,6 +30,9 @@ pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
                                  cluster, start it with an empty data directory and --join";
 
+const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
+                          format 1: start it with a member's address in --join";
+
 const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
                          --tls-ca";
 
@@ -64,22 +67,24 @@ pub async fn greet(
     Err(denied(error.to_string()))
 }
 
-/// Checks the sender of a hello. Returns its proofs if it waits for a welcome, and `None` if it had
-/// another intent and was served.
-pub async fn check(
-    talk: &mut Conversation,
-    hello: &Hello,
-    source: IpAddr,
-    peers: &Peers,
-) -> io::Result<Option<Vec<Proof>>> {
+/// The result of the exchange of proofs.
+pub struct Opening {
+    intent: Intent,
+    proofs: Vec<Proof>,
+    /// Whether the other node has proved a node key.
+    pub is_proved: bool,
+}
+
+/// Exchanges proofs with the sender of a hello.
+pub async fn open(talk: &mut Conversation, hello: &Hello, peers: &Peers) -> io::Result<Opening> {
     let access = &peers.access;
     if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
         if access.trusts_unproved(hello) {
-            return Ok(Some(Vec::new()));
+            return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
         peers.note_claim(hello);
-        return Err(denied(too_old));
+        return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
     }
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
@@ -89,12 +94,33 @@ pub async fn check(
     let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);
     let own = if is_proved { binding.prove(Side::Acceptor, &access.ring()) } else { Vec::new() };
     talk.send(Step::Proofs(own)).await?;
-    let is_trusted =
-        || binding.verify(Side::Dialer, &access.ring(), &proofs) || access.trusts_unproved(hello);
+    Ok(Opening { intent, proofs, is_proved })
+}
+
+/// Whether this node has neither a cluster nor a key to demand.
+fn is_waiting(peers: &Peers) -> bool {
+    peers.access.cluster().is_none() && !peers.access.ring().is_demanded
+}
+
+/// Checks the sender of a hello. Returns its proofs if it waits for a welcome, and `None` if it had
+/// another intent and was served.
+pub async fn check(
+    talk: &mut Conversation,
+    hello: &Hello,
+    Opening { intent, proofs, is_proved }: Opening,
+    source: IpAddr,
+    peers: &Peers,
+) -> io::Result<Option<Vec<Proof>>> {
+    let (access, binding) = (&peers.access, talk.binding());
+    let is_trusted = || {
+        binding.is_some_and(|it| it.verify(Side::Dialer, &access.ring(), &proofs))
+            || access.trusts_unproved(hello)
+    };
     match intent {
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
-            let refused = talk.fail(NO_COMMON_KEY).await;
+            let refused =
+                talk.fail(if is_waiting(peers) { NEEDS_JOIN } else { NO_COMMON_KEY }).await;
             peers.note_claim(hello);
             refused
         }
@@ -118,6 +144,7 @@ async fn serve_join(
     if let Some(application) = application {
         let epoch = access.users().key_epoch;
         admission::admit(talk, access, application).await?;
+        log::info!("admitted the newcomer {:?} from {source}", hello.sender.name);
         // The leader's probe has to find the key on the newcomer.
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         if access.users().key_epoch != epoch {
@@ -154,13 +181,15 @@ async fn take_ring(
     }
     let Step::Ring(ring) = talk.receive().await? else { return Err(out_of_turn()) };
     let before = access.ring().keys;
+    let mut checked = Ok(());
     // The sender's key may have been dropped while this waited.
     let stored = access.update(|file| {
-        if needs_password || is_trusted() {
+        checked = access.check_delivery(&ring);
+        if checked.is_ok() && (needs_password || is_trusted()) {
             file.ring.adopt(ring);
         }
     });
-    if let Err(reason) = stored.await {
+    if let Err(reason) = stored.await.and(checked) {
         return talk.fail(&reason).await;
     }
     let ring = access.ring();

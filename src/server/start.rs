@@ -15,7 +15,7 @@ use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
 use crate::group::{self, Group, KeyChange, Peer};
 use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
-use crate::request::security::{PasswordHash, SecurityChange};
+use crate::request::security::{LoginMode, PasswordHash, SecurityChange};
 use crate::storage;
 use crate::wal::{Disk, Identity, StdDisk, Wal, WalError};
 
@@ -33,6 +33,14 @@ pub struct Started {
     pub disk: StdDisk,
     /// The node keys.
     pub keys: KeyFile,
+}
+
+impl Started {
+    /// Whether clients have to log in. A rebuilt node knows that only from its keys.
+    pub fn requires_login(&self) -> bool {
+        self.group.users().login_mode() == LoginMode::Required
+            || (self.unjoined.is_some() && self.keys.ring.is_closed)
+    }
 }
 
 /// Opens the data directory. If it is empty, the node creates a cluster of its own, or becomes a
@@ -101,8 +109,8 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
         log::warn!(
             "{}: the file node-key is missing, so the members have to admit this node again; if \
-             they have no leader, copy the file from one of them, and if none has it, found a new \
-             cluster",
+             they have no leader, copy the file from one of them, and if none has it, run \
+             `cached new-node-key` on one",
             config.name
         );
     }
@@ -452,6 +460,18 @@ mod tests {
         drop(start(&dir, &[]).unwrap());
         drop(start(&dir, &["--join", "b:1", "--rebuild"]).unwrap());
         assert!(dir.is_symlink() && disk.join(Identity::NAME).exists());
+    }
+
+    #[test]
+    fn a_closed_cluster_is_known_as_such_at_each_start() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = temp.path().join("password");
+        std::fs::write(&file, "secret").unwrap();
+        let password = ["--password-file", file.to_str().unwrap()];
+        for args in [&password[..], &[], &["--join", "b:1", "--rebuild"]] {
+            assert!(start(&temp.path().join("closed"), args).unwrap().requires_login());
+        }
+        assert!(!start(&temp.path().join("open"), &[]).unwrap().requires_login());
     }
 
     #[test]

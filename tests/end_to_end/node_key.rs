@@ -6,6 +6,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::rc::Rc;
 
 use raftcache::format::Program;
 use raftcache::group::{KeyRing, NodeKey, Peer};
@@ -17,9 +18,10 @@ use raftcache::server::access::Access;
 use raftcache::server::dial::{dial, open};
 use raftcache::server::key_file::KeyFile;
 use spake2::{Ed25519Group, Identity, Spake2};
+use tokio::task::LocalSet;
 
 use crate::cluster::load::Load;
-use crate::cluster::{Cluster, Node, PATIENCE, contents, eventually};
+use crate::cluster::{Cluster, Node, PATIENCE, cached, contents, eventually};
 
 const PASSWORD: &str = "right";
 
@@ -105,6 +107,14 @@ fn hello(cluster: u128, to: Option<u128>) -> Hello {
     Hello { class: LinkClass::Urgent, sender, peer_address, to: to.map(NodeId) }
 }
 
+/// Takes the keys from the directory of a node.
+async fn access_of(node: &Node) -> Rc<Access> {
+    let access = Rc::new(Access::default());
+    let copy = access.update(|file| *file = KeyFile::load(&node.data_dir).unwrap().unwrap());
+    LocalSet::new().run_until(copy).await.unwrap();
+    access
+}
+
 #[test]
 fn only_the_password_of_an_administrator_admits_a_node() {
     let mut cluster = closed(1);
@@ -183,7 +193,8 @@ fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
         if password == PASSWORD {
             node.user().ask(async |_| {
                 let access = Access::default();
-                assert!(dial(&peer_address, &hello, &access, PATIENCE).await.is_err());
+                let error = dial(&peer_address, &hello, &access, PATIENCE).await.err().unwrap();
+                assert!(error.contains("a member's address in --join"), "{error}");
                 let opened = open(&peer_address, &hello, Intent::Deliver, &access, PATIENCE).await;
                 let mut talk = opened.unwrap().talk;
                 talk.receive().await.unwrap();
@@ -294,7 +305,14 @@ fn a_running_cluster_changes_over_to_tls() {
         cluster.wait_serving(node);
     }
     let (load, old) = (Load::start(&cluster, "load", 3), keys(&cluster.nodes[0]));
-    secure(&cluster.nodes[0], require);
+    let (node, mut user) = (&cluster.nodes[0], cluster.user());
+    let status = wait_status(node, |_| true);
+    let hello = hello(status.cluster, Some(status.node));
+    let link = async { dial(&node.peer_address, &hello, &*access_of(node).await, PATIENCE).await };
+    let mut plain = user.ask(async |_| link.await).unwrap().0.talk;
+    secure(node, require);
+    let end = user.ask(async |_| plain.receive().await).err().unwrap();
+    assert_eq!(end.kind(), std::io::ErrorKind::UnexpectedEof);
     secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
     wait_new_key(&cluster, &old);
     cluster.user().set("large", vec![7; 8 << 20]).unwrap();
@@ -313,4 +331,97 @@ fn a_running_cluster_changes_over_to_tls() {
     certify(node, "ours");
     wait_voter(node);
     assert_eq!(node.user().get("large").unwrap().unwrap().len(), 8 << 20);
+}
+
+#[test]
+fn a_node_that_asks_to_join_gets_the_ring_only_for_a_proof() {
+    let mut cluster = closed(2);
+    wait_log(&cluster.nodes[0], "admitted the newcomer \"node2\" from 127.");
+    wait_log(&cluster.nodes[0], &format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
+    cluster.add();
+    let [_, member, keyless] = &mut cluster.nodes[..] else { panic!("there are three nodes") };
+    keyless.join = vec![keyless.address.clone()];
+    keyless.start();
+    wait_status(keyless, |_| true);
+    let mut hello = hello(5, None);
+    (hello.sender.name, hello.peer_address) = (keyless.name.clone(), keyless.peer_address.clone());
+    let answer = member.user().ask(async |_| {
+        let access = access_of(member).await;
+        let opened = open(&member.peer_address, &hello, Intent::Join, &access, PATIENCE).await;
+        opened?.talk.receive().await
+    });
+    let error = answer.err().unwrap().to_string();
+    assert!(error.contains("can't be given the node key") && keys(keyless).is_empty(), "{error}");
+}
+
+#[test]
+fn members_refuse_impossible_rings_and_strangers_displace_no_proved_handshake() {
+    let cluster = Cluster::of(2, &[]);
+    let (leader, own) = (cluster.wait_leader(), keys(&cluster.nodes[0]));
+    for (number, term, offered, said) in [
+        (leader, 0, own.clone(), "doesn't follow the leader"),
+        (1 - leader, u64::MAX, own.clone(), "doesn't follow the leader"),
+        (1 - leader, 0, vec![NodeKey([7; 32])], "none of its own"),
+    ] {
+        let node = &cluster.nodes[number];
+        let (status, address) = (wait_status(node, |_| true), &node.peer_address);
+        let hello = hello(status.cluster, Some(status.node));
+        let answer = node.user().ask(async |_| {
+            let (access, none, mut flood) = (access_of(node).await, Access::default(), Vec::new());
+            let mut talk = open(address, &hello, Intent::Deliver, &access, PATIENCE).await?.talk;
+            talk.receive().await?;
+            for _ in 0..70 {
+                let mut stream = TcpStream::connect(address)?;
+                stream.write_all(b"R")?;
+                flood.push((stream, open(address, &hello, Intent::Join, &none, PATIENCE).await?));
+            }
+            let ring = KeyRing { stamp: (term, 9), keys: offered, ..access.ring() };
+            talk.send(Step::Ring(ring)).await?;
+            talk.receive().await
+        });
+        let error = answer.err().unwrap().to_string();
+        assert!(error.contains(said) && keys(node) == own, "{error}");
+    }
+}
+
+#[test]
+fn a_node_is_rebuilt_during_a_change_and_keeps_out_of_an_open_cluster() {
+    let mut cluster = closed(3);
+    cluster.add();
+    let mut other = cluster.nodes.pop().unwrap();
+    other.start();
+    wait_voter(&other);
+    let old = keys(&cluster.nodes[2]);
+    cluster.nodes[2].kill9();
+    secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
+    wait_log(&cluster.nodes[0], "drew a new node key");
+    let node = &mut cluster.nodes[2];
+    node.join.insert(0, other.address.clone());
+    node.flags = vec!["--rebuild".to_owned()];
+    node.start();
+    wait_log(node, "proved neither");
+    wait_voter(node);
+    wait_new_key(&cluster, &old);
+}
+
+#[test]
+fn a_cluster_that_has_lost_all_keys_gets_a_new_one_offline() {
+    let mut cluster = closed(3);
+    let dir = cluster.nodes[0].data_dir.clone();
+    let draw = || cached().args(["new-node-key", "--data-dir"]).arg(&dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&draw().stderr).contains("stop its node"));
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    assert!(String::from_utf8_lossy(&draw().stderr).contains("exists already"));
+    cluster.nodes.iter().for_each(|it| fs::remove_file(it.data_dir.join("node-key")).unwrap());
+    cluster.nodes[0].start();
+    wait_log(&cluster.nodes[0], "cached new-node-key");
+    cluster.nodes[0].kill9();
+    assert!(draw().status.success());
+    for node in &cluster.nodes[1..] {
+        fs::copy(dir.join("node-key"), node.data_dir.join("node-key")).unwrap();
+    }
+    let drawn = keys(&cluster.nodes[0]);
+    cluster.nodes.iter_mut().for_each(|node| start(node, ""));
+    secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
+    wait_new_key(&cluster, &drawn);
 }
