@@ -334,13 +334,14 @@ fn a_running_cluster_changes_over_to_tls() {
 }
 
 #[test]
-fn a_node_that_asks_to_join_gets_the_ring_only_for_a_proof() {
-    let mut cluster = closed(2);
+fn a_node_that_asks_to_join_needs_a_proof_to_get_the_ring_or_replace_a_member() {
+    let mut cluster = closed(3);
     wait_log(&cluster.nodes[0], "admitted the newcomer \"node2\" from 127.");
     wait_log(&cluster.nodes[0], &format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
     cluster.add();
-    let [_, member, keyless] = &mut cluster.nodes[..] else { panic!("there are three nodes") };
+    let [_, member, old, keyless] = &mut cluster.nodes[..] else { panic!("four nodes run") };
     keyless.join = vec![keyless.address.clone()];
+    (keyless.name, keyless.flags) = (old.name.clone(), vec!["--rebuild".to_owned()]);
     keyless.start();
     wait_status(keyless, |_| true);
     let mut hello = hello(5, None);
@@ -352,6 +353,7 @@ fn a_node_that_asks_to_join_gets_the_ring_only_for_a_proof() {
     });
     let error = answer.err().unwrap().to_string();
     assert!(error.contains("can't be given the node key") && keys(keyless).is_empty(), "{error}");
+    assert_eq!(wait_status(member, |_| true).members.len(), 3);
 }
 
 #[test]
