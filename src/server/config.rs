@@ -41,7 +41,8 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// replies to a write once the write is on disk. Clients can connect to any node.
 ///
 /// Without a password, the cluster is open to every client that reaches it. Set
-/// CACHED_PASSWORD on all nodes to close it. `cached reset-password` replaces a lost one.
+/// CACHED_PASSWORD on all nodes to close it. `cached reset-password` replaces a lost
+/// password, and `cached new-node-key` a node key that no member has any more.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
 pub struct Flags {
