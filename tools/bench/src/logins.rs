@@ -1,7 +1,10 @@
 //! Measures whether a thousand logins a second at the leader delay its other clients.
+//!
+//! Making the logins takes processor time on the same machine. So there are two runs to compare
+//! with: one in which they are sent to sockets that no process reads, and one without them.
 
 use std::collections::VecDeque;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -43,13 +46,16 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
             let tally = server.run(&work)?;
             Outcome::Ok((tally.reads + tally.writes).value_at_quantile(0.99) as f64 / 1000.0)
         };
-        let mut cells = ["raftcache", "without them"].map(|name| Cell::new(name, server.promise));
+        let names = ["raftcache", "logins sent elsewhere", "no logins"];
+        let mut cells = names.map(|name| Cell::new(name, server.promise));
         // A p99 varies more than a mean, so it needs more rounds.
         for _ in 0..settings.rounds.pow(2) {
-            let logins = thread::spawn(move || log_in(leader, succeeds, duration));
-            cells[0].rounds.push(p99_us()?);
-            logins.join().expect("the thread doesn't panic")?;
-            cells[1].rounds.push(p99_us()?);
+            for (cell, node) in cells.iter_mut().zip([Some(leader), None]) {
+                let logins = thread::spawn(move || log_in(node, succeeds, duration));
+                cell.rounds.push(p99_us()?);
+                logins.join().expect("the thread doesn't panic")?;
+            }
+            cells[2].rounds.push(p99_us()?);
         }
         let floor = Some(Floor::Maximum(1.1));
         Ok(Row { title: title.to_owned(), unit: Unit::Microseconds, floor, cells: cells.into() })
@@ -58,14 +64,20 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 }
 
 /// Logs in once a millisecond. A connection tries other passwords until one is right.
-fn log_in(address: SocketAddr, succeeds: bool, duration: Duration) -> Outcome<()> {
+fn log_in(node: Option<SocketAddr>, succeeds: bool, duration: Duration) -> Outcome<()> {
+    // The system queues more than a hundred connections for each listener.
+    let unread = (0..=duration.as_millis() / 100).map(|_| TcpListener::bind("127.0.0.1:0"));
+    let unread = unread.collect::<Result<Vec<_>, _>>()?;
     let (begun, mut waiting) = (Instant::now(), VecDeque::<Connection>::new());
     for ms in 0..duration.as_millis() as u64 {
         thread::sleep(Duration::from_millis(ms).saturating_sub(begun.elapsed()));
         let mut oldest = if waiting.len() == IN_FLIGHT { waiting.pop_front() } else { None };
-        if oldest.as_mut().is_some_and(|oldest| oldest.receive().is_ok() != succeeds) {
+        if let (Some(oldest), Some(_)) = (&mut oldest, node)
+            && oldest.receive().is_ok() != succeeds
+        {
             return Err("a login got the wrong reply".into());
         }
+        let address = node.unwrap_or(unread[ms as usize / 100].local_addr()?);
         let mut next =
             oldest.filter(|_| !succeeds).map_or_else(|| Connection::open(address), Ok)?;
         let password = if succeeds { "right".to_owned() } else { format!("wrong{ms}") };
