@@ -73,7 +73,7 @@ impl Server {
     fn start(limits: ClientLimits) -> Self {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
-        let sockets = TcpSockets::new(listeners).unwrap();
+        let sockets = TcpSockets::new(listeners, || ()).unwrap();
         let frontend = Frontend::new(sockets, limits, address.port(), MemoryLimit::default());
         Self { frontend: RefCell::new(frontend), address }
     }

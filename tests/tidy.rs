@@ -76,7 +76,7 @@ const FOLDERS: [(&str, &str); 5] = [
     ("router", "peers queue forward_ids clients forward router"),
     (
         "frontend",
-        "limits metrics pause worker sockets replies gate context pipeline encryption connection",
+        "limits metrics pause worker listener sockets replies gate context pipeline encryption connection",
     ),
     (
         "protocol/resp",

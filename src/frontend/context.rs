@@ -117,6 +117,8 @@ pub struct Common {
     pub tls: Option<Arc<Tls>>,
     /// The address for nodes, which a joining node asks for.
     pub peer_address: String,
+    /// The random number from which codecs get their seeds. It is drawn for the first of them.
+    pub seed: Option<u64>,
     denials: DenialLog,
     slow_log: SlowLog,
     ignored_settings: BTreeMap<&'static str, String>,

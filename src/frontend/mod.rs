@@ -33,6 +33,7 @@
 //! | `metrics` | counts requests and writes `/metrics` |
 //! | `pause` | implements CLIENT PAUSE |
 //! | `worker` | runs slow jobs of connections on another thread |
+//! | `listener` | accepts clients and closes their sockets, on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
 //! | `gate` | logs a client in, and checks its rights |
@@ -40,13 +41,14 @@
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
 //! | `connection` | reads and writes one socket, and enforces timeouts and limits on memory |
-//! | this one | accepts clients and runs the rounds |
+//! | this one | admits clients and runs the rounds |
 
 mod connection;
 mod context;
 mod encryption;
 mod gate;
 mod limits;
+mod listener;
 mod metrics;
 mod pause;
 mod pipeline;
@@ -66,6 +68,7 @@ use siphasher::sip128::SipHasher13;
 
 pub use context::Host;
 pub use limits::ClientLimits;
+pub use listener::ACCEPT_RETRY_DELAY;
 pub use metrics::Metrics;
 pub use sockets::{LISTENERS, Readiness, Socket, Sockets, TcpSockets};
 pub use worker::{Job, Worker};
@@ -80,10 +83,6 @@ use connection::{Connection, earlier};
 use context::{ByConnection, Common, Context};
 use encryption::{Acceptor, Encryption};
 use replies::SlotReply;
-
-/// Pause after a connection could not be accepted, usually because the process has no file
-/// descriptor left.
-pub const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Maximum number of clients that are accepted in one round.
 const ACCEPTS_PER_ROUND: usize = 128;
@@ -223,9 +222,12 @@ impl<S: Sockets> Frontend<S> {
 
     /// Whether inputs or connections wait for a turn.
     pub fn needs_turn(&self) -> bool {
-        let Common { inputs, woken, .. } = &self.common;
+        let Common { inputs, woken, is_stopping, .. } = &self.common;
         let Connections { deferred, ended, .. } = &self.connections;
-        !inputs.is_empty() || !woken.is_empty() || !deferred.is_empty() || !ended.is_empty()
+        // The notice of a closed connection can wait for the next turn, unless there are many.
+        let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
+        let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
+        has_inputs || !woken.is_empty() || !deferred.is_empty() || !ended.is_empty()
     }
 
     /// The time at which a round is needed even if nothing happens.
@@ -260,22 +262,18 @@ impl<S: Sockets> Frontend<S> {
     fn accept(&mut self, now: Instant) -> io::Result<Option<Instant>> {
         let limit = self.common.limits.connections;
         for _ in 0..ACCEPTS_PER_ROUND {
-            let Some(mut socket) = self.sockets.accept(self.next_id)? else { return Ok(None) };
-            match socket.open() {
-                Err(error) => log::debug!("a client disconnected before it was served: {error}"),
-                Ok(_) if self.connection_count() >= limit => log::warn!(
+            let Some(socket) = self.sockets.accept(self.next_id)? else { return Ok(None) };
+            if self.connection_count() >= limit {
+                log::warn!(
                     "closed a new connection: the limit of {limit} clients is reached; raise \
                      --max-connections, and the limit on open files if necessary"
-                ),
-                Ok(addresses) => {
-                    self.common.add_client(self.next_id, addresses, now);
-                    let tls = self.acceptor.clone().map(Encryption::new);
-                    self.connections
-                        .open
-                        .insert(self.next_id, Box::new(Connection::new(socket, tls)));
-                    self.next_id += 1;
-                }
+                );
+                continue;
             }
+            self.common.add_client(self.next_id, socket.addresses(), now);
+            let connection = Connection::new(socket, self.acceptor.clone().map(Encryption::new));
+            self.connections.open.insert(self.next_id, Box::new(connection));
+            self.next_id += 1;
         }
         Ok(Some(now))
     }

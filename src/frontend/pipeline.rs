@@ -120,7 +120,10 @@ impl Pipeline {
         let limits = cx.common.limits.protocol;
         let codec: Box<dyn Codec + Send> = match protocol {
             Protocol::Binary => Box::new(BinaryCodec::new(limits)),
-            Protocol::Resp => Box::new(RespCodec::new(limits, cx.id, cx.host.seed())),
+            Protocol::Resp => {
+                let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
+                Box::new(RespCodec::new(limits, cx.id, seed))
+            }
             Protocol::Http => {
                 let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
                 Box::new(HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback))

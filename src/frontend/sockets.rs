@@ -6,10 +6,10 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use socket2::SockRef;
 
+use super::listener::{Accepted, Listener};
 use super::worker::Worker;
 
 /// The token with which workers announce that they have finished jobs.
@@ -46,8 +46,8 @@ pub trait Sockets {
 
 /// The socket of one client. Dropping it closes the connection.
 pub trait Socket: Send {
-    /// Prepares a new socket for use. Returns the address of the client, and that of the node.
-    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)>;
+    /// The address of the client, and that of the node.
+    fn addresses(&self) -> (SocketAddr, SocketAddr);
 
     /// Appends up to `most` bytes to `input`, which has room for them, and returns their number.
     /// Fewer bytes mean that the socket is empty now, and 0 that the client will send no more.
@@ -72,30 +72,35 @@ pub fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 pub struct TcpSockets {
     poll: Poll,
     events: Events,
-    listeners: Vec<TcpListener>,
+    listener: Option<Listener>,
     waker: Arc<Waker>,
     /// Connections whose jobs are done. Each poll empties this queue.
     finished: (mpsc::Sender<u64>, mpsc::Receiver<u64>),
 }
 
 impl TcpSockets {
-    /// Accepts clients on these listeners, which must be non-blocking.
-    pub fn new(listeners: Vec<StdListener>) -> io::Result<Self> {
-        let poll = Poll::new()?;
-        let mut listeners: Vec<_> = listeners.into_iter().map(TcpListener::from_std).collect();
-        for listener in &mut listeners {
-            poll.registry().register(listener, Token(LISTENERS as usize), Interest::READABLE)?;
-        }
+    /// Accepts clients on these listeners, which must be non-blocking. The thread that does so
+    /// first calls `prepare`.
+    pub fn new(listeners: Vec<StdListener>, prepare: fn()) -> io::Result<Self> {
+        let (poll, events) = (Poll::new()?, Events::with_capacity(64));
         let (waker, finished) = (Arc::new(Waker::new(poll.registry(), WORKERS)?), mpsc::channel());
-        Ok(Self { poll, events: Events::with_capacity(64), listeners, waker, finished })
+        let mut sockets = Self { poll, events, listener: None, waker, finished };
+        let report = sockets.reporter();
+        sockets.listener = Some(Listener::start(listeners, prepare, move || report(LISTENERS))?);
+        Ok(sockets)
+    }
+
+    /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
+    fn reporter(&self) -> impl Fn(u64) + Send + use<> {
+        let (waker, finished) = (Arc::clone(&self.waker), self.finished.0.clone());
+        // These calls fail only if the front end is gone.
+        move |id| drop((finished.send(id), waker.wake()))
     }
 
     /// Starts a worker that first calls `prepare`. When it has finished a job, [`Sockets::poll`]
     /// reports the job's connection.
     pub fn start_worker(&self, name: &str, prepare: fn()) -> io::Result<Worker> {
-        let (waker, finished) = (Arc::clone(&self.waker), self.finished.0.clone());
-        // These calls fail only if the front end is gone.
-        Worker::start(name, prepare, move |id| drop((finished.send(id), waker.wake())))
+        Worker::start(name, prepare, self.reporter())
     }
 
     /// Returns a descriptor that becomes readable when [`Sockets::poll`] has something to report.
@@ -133,43 +138,37 @@ impl Sockets for TcpSockets {
     }
 
     fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
-        for _ in 0..self.listeners.len() {
-            // The listeners alternate, so that a busy one doesn't starve another.
-            self.listeners.rotate_left(1);
-            if let Some((mut stream, _)) = unless_blocked(self.listeners[0].accept())? {
-                let token = Token(usize::try_from(id).map_err(io::Error::other)?);
-                let interest = Interest::READABLE | Interest::WRITABLE;
-                self.poll.registry().register(&mut stream, token, interest)?;
-                return Ok(Some(Box::new(stream)));
-            }
-        }
-        Ok(None)
+        let next = self.listener.as_ref().and_then(Listener::next);
+        let Some(mut socket) = next.transpose()? else { return Ok(None) };
+        let token = Token(usize::try_from(id).map_err(io::Error::other)?);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        self.poll.registry().register(socket.stream(), token, interest)?;
+        Ok(Some(Box::new(socket)))
     }
 
     fn stop_listening(&mut self) {
-        self.listeners.clear();
+        self.listener = None;
     }
 }
 
-impl Socket for TcpStream {
-    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)> {
-        // Without this, the system delays small replies to fill a packet.
-        self.set_nodelay(true)?;
-        Ok((self.peer_addr()?, self.local_addr()?))
+impl Socket for Accepted {
+    fn addresses(&self) -> (SocketAddr, SocketAddr) {
+        self.addresses
     }
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
-        let count = SockRef::from(&*self).recv(&mut input.spare_capacity_mut()[..most])?;
+        let count = SockRef::from(&*self.stream()).recv(&mut input.spare_capacity_mut()[..most])?;
+        self.has_left = count == 0;
         // SAFETY: `recv` has initialised the first `count` bytes of the spare capacity.
         unsafe { input.set_len(input.len() + count) };
         Ok(count)
     }
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.write(bytes)
+        self.stream().write(bytes)
     }
 
     fn close_sending_side(&mut self) -> io::Result<()> {
-        self.shutdown(Shutdown::Write)
+        self.stream().shutdown(Shutdown::Write)
     }
 }

@@ -9,8 +9,8 @@
 //! which serves the clients, so a request needs no lock and no switch between threads. The links
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
-//! [`disk`]), and one frees the disk space of deleted files ([`discard`]). The cryptography of
-//! handshakes between nodes has a thread too ([`conversation`]).
+//! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
+//! clients, hash passwords, and do the cryptography of handshakes ([`conversation`]).
 //!
 //! # The event loop
 //!
@@ -253,7 +253,7 @@ impl EventLoop {
     ) -> Result<Self, StartError> {
         let (reports_in, reports) = unbounded_channel();
         let limits = ClientLimits { connections: config.max_connections, ..Default::default() };
-        let sockets = TcpSockets::new(clients)?;
+        let sockets = TcpSockets::new(clients, os::lower_priority)?;
         let descriptor = sockets.descriptor()?;
         // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
         let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };

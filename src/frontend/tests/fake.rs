@@ -83,8 +83,8 @@ impl End {
 }
 
 impl Socket for End {
-    fn open(&mut self) -> io::Result<(SocketAddr, SocketAddr)> {
-        Ok((([127, 0, 0, 7], 7).into(), ([127, 0, 0, 1], 1).into()))
+    fn addresses(&self) -> (SocketAddr, SocketAddr) {
+        (([127, 0, 0, 7], 7).into(), ([127, 0, 0, 1], 1).into())
     }
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
