@@ -65,12 +65,12 @@ impl Drop for Accepted {
 
 /// The thread. Dropping this closes the listening sockets.
 pub struct Listener {
-    running: Option<(Receiver<io::Result<Accepted>>, JoinHandle<()>)>,
+    running: Option<(Receiver<Accepted>, JoinHandle<()>)>,
     stop: Waker,
 }
 
 impl Listener {
-    /// Starts a thread that calls `prepare` once, and `wake` for each client or error.
+    /// Starts a thread that calls `prepare` once, and `wake` for each client.
     pub fn start(
         listeners: Vec<StdListener>,
         prepare: fn(),
@@ -85,13 +85,13 @@ impl Listener {
             (Waker::new(poll.registry(), STOP)?, sync_channel(MAX_QUEUED));
         let thread = thread::Builder::new().name("listener".to_owned()).spawn(move || {
             prepare();
-            run(poll, &listeners, |result| drop(queue.send(result).map(|()| wake())));
+            run(poll, &listeners, |client| drop(queue.send(client).map(|()| wake())));
         })?;
         Ok(Self { running: Some((accepted, thread)), stop })
     }
 
-    /// Takes the next client, or the next error.
-    pub fn next(&self) -> Option<io::Result<Accepted>> {
+    /// Takes the next client.
+    pub fn next(&self) -> Option<Accepted> {
         self.running.as_ref()?.0.try_recv().ok()
     }
 }
@@ -106,7 +106,7 @@ impl Drop for Listener {
     }
 }
 
-fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(io::Result<Accepted>)) {
+fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(Accepted)) {
     let (closing, mut events) = (Closing::default(), Events::with_capacity(listeners.len() + 1));
     let close_queued = |goes_on: bool| {
         // The sockets are closed after the lock is released.
@@ -123,12 +123,13 @@ fn run(mut poll: Poll, listeners: &[TcpListener], hand_over: impl Fn(io::Result<
             match listener.accept().map(|(stream, from)| Accepted::new(stream, from, &closing)) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
                 Err(error) => {
-                    hand_over(Err(error));
+                    let ms = ACCEPT_RETRY_DELAY.as_millis();
+                    log::warn!("cannot accept a connection: {error}; trying again in {ms} ms");
                     close_queued(false);
                     thread::sleep(ACCEPT_RETRY_DELAY);
                 }
                 Ok(Err(error)) => log::debug!("a client left before it was served: {error}"),
-                Ok(accepted) => hand_over(accepted),
+                Ok(Ok(accepted)) => hand_over(accepted),
             }
             timeout = Some(Duration::ZERO);
         }
@@ -157,7 +158,7 @@ mod tests {
         let clients = connect();
         for _ in &clients {
             woken.recv_timeout(PATIENCE).unwrap();
-            listener.next().unwrap().unwrap().has_left = true;
+            listener.next().unwrap().has_left = true;
         }
         for mut client in clients {
             client.set_read_timeout(Some(PATIENCE)).unwrap();

@@ -139,7 +139,7 @@ impl Sockets for TcpSockets {
 
     fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
         let next = self.listener.as_ref().and_then(Listener::next);
-        let Some(mut socket) = next.transpose()? else { return Ok(None) };
+        let Some(mut socket) = next else { return Ok(None) };
         let token = Token(usize::try_from(id).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(socket.stream(), token, interest)?;

@@ -34,7 +34,8 @@ impl NewNodeKey {
         let mut ring = KeyRing { cluster: cluster.0, is_demanded: true, ..KeyRing::default() };
         // The members of an open cluster correct this once they have a leader.
         ring.is_closed = true;
-        ring.change(KeyChange::Draw(0), 0, os::random_key());
+        // No cluster has this epoch, so the first leader draws a key with the highest stamp.
+        ring.change(KeyChange::Draw(u64::MAX), 0, os::random_key());
         let bytes = KeyFile { ring, addresses: Vec::new() }.to_bytes();
         write_private(&self.data_dir, key_file::NAME, &owner, &bytes)
             .map_err(|error| format!("cannot write {path:?}: {error}"))?;
