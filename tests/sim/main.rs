@@ -191,6 +191,24 @@ impl World {
         assert!(happened, "waited {} s for {what}:\n{}", within_us / SECOND, self.states());
     }
 
+    /// Waits for a healthy cluster. With tiny appends and a slow disk, a new node gets only some
+    /// dozen entries a second from the journal. So the wait goes on past the timeout for as long as
+    /// the shortest log grows in every second, up to the length that the longest had then.
+    fn wait_until_healthy(&mut self) {
+        let ends = |world: &Self| -> Vec<_> {
+            let running = world.machines.iter().filter_map(|machine| machine.process.as_ref());
+            running.map(|process| process.raft().last().index).collect()
+        };
+        let mut is_healthy = self.run_until(self.now + TIMEOUT_US, Self::is_healthy);
+        let (goal, mut reached) = (ends(self).into_iter().max(), None);
+        while !is_healthy {
+            let shortest = ends(self).into_iter().min().min(goal);
+            assert!(shortest > reached, "the cluster doesn't become healthy:\n{}", self.states());
+            reached = shortest;
+            is_healthy = self.run_until(self.now + SECOND, Self::is_healthy);
+        }
+    }
+
     /// Runs one seed from the start of the cluster to the last check.
     fn run(&mut self) {
         self.wait_for("a cluster", TIMEOUT_US, Self::is_formed);
@@ -208,7 +226,7 @@ impl World {
         // A disk that has stalled, and a request of the operator, may need this long to finish.
         self.run_until(self.now + 4 * SECOND, |_| false);
         self.end_rollout();
-        self.wait_for("a healthy cluster", TIMEOUT_US, Self::is_healthy);
+        self.wait_until_healthy();
         self.finish_upgrade();
         self.rest_all(false);
         for _ in 0..2 * TIMEOUT_US / SECOND {
