@@ -81,6 +81,7 @@ macro_rules! native_commands {
 
 native_commands! {
     APPEND "append" [Write String Fast];
+    BACKUP "backup" [Admin];
     COPY "copy" [Keyspace Write];
     DBSIZE "dbsize" [Keyspace Read Fast];
     DEL "del" [Keyspace Write];
@@ -171,7 +172,9 @@ impl User {
             (Request::Status | Request::Security | Request::Usage(_), _) => INFO,
             (Request::Members, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
-            (Request::Join { .. }, _) => JOIN,
+            (Request::Join { .. } | Request::Found { .. }, _) => JOIN,
+            (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,
+            (Request::Backup(_), _) => BACKUP,
             (Request::Leave { .. }, _) => LEAVE,
             (Request::Transfer { .. }, _) => TRANSFER,
             (Request::Upgrade { .. }, _) => UPGRADE,

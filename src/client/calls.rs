@@ -197,6 +197,17 @@ impl Client {
         self.done(Request::Leave { name }).await
     }
 
+    /// Puts the waiting node at `peer_address` in the place of the member `old`.
+    pub async fn replace(&mut self, old: String, peer_address: String) -> Result<(), Error> {
+        self.done(Request::Replace { old, peer_address }).await
+    }
+
+    /// Lets a waiting node found its cluster without the nodes at these addresses of its `--join`
+    /// list. They must never have held data.
+    pub async fn found(&mut self, without: Vec<String>) -> Result<(), Error> {
+        self.done(Request::Found { without }).await
+    }
+
     /// Transfers leadership to a member, or to the one that is most up to date if `to` is `None`.
     pub async fn transfer(&mut self, to: Option<String>) -> Result<(), Error> {
         self.done(Request::Transfer { to }).await

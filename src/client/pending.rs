@@ -28,7 +28,7 @@ impl PendingCall {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
             Request::Upgrade { check } => !check,
-            Request::Secure(_) => true,
+            Request::Secure(_) | Request::Replace { .. } | Request::Found { .. } => true,
             // Opening a session doesn't count as a write, because an unused one expires by itself.
             Request::Ping
             | Request::OpenSession
@@ -37,6 +37,7 @@ impl PendingCall {
             | Request::Version
             | Request::Login { .. }
             | Request::Security
+            | Request::Backup(_)
             | Request::AwaitDurable { .. }
             | Request::Usage(_) => false,
         }

@@ -66,6 +66,9 @@ mod op {
     pub const AUTH: u8 = 0x0a;
     pub const SECURITY: u8 = 0x0b;
     pub const SECURE: u8 = 0x0c;
+    pub const REPLACE: u8 = 0x0d;
+    pub const FOUND: u8 = 0x0e;
+    pub const BACKUP: u8 = 0x0f;
 }
 
 /// The status codes of replies.
@@ -93,6 +96,9 @@ mod status {
 
 /// The maximum size of the fields of SECURE. They take up to forty times as much once decoded.
 const MAX_CHANGE_BYTES: usize = 16 << 10;
+
+/// The maximum number of addresses in FOUND. A cluster has at most 31 members.
+const MAX_LEFT_OUT: usize = 30;
 
 /// The database number with which CLEAR clears all databases.
 const ALL_DATABASES: u8 = 0xff;

@@ -115,8 +115,12 @@ const WITH_SESSION: u8 = 2;
 /// Appends a request.
 pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
     match request {
-        // The front end answers the last two itself, so they are never sent to another node.
-        Request::Ping | Request::Login { .. } | Request::Security => buffer.put_u8(0),
+        // Each node answers these itself, so they are never sent to another one.
+        Request::Ping
+        | Request::Login { .. }
+        | Request::Security
+        | Request::Found { .. }
+        | Request::Backup(_) => buffer.put_u8(0),
         Request::Run { batch, consistency, session } => {
             let stale = if *consistency == Consistency::Stale { STALE } else { 0 };
             let with_session = if session.is_some() { WITH_SESSION } else { 0 };
@@ -155,6 +159,11 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             buffer.put_u8(13);
             change.encode(buffer);
         }
+        Request::Replace { old, peer_address } => {
+            buffer.put_u8(14);
+            put_bytes(buffer, old.as_bytes());
+            put_bytes(buffer, peer_address.as_bytes());
+        }
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -183,6 +192,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         11 => Request::Version,
         12 => Request::Upgrade { check: reader.bool()? },
         13 => Request::Secure(Wire::decode(reader)?),
+        14 => Request::Replace { old: reader.string()?, peer_address: reader.string()? },
         _ => return Err(Malformed("unknown request")),
     })
 }

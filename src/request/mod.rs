@@ -29,6 +29,7 @@
 //! | [`expected`] | keys to load into the processor's caches in advance |
 
 pub mod answer;
+mod backup;
 pub mod bytes;
 pub mod command;
 pub mod decimal;
@@ -47,6 +48,7 @@ pub mod value;
 use std::time::Duration;
 
 pub use answer::{Answer, Failure, Item, Ttl};
+pub use backup::{BackupChunk, BackupStep};
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use declaration::{Access, Category, Declaration};
 pub use error::ErrorKind;
@@ -206,6 +208,21 @@ pub enum Request {
     /// Changes users or the security between nodes. The answer is an [`Answer::Integer`]: the
     /// number of users that were deleted.
     Secure(SecurityChange),
+    /// Puts a waiting node in the place of a member. The reply is [`Reply::Done`].
+    Replace {
+        /// The member's name, or one of its addresses.
+        old: String,
+        /// The address at which the other nodes reach the new node.
+        peer_address: String,
+    },
+    /// Lets a node that waits for the nodes of its `--join` list found a cluster without some of
+    /// them. The reply is [`Reply::Done`].
+    Found {
+        /// The addresses in that list whose nodes never held data.
+        without: Vec<String>,
+    },
+    /// Takes a step of a backup. All steps go to one node, on one connection.
+    Backup(BackupStep),
 }
 
 impl Request {
@@ -214,7 +231,10 @@ impl Request {
         const FIXED: usize = 128;
         match self {
             Self::Run { batch, .. } => FIXED + batch.size_bytes(),
-            Self::Join { name, peer_address } => FIXED + name.len() + peer_address.len(),
+            Self::Join { name, peer_address } | Self::Replace { old: name, peer_address } => {
+                FIXED + name.len() + peer_address.len()
+            }
+            Self::Found { without } => FIXED + without.iter().map(String::len).sum::<usize>(),
             Self::Leave { name } => FIXED + name.len(),
             Self::Transfer { to } => FIXED + to.as_ref().map_or(0, String::len),
             Self::Usage(key) => FIXED + key.name.len(),
@@ -227,6 +247,7 @@ impl Request {
             | Self::Status
             | Self::Version
             | Self::Upgrade { .. }
+            | Self::Backup(_)
             | Self::AwaitDurable { .. } => FIXED,
         }
     }
@@ -252,6 +273,9 @@ impl Request {
             Self::Login { .. } => "auth",
             Self::Security => "security",
             Self::Secure(_) => "secure",
+            Self::Replace { .. } => "replace",
+            Self::Found { .. } => "found",
+            Self::Backup(_) => "backup",
         }
     }
 
@@ -259,7 +283,7 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Secure(_) => Format::V2,
+            Self::Secure(_) | Self::Replace { .. } => Format::V2,
             _ => Format::V1,
         }
     }
@@ -302,6 +326,8 @@ pub enum Reply {
     Upgrade(Upgrade),
     /// The reply to `Security`.
     Security(Box<Security>),
+    /// The reply to [`BackupStep::Read`].
+    Backup(Box<BackupChunk>),
 }
 
 impl Reply {
@@ -313,6 +339,7 @@ impl Reply {
             Self::Answers(answers) => answers.iter().map(Answer::size_bytes).sum(),
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
+            Self::Backup(chunk) => chunk.bytes.len(),
             Self::Members(_)
             | Self::Status(_)
             | Self::Version(_)

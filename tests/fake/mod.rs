@@ -199,9 +199,9 @@ impl Fake {
             (Request::AwaitDurable { .. } | Request::Usage(_), _) => {
                 unreachable!("the binary protocol has no such request")
             }
-            (Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. }, _) => {
-                Reply::Done
-            }
+            (Request::Backup(_), _) => Reply::Error(ErrorKind::Refused, "no backups".to_owned()),
+            (Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. }, _)
+            | (Request::Replace { .. } | Request::Found { .. }, _) => Reply::Done,
         }
     }
 

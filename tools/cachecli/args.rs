@@ -258,6 +258,24 @@ pub enum Command {
         /// The member's name, or one of its addresses
         name: String,
     },
+    /// Put a waiting node in the place of a member, at once
+    ///
+    /// A member that still runs stays until the new node has caught up.
+    Replace {
+        /// The member's name, or one of its addresses
+        old: String,
+        /// The address at which the other nodes reach the new node
+        peer_address: String,
+    },
+    /// Found the cluster that a node waits for, without nodes of its --join list that don't answer
+    Found {
+        /// Addresses of that list, separated by commas. Their nodes must never have held data
+        #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
+        without: Vec<String>,
+        /// Don't ask back
+        #[arg(long)]
+        yes: bool,
+    },
     /// List the members
     Members,
     /// Show the state of every node

@@ -208,11 +208,34 @@ impl Session {
                 self.client.leave(name.clone()).await?;
                 Ok(done(&format!("{name} is removed")))
             }
+            Command::Replace { old, peer_address } => {
+                self.client.replace(old.clone(), peer_address.clone()).await?;
+                Ok(done(&format!("the node at {peer_address} takes the place of {old}")))
+            }
+            Command::Found { without, yes } => self.found(without, yes).await,
             Command::Transfer { to } => {
                 self.client.transfer(to).await?;
                 Ok(done("leadership is handed over"))
             }
         }
+    }
+
+    /// Asks back first: a node that is left out may be the last one that knows an earlier cluster.
+    async fn found(&mut self, without: Vec<String>, is_confirmed: bool) -> Outcome {
+        const WARNING: &str = "Only if that node never held data.";
+        let names = without.join(", ");
+        if !is_confirmed {
+            if self.is_prompt || !std::io::stdin().is_terminal() {
+                return Err(Failure::Usage(format!("{WARNING} Add --yes to confirm that")));
+            }
+            eprint!("{WARNING} Found the cluster without {names}? [y/N] ");
+            let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+            if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+                return Err(Failure::Condition("no cluster was founded".to_owned()));
+            }
+        }
+        self.client.found(without).await?;
+        Ok(done(&format!("the cluster is founded without {names}")))
     }
 
     async fn set(

@@ -5,7 +5,9 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, ReplyFormat, has_consistency, op};
+use super::{
+    ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, MAX_LEFT_OUT, ReplyFormat, has_consistency, op,
+};
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
@@ -54,7 +56,7 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
 /// Takes a request with the opcode 0x1F off the front of `input`.
 pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameResult {
     let Some(&opcode) = input.get(1) else { return Ok(None) };
-    if !matches!(opcode, op::SESSION..=op::SECURE) {
+    if !matches!(opcode, op::SESSION..=op::BACKUP) {
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
@@ -80,6 +82,14 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
             Limits::check("change", fields.reader.remaining(), MAX_CHANGE_BYTES)?;
             one(Request::Secure(Wire::decode(&mut fields.reader)?))
         }
+        op::REPLACE => one(Request::Replace { old: fields.name()?, peer_address: fields.name()? }),
+        op::FOUND => {
+            let count = fields.reader.u32()? as usize;
+            Limits::check("list of addresses", count, MAX_LEFT_OUT)?;
+            let without = (0..count).map(|_| fields.name()).collect::<Result<_, _>>()?;
+            one(Request::Found { without })
+        }
+        op::BACKUP => one(Request::Backup(Wire::decode(&mut fields.reader)?)),
         _ => one(Request::Status),
     };
     fields.reader.finish()?;

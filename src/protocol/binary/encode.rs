@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{ALL_DATABASES, MAX_CHANGE_BYTES, has_consistency, op, reply::Awaited};
+use super::{ALL_DATABASES, MAX_CHANGE_BYTES, MAX_LEFT_OUT, has_consistency, op, reply::Awaited};
 use crate::encoding::{Wire, put_bytes};
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::security::MAX_PASSWORD_BYTES;
@@ -111,6 +111,21 @@ impl Writer<'_> {
                 let fields = change.encoded();
                 frame.output.put_slice(&fields);
                 Limits::check("change", fields.len(), MAX_CHANGE_BYTES)
+            }),
+            Request::Replace { old, peer_address } => {
+                self.frame(&[op::EXTENDED, op::REPLACE], |frame| {
+                    frame.name(old)?;
+                    frame.name(peer_address)
+                })
+            }
+            Request::Found { without } => self.frame(&[op::EXTENDED, op::FOUND], |frame| {
+                Limits::check("list of addresses", without.len(), MAX_LEFT_OUT)?;
+                frame.output.put_u32_le(without.len() as u32);
+                without.iter().try_for_each(|address| frame.name(address))
+            }),
+            Request::Backup(step) => self.frame(&[op::EXTENDED, op::BACKUP], |frame| {
+                frame.output.put_slice(&step.encoded());
+                Ok(())
             }),
             Request::AwaitDurable { .. } | Request::Usage(_) => Err(ProtocolError::Unspoken),
         }

@@ -10,7 +10,8 @@ use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{
-    Answer, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl, Upgrade,
+    Answer, BackupStep, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl,
+    Upgrade,
 };
 
 /// The reply to TTL for a key without a deadline.
@@ -63,6 +64,7 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
             put_reply(output, status::OK, |output| output.put_slice(&[from.0, to.0]));
         }
         Reply::Security(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
+        Reply::Backup(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
         Reply::Error(kind, message) => put_error(output, *kind, message),
     }
 }
@@ -195,7 +197,7 @@ pub enum Awaited {
     ClassicJoin,
     /// PING.
     Pong,
-    /// AUTH, JOIN, LEAVE or TRANSFER.
+    /// A request whose reply has no fields, such as AUTH or JOIN.
     Done,
     /// SESSION.
     Session,
@@ -209,6 +211,8 @@ pub enum Awaited {
     Upgrade,
     /// SECURITY.
     Security,
+    /// A chunk of a backup.
+    Backup,
     /// A single command.
     One(Form),
     /// MGET, MSET or BATCH, with one form for each command.
@@ -261,7 +265,9 @@ impl Awaited {
             Request::Status => Self::Status,
             Request::Version => Self::Version,
             Request::Upgrade { .. } => Self::Upgrade,
-            Request::Login { .. } => Self::Done,
+            Request::Login { .. } | Request::Replace { .. } | Request::Found { .. } => Self::Done,
+            Request::Backup(BackupStep::Read(_)) => Self::Backup,
+            Request::Backup(_) => Self::Done,
             Request::Security => Self::Security,
             Request::Secure(_) => Self::One(Form::Integer),
             Request::AwaitDurable { .. } | Request::Usage(_) => Self::List(vec![Form::Integer; 2]),
@@ -332,6 +338,7 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
         (status::OK, Awaited::Security) => {
             return Ok(Reply::Security(Box::new(Wire::decode(&mut reader)?)));
         }
+        (status::OK, Awaited::Backup) => Reply::Backup(Box::new(Wire::decode(&mut reader)?)),
         (status::OK, Awaited::Upgrade) => {
             Reply::Upgrade(Upgrade { from: Format(reader.u8()?), to: Format(reader.u8()?) })
         }

@@ -885,7 +885,8 @@ fn version_and_upgrade_have_the_bytes_of_the_reference() {
 
 /// Only the Rust client sends these frames, so the file of golden bytes doesn't have them.
 #[test]
-fn security_frames_have_the_documented_bytes() {
+fn the_frames_for_operators_have_the_documented_bytes() {
+    use crate::request::{BackupChunk, BackupStep};
     let check = |request: Request, sent: &str, reply: Reply, received: &str| {
         let (mut input, awaited) = encode("", &request);
         assert_eq!(hex(&input), hex(&unhex(sent)));
@@ -908,6 +909,19 @@ fn security_frames_have_the_documented_bytes() {
     let reply = "01 23000000 01 0200000000000000 0300000000000000 0400000000000000 \
                  01 01 ffffffffffffffff";
     check(Request::Security, "1f0b 00000000", Reply::Security(security.into()), reply);
+    let (done, old, peer_address) = ("01 00000000", "b".to_owned(), ":4".to_owned());
+    let sent = "1f0d 0b000000 01000000 62 02000000 3a34";
+    check(Request::Replace { old, peer_address }, sent, Reply::Done, done);
+    let sent = "1f0e 0b000000 01000000 03000000 633a31";
+    check(Request::Found { without: vec!["c:1".to_owned()] }, sent, Reply::Done, done);
+    check(Request::Backup(BackupStep::Begin), "1f0f 01000000 00", Reply::Done, done);
+    check(Request::Backup(BackupStep::Finish), "1f0f 01000000 02", Reply::Done, done);
+    check(
+        Request::Backup(BackupStep::Read(0)),
+        "1f0f 09000000 01 0000000000000000",
+        Reply::Backup(BackupChunk { size_bytes: 2, bytes: "hi".into() }.into()),
+        "01 0e000000 0200000000000000 02000000 6869",
+    );
     let rules = ["on", "%R~k", "+@read"].map(|it| Rule::parse(it.as_bytes()).unwrap().unwrap());
     for (change, fields) in [
         (

@@ -23,7 +23,11 @@ pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
         }
         Reply::Upgrade(Upgrade { from, to }) => buffer.put_slice(&[8, from.0, to.0]),
         // Every node answers these requests itself, so such a reply is never sent to another node.
-        Reply::Members(_) | Reply::Status(_) | Reply::Version(_) | Reply::Security(_) => {
+        Reply::Members(_)
+        | Reply::Status(_)
+        | Reply::Version(_)
+        | Reply::Security(_)
+        | Reply::Backup(_) => {
             let why = "every node answers that itself".to_owned();
             encode_reply(buffer, &Reply::Error(ErrorKind::Invalid, why));
         }
