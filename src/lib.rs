@@ -64,6 +64,7 @@
 //! | How does a follower serve reads? | `group/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
+//! | How is a backup made and restored? | `group/backups.rs`; `server/restore.rs`, `storage/backup.rs` |
 //! | How does a node join, move or leave? | `group/admin.rs`, `raft/membership_change.rs`, `server/join.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/reception.rs`; `group/key_ring.rs` says how the node key changes |
@@ -85,6 +86,7 @@
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
+//! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |

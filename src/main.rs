@@ -6,6 +6,7 @@ use clap::Parser;
 use raftcache::server::config::EXIT_WITH_STDIN;
 use raftcache::server::key_reset::{self, NewNodeKey};
 use raftcache::server::password_reset::{self, ResetPassword};
+use raftcache::server::restore::{Recover, Restore};
 use raftcache::server::{Flags, ServerConfig, os, run};
 
 fn main() -> ExitCode {
@@ -13,6 +14,8 @@ fn main() -> ExitCode {
     let offline = match words().next().unwrap_or_default().to_str() {
         Some(password_reset::NAME) => Some(ResetPassword::parse_from(words()).run()),
         Some(key_reset::NAME) => Some(NewNodeKey::parse_from(words()).run()),
+        Some("restore") => Some(Restore::parse_from(words()).run()),
+        Some("recover") => Some(Recover::parse_from(words()).run()),
         _ => None,
     };
     if let Some(outcome) = offline {

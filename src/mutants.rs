@@ -147,6 +147,8 @@ mutants! {
     ReadsBeforeFirstCommit,
     /// A node serves linearizable reads from its own state, without a read index.
     ReadsAskNobody,
+    /// A backup begins before its node has applied all that is committed.
+    BackupWithoutReadIndex,
     /// A read that is served between turns waits neither for writes of its connection nor for log
     /// time.
     ReadsWaitForNothing,

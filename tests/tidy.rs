@@ -71,7 +71,7 @@ const FOLDERS: [(&str, &str); 5] = [
          clock config pending snapshot_jobs messages turn usage eviction reads writes \
          early_users core node_keys \
          passwords stopping await_durable upgrade admin agreement own_snapshots \
-         snapshots admission streams log_time apply group status lease_reads requests",
+         backups snapshots admission streams log_time apply group status lease_reads requests",
     ),
     ("router", "peers queue forward_ids clients forward router"),
     (

@@ -261,6 +261,8 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     gauge(registry, "last_snapshot_bytes", "Size of the newest snapshot file", bytes);
     let took = counts.last_snapshot_took.as_secs_f64();
     seconds(registry, "last_snapshot_duration", "Time to write the last snapshot", took);
+    let help = "Unix time of the last complete backup from this process; 0 if there was none";
+    seconds(registry, "last_backup_timestamp", help, counts.last_backup_ms as f64 / 1000.0);
     let help = "0 if this node refuses requests because its state may be wrong; see /status";
     gauge(registry, "serving", help, u64::from(counts.serves));
 }

@@ -114,6 +114,17 @@ pub struct Growth {
     pub max_bytes: u64,
 }
 
+/// Combines the salted hash of all keys with the rest of a state.
+fn contents_hash(
+    keys: u64,
+    users: &Users,
+    sessions: &Sessions,
+    now_ms: u64,
+    format: Format,
+) -> u64 {
+    hash::words([keys ^ users.hash(), sessions.state_hash(), now_ms, format.0.into()])
+}
+
 /// The state after applying the log up to some index.
 #[derive(Debug)]
 pub struct Fsm {
@@ -307,8 +318,8 @@ impl Fsm {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
-        let keys = self.store.totals().hash ^ self.store.hasher().salt() ^ self.users.hash();
-        hash::words([keys, self.sessions.state_hash(), self.log_time_ms, self.format.0.into()])
+        let keys = self.store.totals().hash ^ self.store.hasher().salt();
+        contents_hash(keys, &self.users, &self.sessions, self.log_time_ms, self.format)
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

@@ -32,12 +32,12 @@ use super::item::{Item, NEVER, NewItem, set_deadline};
 use super::sessions::Sessions;
 use super::store::Totals;
 use super::walk::{Piece, SnapshotProgress};
-use super::{Fsm, Limits};
+use super::{Fsm, Limits, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::DATABASES;
+use crate::request::{DATABASES, SecurityChange};
 
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +57,50 @@ pub struct SnapshotHead {
 }
 
 impl SnapshotHead {
+    /// The number of keys, including expired keys that were not removed yet.
+    pub fn keys(&self) -> u64 {
+        self.totals.iter().fold(0, |sum, totals| sum.saturating_add(totals.keys))
+    }
+
+    /// The users at the index of the snapshot.
+    pub fn users(&self) -> &Users {
+        &self.users
+    }
+
+    /// Leaves only the open user `default`. Sessions belong to users, so they end too.
+    pub fn remove_users(&mut self) {
+        (self.users, self.sessions) = Default::default();
+        self.update_hash();
+    }
+
+    /// Makes this the state of a new cluster at its first index, with the same keys.
+    ///
+    /// Sessions end, because their clients may have got replies that this state doesn't know. The
+    /// `first_users` count only if the users were never changed.
+    pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
+        (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
+        self.log_time_ms = self.log_time_ms.max(now_ms.min(MAX_TIME_MS));
+        for change in if self.users.is_initial() { first_users } else { &[] } {
+            self.users =
+                self.users.changed(index, change).expect("the start has checked it").into();
+        }
+        self.update_hash();
+    }
+
+    fn update_hash(&mut self) {
+        let keys = self.totals.iter().fold(0_u64, |sum, totals| sum.wrapping_add(totals.hash));
+        let keys = keys ^ Hasher::new(self.secret).salt();
+        self.contents_hash =
+            contents_hash(keys, &self.users, &self.sessions, self.log_time_ms, self.format);
+    }
+
+    /// The encoding of the head.
+    pub fn encoded(&self) -> Vec<u8> {
+        let mut buffer = Vec::new();
+        self.encode(&mut buffer);
+        buffer
+    }
+
     /// Appends the encoding of the head.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         buffer.put_u8(self.format.0);

@@ -43,6 +43,8 @@ pub struct Counts {
     pub last_snapshot_bytes: u64,
     /// How long its last own snapshot took.
     pub last_snapshot_took: Duration,
+    /// When a client last finished a backup from it, in milliseconds since 1970; 0 if none has.
+    pub last_backup_ms: u64,
 }
 
 /// The shared state. Each part of the group keeps its own state besides, and borrows this.

@@ -68,6 +68,7 @@ impl Group {
             Input::ConnectionClosed { connection } => {
                 self.streams.active.remove(&connection);
                 self.tasks.drop_waits(connection);
+                self.snapshots.backups.end(core, connection);
             }
             Input::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
@@ -205,6 +206,7 @@ impl Group {
         turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
         if core.fault.is_none() {
             turn.has_more_work |= streams.serve_ready(core, now);
+            snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
             turn.has_more_work |= snapshots.advance(core, now);
         } else {
@@ -266,7 +268,8 @@ impl Group {
 
     /// Number of requests that wait in the group.
     pub(super) fn pending_requests(&self) -> usize {
-        self.core.writes.len() + self.streams.reads.len() + self.tasks.deadlines().len()
+        let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
+        self.core.writes.len() + self.streams.reads.len() + others
     }
 
     /// Whether this node refuses writes, because it stops and no other voter can take over.

@@ -19,7 +19,7 @@
 //! | `group` | passes inputs to the parts below; the steps of a turn |
 //! | `apply`, `log_time` | applying entries; ticks, which make keys expire |
 //! | `streams`, `admission` | the order within a stream, and serving reads; whether there is room for a write |
-//! | `snapshots`, `own_snapshots` | sending and receiving snapshots; taking them |
+//! | `snapshots`, `backups`, `own_snapshots` | sending and receiving snapshots; handing one to a client; taking them |
 //! | [`agreement`] | checking that all replicas have the same state |
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
@@ -38,6 +38,7 @@ mod admission;
 pub mod agreement;
 mod apply;
 mod await_durable;
+mod backups;
 pub mod clock;
 mod config;
 mod core;

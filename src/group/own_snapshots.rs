@@ -12,6 +12,7 @@ use super::snapshot_jobs::{SnapshotInfo, SnapshotJob};
 use crate::fsm::SnapshotProgress;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Membership, SnapshotMeta, Time};
+use crate::request::ErrorKind;
 
 /// How long to wait after a failed snapshot before the next one starts.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -42,12 +43,16 @@ pub struct OwnSnapshots {
     pub awaits_compaction: bool,
     /// A follower with a wrong state needs a snapshot that is not older than this.
     pub needed_since: Index,
+    /// A backup needs a snapshot that is not older than this.
+    pub backup_since: Index,
+    /// Why the last snapshot has failed, until the backups have seen it.
+    pub failure: Option<ErrorKind>,
 }
 
 impl OwnSnapshots {
-    /// Starts a snapshot if a follower needs one to replace a wrong state, or if the journal since
-    /// the last one is larger than the setting and than the last snapshot. So the work stays in
-    /// proportion to the writes.
+    /// Starts a snapshot if a backup or a follower with a wrong state needs one, or if the journal
+    /// since the last one is larger than the setting and than the last snapshot. So the work stays
+    /// in proportion to the writes.
     ///
     /// The size of the last snapshot counts only up to half of the data set's limit. When a node
     /// starts, it holds the journal in memory besides the data set. If both were as large as
@@ -57,7 +62,8 @@ impl OwnSnapshots {
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let last_bytes = last_bytes.min(max_bytes);
         let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
-        let is_needed = newest < self.needed_since && self.needed_since <= core.applied.index;
+        let is_needed = newest < self.backup_since
+            || (newest < self.needed_since && self.needed_since <= core.applied.index);
         let is_due =
             is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
         let is_busy = self.current.is_some() || self.awaits_compaction || core.fsm.is_applying();
@@ -115,7 +121,7 @@ impl OwnSnapshots {
                         RETRY_DELAY.as_secs()
                     );
                     core.out.snapshots.push(SnapshotJob::Abandon);
-                    self.current = None;
+                    (self.current, self.failure) = (None, Some(ErrorKind::Busy));
                     self.rest_until = now + RETRY_DELAY;
                     return false;
                 }
@@ -154,7 +160,7 @@ impl OwnSnapshots {
 
     pub fn on_not_written(&mut self, core: &mut Core, now: Time) {
         core.fsm.abandon_snapshot();
-        self.current = None;
+        (self.current, self.failure) = (None, Some(ErrorKind::DiskFull));
         self.rest_until = now + RETRY_DELAY;
     }
 }

@@ -54,7 +54,7 @@ impl Group {
                 let reason = "this node doesn't wait to found a cluster: name one that does";
                 Err((ErrorKind::Refused, reason.to_owned()))
             }
-            Request::Replace { .. } | Request::Backup(_) => {
+            Request::Replace { .. } => {
                 Err((ErrorKind::Refused, "this node doesn't offer that".to_owned()))
             }
             // Without a leader, a join request may come from a member whose address has changed.
@@ -75,6 +75,9 @@ impl Group {
         let raft = &self.core.raft;
         if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
             return route;
+        }
+        if let Request::Backup(_) = pending.request {
+            return Route::Local;
         }
         if let Request::Usage(_) = pending.request {
             return if self.core.fsm.is_applying() { Route::Queue } else { Route::Local };
@@ -176,6 +179,9 @@ impl Group {
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
             Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
+            Request::Backup(step) => {
+                self.snapshots.backups.submit(&mut self.core, now, step, pending)
+            }
             Request::OpenSession => {
                 self.propose_write(now, ticket, Action::OpenSession(user), deadline)
             }
@@ -216,6 +222,7 @@ impl Group {
     pub(crate) fn expire(&mut self, now: Time) {
         self.streams.expire(&mut self.core, now);
         self.tasks.expire(&mut self.core, now);
+        self.snapshots.backups.expire(&mut self.core, now);
     }
 
     /// Removes the oldest output.

@@ -66,6 +66,17 @@ pub enum SnapshotJob {
     },
     /// Close the file that was read for this node.
     Close(NodeId),
+    /// Read a chunk of a snapshot that a client copies as a backup.
+    ReadBackup {
+        /// The connection of the client.
+        connection: u64,
+        /// The last entry of the snapshot.
+        last: EntryId,
+        /// The position in the file where the chunk begins.
+        offset: u64,
+    },
+    /// Close the file that was read for this connection.
+    CloseBackup(u64),
     /// Start a file for a snapshot of another node, or continue with it.
     Receive {
         /// The last entry of the snapshot.
@@ -112,6 +123,15 @@ pub enum SnapshotReport {
         /// The position in the file where the chunk begins.
         offset: u64,
         /// The content of the chunk; `None` if the snapshot was deleted.
+        bytes: Option<Bytes>,
+    },
+    /// A chunk of a backup was read.
+    BackupRead {
+        /// The connection of the client.
+        connection: u64,
+        /// The position in the file where the chunk begins.
+        offset: u64,
+        /// The content of the chunk; `None` if the snapshot was deleted or can't be read.
         bytes: Option<Bytes>,
     },
     /// A part of another node's snapshot is stored.

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::backups::Backups;
 use super::clock::Now;
 use super::core::Core;
 use super::messages::PeerMessage;
@@ -79,6 +80,7 @@ struct Receiving {
 #[derive(Debug, Default)]
 pub struct Snapshots {
     pub own: OwnSnapshots,
+    pub backups: Backups,
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     /// The state of a received snapshot, until Raft asks for it.
@@ -86,11 +88,11 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// When a message has to be sent again.
+    /// When a message has to be sent again, or a step of a backup is late.
     pub fn wake_at(&self) -> Option<Time> {
         let sending = self.sending.values().map(|sending| sending.offered_at + RESEND_DELAY);
         let receiving = self.receiving.map(|receiving| receiving.asked_at + receiving.resend_delay);
-        sending.chain(receiving).min()
+        sending.chain(receiving).chain(self.backups.deadlines()).min()
     }
 
     /// The journal has to keep the entries after this index, for followers that get a snapshot.
@@ -321,6 +323,9 @@ impl Snapshots {
                 {
                     *sending = Sending::new(newest, sending.is_repair, now.time);
                 }
+            }
+            SnapshotReport::BackupRead { connection, offset, bytes } => {
+                self.backups.on_read(core, connection, offset, bytes);
             }
             SnapshotReport::Received { last, bytes } => {
                 if let Some(receiving) = &mut self.receiving

@@ -13,7 +13,7 @@ use super::reads::{Read, Reads};
 use super::turn::Outcome;
 use crate::acl::Claim;
 use crate::mutants::{self, Mutant};
-use crate::raft::{EntryId, Time};
+use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, ErrorKind, Reply};
 
 /// A turn serves reads until they have this many commands. Thousands of reads may have waited for
@@ -51,6 +51,8 @@ impl Stream {
 #[derive(Debug, Default)]
 pub struct Streams {
     pub reads: Reads,
+    /// The last read whose read index is confirmed and applied.
+    pub confirmed: Option<ReadId>,
     /// The streams by their numbers. A stream that is missing here is idle or closed.
     pub active: HashMap<u64, Stream, foldhash::fast::FixedState>,
 }
@@ -117,6 +119,7 @@ impl Streams {
         }
         if let Some(upto) = core.raft.released_reads() {
             self.reads.confirm(upto);
+            self.confirmed = Some(upto);
         }
         // Stale reads that arrived in this turn wait for an entry that may be applied already.
         self.reads.note_applied(core.applied);

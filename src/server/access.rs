@@ -18,7 +18,7 @@ use crate::acl::Users;
 use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing};
 use crate::protocol::peer::{Hello, trusts_unproved};
-use crate::raft::ClusterId;
+use crate::raft::{ClusterId, EntryId};
 use crate::tls::Tls;
 use crate::wal::StdDisk;
 
@@ -33,6 +33,8 @@ pub struct Access {
     pub requests: Rc<OwnRequests>,
     /// Newcomers wait for this lock, so that they can't guess passwords in parallel.
     pub admitting: Mutex<()>,
+    /// The last entry of the log after the last turn.
+    pub last_entry: Cell<EntryId>,
     inbox: Rc<Inbox>,
     disk: Option<StdDisk>,
     cluster: Cell<Option<ClusterId>>,
@@ -114,6 +116,7 @@ impl Access {
     /// Follows the replicated state, after each turn.
     pub fn observe(&self, group: &Group) {
         let (users, raft) = (group.users(), group.raft());
+        self.last_entry.set(raft.last());
         // The entry that adds a learner may be lost. Then no leader tells it of later terms.
         let is_member = raft.applied_membership().contains(raft.id())
             || raft.membership().get(raft.id()).is_some_and(|own| own.voter);

@@ -43,6 +43,9 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// Without a password, the cluster is open to every client that reaches it. Set
 /// CACHED_PASSWORD on all nodes to close it. `cached reset-password` replaces a lost
 /// password, and `cached new-node-key` a node key that no member has any more.
+///
+/// `cached restore` founds a new cluster from a backup, and `cached recover` from what is
+/// left after a majority is lost. Each of these commands has its own --help.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
 pub struct Flags {

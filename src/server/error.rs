@@ -50,6 +50,9 @@ pub enum StartError {
          --join, or name an empty directory to create a new cluster"
     )]
     Unjoined(PathBuf),
+    /// The file that `cached restore` or `cached recover` has left can't be used.
+    #[error("cannot found a cluster from {0}: {1}")]
+    Seed(PathBuf, String),
     /// The journal can't be used.
     #[error("{0}{advice}", advice = advice(.0))]
     Journal(#[from] WalError),

@@ -53,6 +53,7 @@
 //! | [`credentials`], [`password_reset`] | read the password of the node; replace a lost one |
 //! | [`own_requests`] | makes requests for tasks of the server |
 //! | [`start`] | opens the data directory and builds the replica |
+//! | [`restore`], [`seed`], [`old_members`] | make a new cluster from a backup, or from a lost one |
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
@@ -90,11 +91,14 @@ pub mod links;
 pub mod listen;
 pub mod memory;
 pub mod modes;
+pub mod old_members;
 pub mod os;
 pub mod own_requests;
 pub mod password_reset;
 pub mod peers;
 pub mod reception;
+pub mod restore;
+pub mod seed;
 pub mod start;
 pub mod turn_timer;
 
@@ -150,6 +154,7 @@ const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
 /// never freed. The node listens on its addresses before it touches the data directory, so a node
 /// that finds its port in use leaves no trace.
 pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
+    seed::await_old_members(&config)?;
     let descriptors = os::raise_descriptor_limit();
     let clients = listen::listen("--listen", &config.listen)?;
     let nodes = listen::listen("--peer-listen", &config.peer_listen)?;

@@ -88,7 +88,7 @@ pub async fn open(talk: &mut Conversation, hello: &Hello, peers: &Peers) -> io::
     }
     let binding = talk.exchange_keys(hello, None).await?;
     let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
-    if access.users().requires_tls && !talk.has_tls() {
+    if access.users().requires_tls && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }
     let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);
@@ -125,6 +125,14 @@ pub async fn check(
             refused
         }
         Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
+        Intent::Inspect => {
+            let (last, cluster) = (access.last_entry.get(), hello.sender.cluster);
+            let step = match cluster.is_some() && cluster == access.cluster() {
+                true => Step::LastEntry(last.term.0, last.index.0),
+                false => Step::Failed(NO_COMMON_KEY.to_owned()),
+            };
+            talk.send(step).await.map(|()| None)
+        }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
     }
 }

@@ -9,7 +9,7 @@ use super::config::ServerConfig;
 use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
 use super::key_file::{self, KeyFile};
-use super::{StartError, modes, os};
+use super::{StartError, modes, os, seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
@@ -47,6 +47,7 @@ impl Started {
 /// node that asks to join another one.
 pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let unusable = |error| StartError::DataDir(config.data_dir.clone(), explain(error));
+    seed::found_cluster(config)?;
     if config.rebuild {
         set_aside(&config.data_dir).map_err(unusable)?;
     }
@@ -69,16 +70,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         member: false,
         program: Program::current(),
     };
-    let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
-    let group_config = group::Config {
-        cluster: own.cluster,
-        request_timeout: config.request_timeout,
-        snapshot_log_bytes: config.snapshot_log_bytes,
-        memory: config.memory,
-        credentials: config.credentials.as_ref().map(hashed),
-        has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
-        ..group::Config::new(config.name.clone(), config.memory.bytes)
-    };
+    let group_config = group_config(config, own.cluster);
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
@@ -115,6 +107,30 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         );
     }
     Ok(Started { group, journal, unjoined, own, disk, keys })
+}
+
+/// The settings of the group.
+pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) -> group::Config {
+    let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
+    group::Config {
+        cluster,
+        request_timeout: config.request_timeout,
+        snapshot_log_bytes: config.snapshot_log_bytes,
+        memory: config.memory,
+        credentials: config.credentials.as_ref().map(hashed),
+        has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
+        ..group::Config::new(config.name.clone(), config.memory.bytes)
+    }
+}
+
+/// This node as the only member of a new cluster.
+pub(super) fn first_member(config: &ServerConfig) -> Member {
+    Member {
+        name: config.name.clone(),
+        peer_address: address::with_own_host(&config.peer_advertise),
+        client_address: address::with_own_host(&config.advertise),
+        voter: true,
+    }
 }
 
 /// Loads the node keys. A founder draws one before it writes its first entry, and a rebuilt node
@@ -167,14 +183,8 @@ fn recover(
     users: Vec<SecurityChange>,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
     let journal = wal_config(&identity, cluster, config.segment_bytes);
-    let member = || Member {
-        name: config.name.clone(),
-        peer_address: address::with_own_host(&config.peer_advertise),
-        client_address: address::with_own_host(&config.advertise),
-        voter: true,
-    };
     storage::open(disk, &mut identity, journal, || storage::Founding {
-        member: member(),
+        member: first_member(config),
         format: Format::NEWEST,
         secret: Secret(os::random_u128()),
         users,
@@ -243,13 +253,13 @@ fn check_may_be_used(config: &ServerConfig, names: &[String]) -> Result<(), Star
 
 /// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
 /// others away.
-fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | "lost+found") || name.starts_with(OLD)
+pub(super) fn may_remain(name: &str) -> bool {
+    matches!(name, StdDisk::LOCK | storage::backup::SEED | "lost+found") || name.starts_with(OLD)
 }
 
 /// Returns a file that keeps a node from using a directory without an identity. Temporary files
 /// don't count, because an interrupted start may have left them.
-fn unexpected_file(names: &[String]) -> Option<&String> {
+pub(super) fn unexpected_file(names: &[String]) -> Option<&String> {
     let unexpected = names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp"));
     // `identity-2` would be a confusing example in an error about a missing identity.
     unexpected.min_by_key(|name| (name.starts_with(Identity::NAME), *name))
@@ -327,7 +337,7 @@ fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
 
 /// Moves the identity last. If this is interrupted, a start without `--rebuild` then fails, because
 /// the journal is missing.
-fn move_aside(dir: &Path) -> io::Result<PathBuf> {
+pub(super) fn move_aside(dir: &Path) -> io::Result<PathBuf> {
     let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
     std::fs::create_dir(&old)?;
     let mut names = names_in(dir)?;

@@ -20,7 +20,9 @@
 //! | [`mod@open`] | opening a member's data directory, or creating it |
 //! | [`journal`] | making writes durable, and reading entries back |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
+//! | [`backup`] | checking a backup, and founding a new cluster from one |
 
+pub mod backup;
 pub mod journal;
 pub mod open;
 pub mod snapshots;

@@ -3,7 +3,7 @@
 //! It doesn't touch the journal, so the two threads never wait for each other. Unfinished files
 //! have a temporary name, and the next start deletes them.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -63,6 +63,8 @@ pub struct SnapshotWorker<D: Disk> {
     /// The snapshot that is being sent to each node. An open file can be read to its end, even if
     /// compaction deletes it.
     open: BTreeMap<NodeId, OpenSnapshot<D>>,
+    /// The snapshot that each connection copies as a backup.
+    backups: BTreeMap<u64, SnapshotReader<D::File>>,
 }
 
 impl<D: Disk> SnapshotWorker<D> {
@@ -73,7 +75,8 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Creates a worker.
     pub fn with_config(disk: D, cluster: ClusterId, config: SnapshotConfig) -> Self {
-        Self { disk, cluster, config, writing: None, receiving: None, open: BTreeMap::new() }
+        let (open, backups) = Default::default();
+        Self { disk, cluster, config, writing: None, receiving: None, open, backups }
     }
 
     /// Does one job, and reports the result. After an error that is returned, the disk can't be
@@ -81,9 +84,8 @@ impl<D: Disk> SnapshotWorker<D> {
     pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {
-                let mut state = Vec::new();
-                head.encode(&mut state);
-                let begun = SnapshotWriter::create(&self.disk, self.cluster, &meta, &state);
+                let begun =
+                    SnapshotWriter::create(&self.disk, self.cluster, &meta, &head.encoded());
                 self.writing = self.give_up_if_full(begun, report)?;
             }
             SnapshotJob::Piece(piece) => {
@@ -96,6 +98,12 @@ impl<D: Disk> SnapshotWorker<D> {
             SnapshotJob::Abandon => self.abandon_writing(),
             SnapshotJob::Read { to, last, offset } => report(self.read(to, last, offset)?),
             SnapshotJob::Close(to) => drop(self.open.remove(&to)),
+            SnapshotJob::ReadBackup { connection, last, offset } => {
+                let read = self.read_backup(connection, last, offset);
+                let bytes = read.inspect_err(|error| log::warn!("a backup fails: {error}")).ok();
+                report(SnapshotReport::BackupRead { connection, offset, bytes });
+            }
+            SnapshotJob::CloseBackup(connection) => drop(self.backups.remove(&connection)),
             SnapshotJob::Receive { last, size_bytes, resume } => {
                 report(self.receive(last, size_bytes, resume)?);
             }
@@ -170,6 +178,16 @@ impl<D: Disk> SnapshotWorker<D> {
             None => drop(self.open.remove(&to)),
         }
         Ok(SnapshotReport::Read { to, last, offset, bytes })
+    }
+
+    /// Reads a chunk of a backup. The client compares the checksums, because that covers the
+    /// network too, and a large file would hold up this thread.
+    fn read_backup(&mut self, connection: u64, last: EntryId, offset: u64) -> Result<Bytes> {
+        let reader = match self.backups.entry(connection) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(new) => new.insert(SnapshotReader::open(&self.disk, self.cluster, last)?),
+        };
+        reader.chunk(offset, self.config.chunk_bytes)
     }
 
     /// Opens a snapshot after every byte of it was checked. Without this, the receiver would notice

@@ -46,6 +46,7 @@
 //! | `read` | reading entries back |
 //! | `compaction` | deleting what snapshots cover |
 //! | [`snapshot_file`] | the format of snapshots, and how they are written, read and received |
+//! | [`stream`] | reading a snapshot from a pipe |
 //! | [`identity`] | the file that says which node and cluster the directory belongs to |
 //! | [`disk`] | the few file operations that all of this uses |
 //!
@@ -90,6 +91,7 @@ mod record;
 mod recovery;
 mod segment;
 pub mod snapshot_file;
+pub mod stream;
 
 use std::collections::VecDeque;
 

@@ -32,11 +32,14 @@
 //! Without this, the snapshot could hold entries after a crash that the node's log lacks, and
 //! perhaps those of the other nodes, too.
 
+use std::io;
+
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
+use super::stream::UNKNOWN_SIZE;
 use crate::encoding::{Malformed, Reader, put_bytes};
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 
@@ -197,14 +200,18 @@ impl<D: Disk> SnapshotWriter<D> {
         if durable < self.last.index {
             return Err(WalError::SnapshotTooEarly { last: self.last, durable });
         }
+        self.finish_as(&name(self.last)).map(|()| self.last)
+    }
+
+    /// Completes a file that no journal will list, and gives it this name, durably.
+    pub fn finish_as(&mut self, name: &str) -> Result<()> {
         let mut footer = [0; 16];
         LittleEndian::write_u64(&mut footer[0..8], self.count);
         LittleEndian::write_u64(&mut footer[8..16], self.file.size);
         let header = self.block_header(0, &footer);
         self.file.append(&header)?;
         self.file.append(&footer)?;
-        self.file.finish(&name(self.last))?;
-        Ok(self.last)
+        self.file.finish(name)
     }
 
     /// Deletes the unfinished file.
@@ -217,6 +224,7 @@ impl<D: Disk> SnapshotWriter<D> {
 pub struct SnapshotReader<F> {
     file: F,
     path: String,
+    cluster: ClusterId,
     meta: SnapshotMeta,
     state: Bytes,
     size: u64,
@@ -254,14 +262,27 @@ impl<F: DiskFile> SnapshotReader<F> {
         name: &str,
     ) -> Result<Option<Self>> {
         let path = disk.path(name);
-        let damaged = |what: &str| WalError::damaged(path.clone(), 0, what);
         let Some(file) = disk.open(name).if_exists(|| path.clone())? else { return Ok(None) };
+        let reader = Self::of_file(file, path)?;
+        if reader.cluster != cluster {
+            let what = format!("belongs to cluster {}", reader.cluster);
+            return Err(WalError::Foreign { file: reader.path, what });
+        }
+        Ok(Some(reader))
+    }
+
+    /// Checks the header of a snapshot of any cluster. Errors call the file `path`.
+    pub fn of_file(file: F, path: String) -> Result<Self> {
+        let damaged = |what: &str| WalError::damaged(path.clone(), 0, what);
         let size = file.size().at("get the size", || path.clone())?;
         let mut header = [0; HEADER_BYTES];
         if size < HEADER_BYTES as u64 {
             return Err(damaged("the header ends early"));
         }
         file.read_at(0, &mut header).read_back(0, || path.clone())?;
+        if LittleEndian::read_u64(&header[0..8]) != MAGIC {
+            return Err(damaged("it doesn't begin like a snapshot"));
+        }
         let length = LittleEndian::read_u32(&header[16..20]) as usize;
         let end = HEADER_BYTES as u64 + length as u64;
         if length > BLOCK_LIMIT_BYTES || end > size {
@@ -271,21 +292,25 @@ impl<F: DiskFile> SnapshotReader<F> {
         let at = HEADER_BYTES as u64;
         file.read_at(at, &mut body).read_back(at, || path.clone())?;
         let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
-        if LittleEndian::read_u64(&header[0..8]) != MAGIC
-            || LittleEndian::read_u32(&header[12..16]) != chain
-        {
+        if LittleEndian::read_u32(&header[12..16]) != chain {
             return Err(damaged("the header's checksum is wrong"));
         }
         if LittleEndian::read_u32(&header[8..12]) != VERSION {
             return Err(damaged("the snapshot has an unknown version"));
         }
-        let (owner, meta, state) = decode_body(body.into()).map_err(|error| damaged(error.0))?;
-        if owner != cluster {
-            let what = format!("belongs to cluster {owner}");
-            return Err(WalError::Foreign { file: path, what });
-        }
+        let (cluster, meta, state) = decode_body(body.into()).map_err(|error| damaged(error.0))?;
         let (at, count, complete) = (end, 0, false);
-        Ok(Some(Self { file, path, meta, state, size, at, chain, count, complete }))
+        Ok(Self { file, path, cluster, meta, state, size, at, chain, count, complete })
+    }
+
+    /// The cluster whose state the snapshot holds.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// The number of bytes that were read so far.
+    pub fn read_bytes(&self) -> u64 {
+        self.at
     }
 
     /// The last entry of the snapshot, and the members of the cluster at that point.
@@ -322,8 +347,16 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
         self.complete = LittleEndian::read_u64(&bytes[0..8]) == self.count
             && LittleEndian::read_u64(&bytes[8..16]) == before
-            && self.at == self.size;
+            && self.is_at_end();
         if self.complete { Ok(None) } else { Err(self.damaged("the footer is wrong")) }
+    }
+
+    fn is_at_end(&self) -> bool {
+        let has_ended = |error: io::Error| error.kind() == io::ErrorKind::UnexpectedEof;
+        match self.size {
+            UNKNOWN_SIZE => self.file.read_at(self.at, &mut [0]).is_err_and(has_ended),
+            size => self.at == size,
+        }
     }
 
     /// Reads the next `length` bytes. The length is checked before memory is allocated.

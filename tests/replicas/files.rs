@@ -45,6 +45,16 @@ fn blocks(bytes: &[u8]) -> Vec<Bytes> {
     blocks
 }
 
+/// Builds the state in a file.
+pub fn load(file: &[u8]) -> Fsm {
+    let blocks = blocks(file);
+    let mut restore = Restore::new(blocks[1].clone(), Limits::default()).expect("a head");
+    for block in &blocks[2..] {
+        restore.push(block.clone()).expect("a piece");
+    }
+    restore.finish().expect("all pieces")
+}
+
 impl Files {
     pub fn run_job(&mut self, job: SnapshotJob) -> Option<SnapshotReport> {
         match job {
@@ -80,13 +90,13 @@ impl Files {
                 None
             }
             SnapshotJob::Read { to, last, offset } => {
-                let bytes = self.files.get(&last).map(|file| {
-                    let rest = &file.bytes[offset as usize..];
-                    Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_BYTES)])
-                });
-                Some(SnapshotReport::Read { to, last, offset, bytes })
+                Some(SnapshotReport::Read { to, last, offset, bytes: self.chunk(last, offset) })
             }
-            SnapshotJob::Close(_) | SnapshotJob::Drop(_) => None,
+            SnapshotJob::ReadBackup { connection, last, offset } => {
+                let bytes = self.chunk(last, offset);
+                Some(SnapshotReport::BackupRead { connection, offset, bytes })
+            }
+            SnapshotJob::Close(_) | SnapshotJob::CloseBackup(_) | SnapshotJob::Drop(_) => None,
             SnapshotJob::Receive { last, size_bytes, resume } => {
                 if !resume || self.receiving.as_ref().is_none_or(|(known, ..)| *known != last) {
                     self.begun += 1;
@@ -99,6 +109,11 @@ impl Files {
                 self.store_chunk(last, offset, &bytes)
             }
         }
+    }
+
+    fn chunk(&self, last: EntryId, offset: u64) -> Option<Bytes> {
+        let rest = &self.files.get(&last)?.bytes[offset as usize..];
+        Some(Bytes::copy_from_slice(&rest[..rest.len().min(CHUNK_BYTES)]))
     }
 
     fn store_chunk(&mut self, last: EntryId, offset: u64, bytes: &[u8]) -> Option<SnapshotReport> {
@@ -120,12 +135,7 @@ impl Files {
     }
 
     pub fn load(&self, last: EntryId) -> Fsm {
-        let blocks = blocks(&self.files[&last].bytes);
-        let mut restore = Restore::new(blocks[1].clone(), Limits::default()).expect("a head");
-        for block in &blocks[2..] {
-            restore.push(block.clone()).expect("a piece");
-        }
-        restore.finish().expect("all pieces")
+        load(&self.files[&last].bytes)
     }
 
     /// Number of finished files.

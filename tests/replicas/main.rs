@@ -5,6 +5,7 @@
 
 mod agreement;
 mod await_durable;
+mod backups;
 mod chaos;
 mod cluster;
 mod eviction;

@@ -92,6 +92,9 @@ fn administration_needs_its_category() {
             Request::Leave { name: "none".into() },
             Request::Transfer { to: Some("none".into()) },
             Request::Upgrade { check: true },
+            Request::Replace { old: "none".into(), peer_address: node.peer_address.clone() },
+            Request::Found { without: Vec::new() },
+            Request::Backup(raftcache::request::BackupStep::Begin),
             Request::Secure(SecurityChange::RequirePassword),
             Request::Secure(SecurityChange::DeleteUsers(vec!["none".into()])),
         ] {

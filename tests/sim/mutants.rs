@@ -94,6 +94,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::TwoChangesAtOnce, "raft", "stories"),
     (Mutant::VoteLostWithSegment, "wal_damage", ""),
     (Mutant::ReadsWaitForNothing, "replicas", "lease_reads"),
+    (Mutant::BackupWithoutReadIndex, "replicas", "backups"),
     (Mutant::ExpiredKeyServed, "replicas", "together"),
     (Mutant::OldNodeAdmitted, "replicas", "upgrade"),
     (Mutant::ForwardedOn, "replicas", "failures"),

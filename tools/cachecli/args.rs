@@ -14,6 +14,7 @@ use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
 use raftcache::units::{self, duration};
 
+use crate::backup::Backup;
 use crate::cert::Cert;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
@@ -21,7 +22,7 @@ use crate::passwd::Passwd;
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
-  1  the key is missing, or a value read back is not what was written
+  1  the key is missing, or a value or a backup is not what was written
   2  wrong usage
   3  no node could be reached; nothing took effect
   4  refused, for example: no leader, out of memory, a wrong password, a failed condition
@@ -291,6 +292,11 @@ pub enum Command {
         #[arg(long)]
         check: bool,
     },
+    /// Copy all data into a file while writes go on, or check such a file
+    ///
+    /// The backup holds every write that was acknowledged before the command began. `cached
+    /// restore` founds a new cluster from it.
+    Backup(Backup),
     /// Measure throughput and latency, and verify the values that are read
     Bench(Bench),
     /// Make an authority and TLS certificates for nodes, or add and renew certificates

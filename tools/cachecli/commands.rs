@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
 use crate::output::{self, Shown, item_json};
-use crate::{bench, cert, diagnosis, load, login, passwd, seed, status, upgrade};
+use crate::{backup, bench, cert, diagnosis, load, login, passwd, seed, status, upgrade};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +22,9 @@ pub enum Failure {
     /// The key doesn't exist.
     #[error("no such key: {0}")]
     Missing(String),
+    /// A backup isn't what was written.
+    #[error("{0}")]
+    Damaged(String),
     /// The command can't be executed as it was typed.
     #[error("{0}")]
     Usage(String),
@@ -46,7 +49,7 @@ impl Failure {
     /// The exit code that `--help` documents.
     fn exit(&self) -> u8 {
         match self {
-            Self::Missing(_) => 1,
+            Self::Missing(_) | Self::Damaged(_) => 1,
             Self::Usage(_) => 2,
             Self::Client(Error::Unreachable(_)) => 3,
             Self::Condition(_) | Self::Client(Error::Refused(..) | Error::Failed(_)) => 4,
@@ -63,6 +66,7 @@ impl Failure {
     fn name(&self) -> &str {
         match self {
             Self::Missing(_) => "missing",
+            Self::Damaged(_) => "damaged",
             Self::Usage(_) => "usage",
             Self::Condition(_) => "condition",
             Self::Client(error) => name_of(error),
@@ -185,6 +189,7 @@ impl Session {
             Command::Runset => seed::run_set(self).await,
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
+            Command::Backup(plan) => backup::run(&self.options, &plan),
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
             Command::Tls { policy } => {

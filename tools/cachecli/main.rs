@@ -6,6 +6,7 @@
 //! [`commands::Failure`], which determines the exit code.
 
 mod args;
+mod backup;
 mod bench;
 mod cert;
 mod commands;

@@ -17,7 +17,7 @@ const NOT_WRITTEN: u8 = 4;
 pub struct Shown {
     table: Vec<u8>,
     raw: Vec<u8>,
-    json: Value,
+    json: Option<Value>,
     exit: u8,
 }
 
@@ -25,14 +25,19 @@ impl Shown {
     /// A text, printed with a line end behind it.
     pub fn text(text: impl Into<String>, json: Value) -> Self {
         let line = format!("{}\n", text.into()).into_bytes();
-        Self { table: line.clone(), raw: line, json, exit: 0 }
+        Self { table: line.clone(), raw: line, json: Some(json), exit: 0 }
+    }
+
+    /// No output at all, for a command that has used standard output itself.
+    pub fn nothing() -> Self {
+        Self { table: Vec::new(), raw: Vec::new(), json: None, exit: 0 }
     }
 
     /// A value. Raw output is exactly its bytes.
     pub fn value(item: &Item) -> Self {
         let mut table = item.value.to_vec();
         table.push(b'\n');
-        let json = item_json(item);
+        let json = Some(item_json(item));
         Self { table, raw: item.value.to_vec(), json, exit: 0 }
     }
 
@@ -42,12 +47,17 @@ impl Shown {
             request::Value::Bytes(bytes) => bytes.to_vec(),
             _ => lines(value, ""),
         };
-        Self { table: lines(value, "(missing)"), raw, json: result_json(value), exit: 0 }
+        Self { table: lines(value, "(missing)"), raw, json: Some(result_json(value)), exit: 0 }
     }
 
     /// A table with a header. Raw output has tabs between the columns and no header.
     pub fn rows(header: &[&str], rows: &[Vec<String>], json: Value) -> Self {
-        Self { table: columns(header, rows).into_bytes(), raw: raw_rows(rows), json, exit: 0 }
+        Self {
+            table: columns(header, rows).into_bytes(),
+            raw: raw_rows(rows),
+            json: Some(json),
+            exit: 0,
+        }
     }
 
     /// Adds lines below the table. JSON and raw output don't have them.
@@ -68,15 +78,24 @@ impl Shown {
         self
     }
 
+    /// The result in one of the formats.
+    pub fn to_bytes(&self, output: Output) -> Vec<u8> {
+        match output {
+            Output::Table => self.table.clone(),
+            Output::Raw => self.raw.clone(),
+            Output::Json => {
+                self.json.iter().flat_map(|it| format!("{it}\n").into_bytes()).collect()
+            }
+        }
+    }
+
     /// Prints the result and returns the exit code.
     pub fn print(&self, output: Output) -> ExitCode {
         let written = write(|stdout| match output {
             Output::Table if io::stdout().is_terminal() => {
                 stdout.write_all(&for_terminal(&self.table))
             }
-            Output::Table => stdout.write_all(&self.table),
-            Output::Raw => stdout.write_all(&self.raw),
-            Output::Json => writeln!(stdout, "{}", self.json),
+            _ => stdout.write_all(&self.to_bytes(output)),
         });
         if written { self.exit.into() } else { NOT_WRITTEN.into() }
     }

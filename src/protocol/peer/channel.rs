@@ -11,6 +11,7 @@
 //!  link       <- Welcome     then frames follow, unless the hello was a probe
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
+//!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             An open cluster answers Apply with Ring.
 //! ```
@@ -41,12 +42,15 @@ pub enum Intent {
     Join,
     /// It leads, and hands over its ring.
     Deliver,
+    /// It asks whether a node of the cluster in its hello is there. It needs no key for that.
+    Inspect,
 }
 
 wire_enum! { Intent, "unknown intent of a connection";
     0 (Intent::Link);
     1 (Intent::Join);
     2 (Intent::Deliver);
+    8 (Intent::Inspect);
 }
 
 /// An encrypted message. It has no `Debug`, because it may hold a password.
@@ -70,6 +74,8 @@ pub enum Step {
     Ring(KeyRing),
     /// The stamp of the ring on the sender's disk.
     Stored(Stamp),
+    /// The term and the index of the last entry in the sender's log.
+    LastEntry(u64, u64),
     /// The sender agrees.
     Done,
     /// The sender gives up, for this reason.
@@ -88,6 +94,7 @@ wire_enum! { Step, "unknown step of a handshake";
     8 (Step::Stored(stamp)) stamp;
     9 (Step::Done);
     10 (Step::Failed(reason)) reason;
+    20 (Step::LastEntry(term, index)) term, index;
 }
 
 /// An end of a connection.

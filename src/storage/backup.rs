@@ -1,0 +1,313 @@
+//! Backups on the disk: checking one, and founding a new cluster from it.
+//!
+//! A backup is a snapshot file. `cached restore` and `cached recover` leave such a file, the
+//! *seed*, in a data directory. They don't know the node's name and addresses, so the node founds
+//! the cluster itself, at its next start ([`found`]). The members in a seed are those of the old
+//! cluster that must be gone by then.
+
+use std::io::Read;
+
+use crate::format::Format;
+use crate::fsm::{Fsm, Limits, Proposal, Restore, SnapshotHead, SnapshotProgress};
+use crate::raft::{
+    ClusterId, DiskWrite, EntryId, HardState, Index, Member, Membership, Payload, SnapshotMeta,
+    Term, WriteSeq,
+};
+use crate::request::SecurityChange;
+use crate::wal::stream::Stream;
+use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, SnapshotWriter};
+use crate::wal::{Wal, WalError};
+
+/// The name of the seed in a data directory.
+pub const SEED: &str = "restored";
+
+/// The number of keys in a block of a seed that is made from a journal.
+const PIECE_KEYS: usize = 1024;
+
+/// A backup that is read once, from its first byte to its last.
+pub type Backup<R> = SnapshotReader<Stream<R>>;
+
+/// Reads the header of a backup. Errors call it by this name.
+pub fn open<R: Read + Send>(source: R, name: &str) -> Result<Backup<R>> {
+    SnapshotReader::of_file(Stream::new(source), name.to_owned())
+}
+
+/// Describes an error for the operator. The usual text would advise to rebuild a node.
+pub fn explain(error: &WalError) -> String {
+    match error {
+        WalError::Damaged { file, offset, what, .. } => {
+            format!("{file} is damaged at byte {offset}, or isn't a backup: {what}")
+        }
+        WalError::Full { file } => format!("{file}: the disk is full; free space, and try again"),
+        other => other.to_string(),
+    }
+}
+
+/// Decodes what a backup or a seed holds besides its keys.
+pub fn head_of<F: DiskFile>(reader: &SnapshotReader<F>) -> Result<SnapshotHead> {
+    SnapshotHead::decode(reader.state().clone()).map_err(|error| reader.damaged(error))
+}
+
+/// Checks a backup by loading it, and stores it as the seed. A `copy` may run beside its original.
+pub fn plant<D: Disk, F: DiskFile>(
+    disk: &D,
+    backup: &mut SnapshotReader<F>,
+    is_copy: bool,
+    keeps_users: bool,
+) -> Result<Fsm> {
+    let mut head = head_of(backup)?;
+    if !keeps_users {
+        head.remove_users();
+    }
+    let mut meta = backup.meta().clone();
+    if is_copy {
+        meta.membership = Membership::default();
+    }
+    let loading = Restore::new(backup.state().clone(), Limits::default());
+    let mut loading = loading.map_err(|error| backup.damaged(error))?;
+    write_seed(disk, backup.cluster(), &meta, &head, |writer| {
+        while let Some(block) = backup.next_block()? {
+            writer.write_block(&block)?;
+            loading.push(block).map_err(|error| backup.damaged(error))?;
+        }
+        loading.finish().map_err(|error| backup.damaged(error))
+    })
+}
+
+/// Applies the whole journal of a stopped member, and stores the result as the seed. Entries that
+/// the member doesn't know to be committed count too, because they may have been acknowledged.
+pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
+    let cluster = config.cluster;
+    let (_, recovered, fsm) = Wal::open_with(disk.clone(), config, super::restore)?;
+    let mut fsm = fsm.unwrap_or_else(|| Fsm::new(Limits::default()));
+    let empty = || SnapshotMeta { last: EntryId::ZERO, membership: Membership::default() };
+    let mut meta = recovered.snapshot.unwrap_or_else(empty);
+    for entry in recovered.entries {
+        let index = entry.id.index.0;
+        meta.last = entry.id;
+        match entry.payload {
+            Payload::Command(command) => {
+                let explain = |error| format!("entry {} can't be decoded: {error}", entry.id);
+                let proposal = Proposal::decode(command)
+                    .map_err(|error| WalError::damaged(disk.path(""), 0, explain(error)))?;
+                fsm.apply(index, &proposal);
+            }
+            Payload::Format { format, secret } => fsm.apply_format(index, format, secret),
+            Payload::Membership(membership) => {
+                meta.membership = membership;
+                fsm.apply_non_command(index);
+            }
+            Payload::Noop => fsm.apply_non_command(index),
+        }
+    }
+    let head = fsm.begin_snapshot();
+    write_seed(disk, cluster, &meta, &head, |writer| {
+        // No entry is applied meanwhile, so the snapshot is never abandoned.
+        while let SnapshotProgress::Piece(piece) = fsm.next_snapshot_piece(PIECE_KEYS) {
+            let mut block = Vec::new();
+            piece.encode(&mut block);
+            writer.write_block(&block)?;
+        }
+        Ok(fsm)
+    })
+}
+
+/// Writes the seed. If `write_blocks` fails, nothing of it remains.
+fn write_seed<D: Disk, T>(
+    disk: &D,
+    cluster: ClusterId,
+    meta: &SnapshotMeta,
+    head: &SnapshotHead,
+    write_blocks: impl FnOnce(&mut SnapshotWriter<D>) -> Result<T>,
+) -> Result<T> {
+    let mut writer = SnapshotWriter::create(disk, cluster, meta, &head.encoded())?;
+    let written = write_blocks(&mut writer).and_then(|it| writer.finish_as(SEED).map(|()| it));
+    written.inspect_err(|_| writer.abandon())
+}
+
+/// The index at which the log of a new cluster begins, if its seed ends at `highest`, was last
+/// written at `written_ms`, and the wall clock shows `now_ms`.
+///
+/// Versions and lock tokens are log indexes, so none may be given out twice. No cluster appends
+/// 2^20 entries a second, and none has appended 2^40 that its backup lacks. The age of the seed is
+/// added in both cases; otherwise two restores of one backup could begin at the same index.
+pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
+    let entries_in = |ms: u64| ms.saturating_mul(1 << 20) / 1000;
+    let margin = entries_in(now_ms.saturating_sub(written_ms)) + (1 << 40);
+    // Without a write, log time is still 0, and no version was given out.
+    let margin = if written_ms == 0 { 1 << 40 } else { margin };
+    Index(entries_in(now_ms).max(highest.0.saturating_add(margin)))
+}
+
+/// The first member of a cluster that is founded from a seed.
+pub struct Founder {
+    /// Its name and addresses.
+    pub member: Member,
+    /// The changes that make the first users, if the seed has none.
+    pub users: Vec<SecurityChange>,
+    /// The settings of its journal, with its id and that of the new cluster.
+    pub journal: wal::Config,
+    /// The wall clock, in milliseconds since 1970.
+    pub now_ms: u64,
+}
+
+/// Writes the snapshot and the journal of a new cluster into a directory that has only the seed.
+/// Returns the identity, which the caller has to save last, and the state at the first index.
+pub fn found<D: Disk>(
+    disk: &D,
+    seed: &mut SnapshotReader<D::File>,
+    Founder { member, users, journal, now_ms }: Founder,
+) -> Result<(Identity, SnapshotHead)> {
+    let mut head = head_of(seed)?;
+    let index = first_index(seed.meta().last.index, head.log_time_ms, now_ms);
+    if !index.is_sane() {
+        return Err(seed.damaged("its log index is too large"));
+    }
+    head.begin_new_cluster(index.0, now_ms, &users);
+    let (node, cluster, name) = (journal.node, journal.cluster, member.name.clone());
+    let (mut wal, _empty) = Wal::open(disk.clone(), wal::Config { create: true, ..journal })?;
+    let mut membership = Membership::default();
+    membership.insert(node, member);
+    let meta = SnapshotMeta { last: EntryId { term: Term(1), index }, membership };
+    let mut writer = SnapshotWriter::create(disk, cluster, &meta, &head.encoded())?;
+    while let Some(block) = seed.next_block()? {
+        writer.write_block(&block)?;
+    }
+    writer.finish(index)?;
+    let hard_state = HardState { term: Term(1), vote: None, commit: index };
+    let (seq, base, entries) = (WriteSeq(0), Some(meta), Vec::new());
+    wal.write_and_sync(&[DiskWrite { seq, hard_state, base, entries }])?;
+    let (cluster, format) = (Some(cluster), Format::NEWEST);
+    Ok((Identity { node, cluster, founder: true, has_journal: true, name, format }, head))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Users;
+    use crate::faulty_disk::{Crash, FaultyDisk};
+    use crate::format::Secret;
+    use crate::fsm::Action;
+    use crate::raft::{Entry, NodeId};
+    use crate::request::security::{LoginMode, PasswordHash};
+    use crate::request::{Answer, Batch, Command, Condition, Expiry, Key, Reply};
+    use crate::storage::{self, Founding};
+
+    const DAY_MS: u64 = 86_400_000;
+    const THEN_MS: u64 = 1_800_000_000_000;
+
+    fn member(name: &str) -> Member {
+        let (peer_address, client_address) = (format!("{name}:2"), format!("{name}:1"));
+        Member { name: name.to_owned(), peer_address, client_address, voter: true }
+    }
+
+    fn journal(number: u128) -> wal::Config {
+        let config = wal::Config::new(NodeId(number), ClusterId(number));
+        wal::Config { segment_bytes: 1 << 20, ..config }
+    }
+
+    fn password(text: &str) -> Vec<SecurityChange> {
+        vec![SecurityChange::administrator("default", PasswordHash::of(text.as_bytes()))]
+    }
+
+    /// The seed of a member whose log holds a session and three keys, none known to be committed.
+    fn backup(format: Format, users: Vec<SecurityChange>) -> Vec<u8> {
+        let disk = FaultyDisk::default();
+        let (node, cluster, name) = (NodeId(1), Some(ClusterId(1)), "old".to_owned());
+        let mut identity =
+            Identity { node, cluster, founder: true, has_journal: false, name, format: Format::V1 };
+        let founding = || Founding { member: member("old"), format, secret: Secret(5), users };
+        let mut wal = storage::open(&disk, &mut identity, journal(1), founding).unwrap().wal;
+        let ttls = [Expiry::Never, Expiry::AfterMs(DAY_MS), Expiry::AfterMs(3 * DAY_MS)];
+        let sets = ["kept", "day", "days"].into_iter().zip(ttls).map(|(name, expiry)| {
+            let (key, value, condition) = (Key::new(name), "v".into(), Condition::Always);
+            let batch = Batch::of(Command::Set { key, value, expiry, condition });
+            Action::Run { batch, session: None }
+        });
+        let entries = sets.chain([Action::OpenSession(0)]).zip(wal.last().index.0 + 1..);
+        let entries = entries.map(|(action, index)| {
+            let payload = Payload::Command(Proposal { stamp_ms: THEN_MS, action }.encode());
+            Entry { id: EntryId::new(1, index), payload }
+        });
+        let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
+        let (seq, entries) = (WriteSeq(1), entries.collect());
+        wal.write_and_sync(&[DiskWrite { seq, hard_state, base: None, entries }]).unwrap();
+        drop(wal);
+        assert_eq!(plant_journal(&disk, journal(1)).unwrap().sessions(), 1);
+        disk.crash(Crash::Lost).content(SEED).unwrap().to_vec()
+    }
+
+    /// Restores a backup two days later, and opens the directory after a power cut.
+    fn restored(backup: &[u8], keeps_users: bool, users: Vec<SecurityChange>) -> Fsm {
+        let disk = FaultyDisk::default();
+        plant(&disk, &mut open(backup, "backup").unwrap(), false, keeps_users).unwrap();
+        let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.into()).unwrap();
+        assert!(seed.meta().membership.by_name("old").is_some());
+        let (journal, now_ms) = (journal(2), THEN_MS + 2 * DAY_MS);
+        let founder = Founder { member: member("new"), users, journal: journal.clone(), now_ms };
+        let (mut identity, _) = found(&disk, &mut seed, founder).unwrap();
+        let opened = storage::open(&disk.crash(Crash::Lost), &mut identity, journal, || panic!());
+        let opened = opened.unwrap();
+        let members = opened.recovered.snapshot.unwrap().membership;
+        assert!(members.iter().eq([(NodeId(2), &member("new"))]));
+        opened.fsm
+    }
+
+    #[test]
+    fn a_new_cluster_has_the_keys_that_have_not_expired_meanwhile() {
+        for format in [Format::V1, Format::V2] {
+            let fsm = restored(&backup(format, Vec::new()), true, Vec::new());
+            let exists = ["kept", "day", "days"].map(|name| Command::Exists(Key::new(name)));
+            let expected = [1, 0, 1].map(Answer::Integer).into();
+            assert_eq!(fsm.query(&Batch::all(exists.into()), 0), Reply::Answers(expected));
+            assert_eq!((fsm.format(), fsm.sessions()), (Format::NEWEST, 0));
+            assert_eq!(fsm.applied(), ((THEN_MS + 2 * DAY_MS) / 1000) << 20);
+        }
+    }
+
+    #[test]
+    fn the_password_of_the_start_counts_only_if_the_seed_has_no_users() {
+        let accepts = |users: &Users, text: &str| {
+            assert_eq!(users.login_mode(), LoginMode::Required);
+            users.log_in(b"default", PasswordHash::of(text.as_bytes())).is_ok()
+        };
+        let (closed, open) = (backup(Format::V2, password("old")), backup(Format::V1, Vec::new()));
+        assert!(accepts(restored(&closed, true, password("new")).users(), "old"));
+        assert!(accepts(restored(&closed, true, Vec::new()).users(), "old"));
+        assert!(accepts(restored(&closed, false, password("new")).users(), "new"));
+        assert!(accepts(restored(&open, true, password("new")).users(), "new"));
+        assert!(restored(&closed, false, Vec::new()).users().is_initial());
+    }
+
+    #[test]
+    fn a_backup_with_any_damage_leaves_no_seed() {
+        let intact = backup(Format::V2, password("old"));
+        let flipped = (0..intact.len()).map(|at| {
+            let mut bytes = intact.clone();
+            bytes[at] ^= 1 << (at % 8);
+            bytes
+        });
+        let cut = (0..intact.len()).map(|length| intact[..length].to_vec());
+        for bytes in flipped.chain(cut).chain([[&intact[..], b"\n"].concat()]) {
+            let disk = FaultyDisk::default();
+            let planted =
+                open(&bytes[..], "f").and_then(|mut it| plant(&disk, &mut it, true, true));
+            let error = explain(&planted.err().expect("the damage is noticed"));
+            assert!(error.starts_with("f is damaged at byte"), "{error}");
+            assert_eq!(disk.list().unwrap(), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn no_two_restores_begin_at_the_same_index() {
+        let first = first_index(Index(500), THEN_MS, THEN_MS + 1000);
+        assert_eq!(first.0, (THEN_MS / 1000 + 1) << 20);
+        assert!(first_index(Index(500), THEN_MS, THEN_MS + 1001).0 > first.0 + 1000);
+        // The backup of a restored cluster is ahead of the clock for twelve days.
+        let [second, third] = [5, 6].map(|s| first_index(first, THEN_MS, THEN_MS + s * 1000).0);
+        assert!(second >= first.0 + (1 << 40) && third == second + (1 << 20));
+        assert_eq!(first_index(first, THEN_MS, 0).0, first.0 + (1 << 40), "a clock in 1970");
+        let in_2241_ms = 271 * 365 * DAY_MS;
+        assert!(first_index(first, THEN_MS, in_2241_ms).0 < 1 << 53);
+    }
+}
