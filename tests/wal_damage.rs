@@ -634,6 +634,27 @@ fn an_unreadable_sector_is_damage() {
     }
 }
 
+#[test]
+fn one_unreadable_sector_of_an_interrupted_write_is_repaired() {
+    let interrupted = |offsets: &[u64]| {
+        let (disk, mut wal) = four_batches();
+        wal.append(&[write(5, 5..=7, 3000)]).unwrap();
+        let disk = disk.crash(Crash::Kept);
+        offsets.iter().for_each(|&offset| disk.fail_reads(&segment(1), offset).unwrap());
+        disk
+    };
+    // The power cut can hit each sector of the batch, the zeros behind it, or a mark.
+    let of_batch = (5..=7).map(|number| (batch(number).start + 9, 4));
+    for (offset, expected) in of_batch.chain([(batch(8).start, 7), (SECTOR, 7), (2 * SECTOR, 7)]) {
+        let disk = interrupted(&[offset]);
+        assert_eq!(last(&open(&disk).unwrap().1), expected, "{offset}");
+        let file = disk.open(&segment(1)).unwrap();
+        raftcache::wal::DiskFile::read_at(&file, offset, &mut [0]).unwrap();
+    }
+    assert!(damage_error(&interrupted(&[batch(4).start])).contains("log index 4"));
+    assert!(damage_error(&interrupted(&[batch(5).start, batch(6).start])).contains("unreadable"));
+}
+
 fn assert_falls_back(damage: impl FnOnce(&FaultyDisk)) {
     let (disk, wal) = compacted();
     assert!(wal.first() > Index(1) && wal.first() <= Index(6), "{}", wal.first());

@@ -24,6 +24,10 @@
 //!
 //! It is also damage if both marks were written and neither can be read; see [`Mark`].
 //!
+//! A power cut can leave the sector that was being written unreadable. So one such sector in a
+//! segment is judged as if it held garbage, and the repair writes it again. A second one is damage:
+//! a disk that fails all reads for a moment must not make the log look shorter.
+//!
 //! So a killed process loses nothing. After a power cut, damage is mistaken for an interrupted
 //! write in two cases only: if it hit nothing but the very last batch, or if nothing is left of all
 //! batches since the last durable mark.
@@ -209,8 +213,19 @@ fn read_segment<D: Disk>(
 ) -> Result<Bytes> {
     let file = segment.file.as_ref().expect("the segment was just opened");
     memory.resize(segment.header.size as usize, 0);
-    let read = file.read_at(0, &mut memory);
-    read.read_back(0, || disk.path(&segment::name(segment.header.number)))?;
+    if file.read_at(0, &mut memory).is_ok() {
+        return Ok(memory.freeze());
+    }
+    let (path, mut has_unreadable) = (|| disk.path(&segment::name(segment.header.number)), false);
+    for (sector, at) in memory.chunks_mut(SECTOR_BYTES).zip((0..).step_by(SECTOR_BYTES)) {
+        match file.read_at(at, sector) {
+            Err(error) if !std::mem::replace(&mut has_unreadable, true) => {
+                log::warn!("{}: the sector at byte {at} is unreadable: {error}", path());
+                sector.fill(0xff);
+            }
+            read => read.read_back(at, path)?,
+        }
+    }
     Ok(memory.freeze())
 }
 

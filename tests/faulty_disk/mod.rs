@@ -336,7 +336,7 @@ impl FaultyDisk {
         self.machine().failing_sync = Some((0, io::ErrorKind::StorageFull));
     }
 
-    /// Makes all reads fail that include this byte of a file.
+    /// Makes all reads fail that include this byte of a file, until it is written again.
     pub fn fail_reads(&self, name: &str, offset: u64) -> io::Result<()> {
         let mut machine = self.machine();
         let inode = machine.inode(name)?;
@@ -459,6 +459,8 @@ impl DiskFile for FaultyFile {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        let span = offset..offset + bytes.len() as u64;
+        machine.unreadable.retain(|(inode, at)| *inode != self.inode || !span.contains(at));
         let bytes = Bytes::copy_from_slice(bytes);
         machine.run(Operation::Write { inode: self.inode, offset, bytes });
         Ok(())
