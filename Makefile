@@ -31,7 +31,7 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check fix bench instructions sim mutants clients upgrades
+        clean clean-data check lint fix bench instructions sim mutants clients upgrades
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -90,13 +90,18 @@ upgrades: ## run this version beside the last release: forward, back, and upgrad
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test upgrade -- --ignored --nocapture
 
 check: ## check format, lints, documentation and tests; changes no file
-	$(CARGO) fmt --check
-	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
-	$(CARGO) clippy --locked --all-targets -- -D warnings
-	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
-	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
-	$(CARGO) test --locked
+	$(CARGO) test --locked --no-run
+	@# The tests mostly wait for clusters, so the rest runs beside them, at a low priority.
+	@$(MAKE) --no-print-directory -j 2 test lint CARGO='env MAKEFLAGS= $(CARGO)'
 	$(CARGO) test --locked $(COMPARISON)
+
+lint: ## check only format, lints and documentation
+	nice -n 19 $(CARGO) fmt --check
+	nice -n 19 $(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
+	nice -n 19 $(CARGO) clippy --locked --all-targets -- -D warnings
+	nice -n 19 $(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
+	RUSTDOCFLAGS='-D warnings' nice -n 19 $(CARGO) doc --locked --no-deps
+	nice -n 19 $(CARGO) test --locked --no-run $(COMPARISON)
 
 fix: ## format the code, and fix what the lints can fix
 	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged

@@ -105,6 +105,12 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
 fn fails_elsewhere(mutant: Option<Mutant>, target: &str, names: &str) -> bool {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(env!("CARGO_MANIFEST_DIR"));
+    // Cargo sets these for a test. If they were passed on, it would build `ring` again, whose build
+    // script watches them, and all crates that use it.
+    let is_of_test = |name: &str| {
+        ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|it| name.starts_with(it))
+    };
+    std::env::vars().filter(|(name, _)| is_of_test(name)).for_each(|it| _ = cargo.env_remove(it.0));
     cargo.args(["test", "--locked", "--profile", "sim", "--features", "mutants"]);
     cargo.args(["--test", target]);
     cargo.arg(names).env("RAFTCACHE_MUTANT", mutant.map_or("", Mutant::name));
