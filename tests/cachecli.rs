@@ -199,6 +199,10 @@ fn status_is_one_table_over_all_nodes() {
     row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.2.7 1");
     row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.2.7 1");
     row(3, "unreachable - - - - - - - - -");
+    assert!(
+        table.contains(&format!("warning: n3: unreachable: {}: ", fakes[2].address)),
+        "{table}"
+    );
     let json = prints(&fakes[..1], &["status", "--output", "json"], 0);
     assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
     let members = prints(&fakes[..1], &["members"], 0);
@@ -237,6 +241,14 @@ fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
     // A node that hasn't joined a cluster yet gets no warning.
     fakes[0].set_cluster(0);
     assert!(!prints(&fakes[1..2], &["status"], 0).contains("warning"));
+}
+
+#[test]
+fn a_node_that_knows_no_members_shows_its_own_status() {
+    let fakes = cluster(1);
+    fakes[0].state.lock().unwrap().members.clear();
+    let table = prints(&fakes, &["status"], 0);
+    assert!(table.lines().nth(1).unwrap().starts_with("n1"), "{table}");
 }
 
 #[test]
@@ -450,8 +462,8 @@ fn the_history_is_private_and_has_no_passwords() {
     let mut prompt = command(&fakes[0].address, &[]);
     prompt.env("HOME", home.path());
     let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
-                 get a --password pw\npasswd\nget a\nset a\n";
+                 get a --password pw\npasswd\nget a\nstatus -a pw\n";
     assert!(run_with(prompt, lines.as_bytes()).stderr.contains("standard input holds commands"));
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\npasswd\nget a\nset a\n");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\npasswd\nget a\n");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -29,6 +29,12 @@ impl Password {
         }
         Self(Bytes::copy_from_slice(text))
     }
+
+    /// Whether a node can be started with this password: it is one line, and not too long.
+    pub fn is_valid(&self) -> bool {
+        let is_line = !self.0.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n'));
+        is_line && (1..=MAX_PASSWORD_BYTES).contains(&self.0.len())
+    }
 }
 
 impl fmt::Debug for Password {

@@ -56,8 +56,7 @@ impl Credentials {
     /// Checks a name and a password. An empty password is an error: if a script has failed to find
     /// its secret, the cluster must not be left open.
     pub fn new(user: String, password: Password) -> Result<Self, String> {
-        let is_line = !password.0.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n'));
-        if !is_line || !(1..=MAX_PASSWORD_BYTES).contains(&password.0.len()) {
+        if !password.is_valid() {
             return Err(format!(
                 "the password has to be one line of 1 to {MAX_PASSWORD_BYTES} bytes, and not in \
                  UTF-16: correct {PASSWORD_VARIABLE} or --password-file, or set neither"

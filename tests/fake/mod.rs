@@ -47,7 +47,7 @@ pub struct State {
     data: Fsm,
     /// The time of the next entry. It stands still unless a test changes it.
     now_ms: u64,
-    members: Vec<MemberInfo>,
+    pub members: Vec<MemberInfo>,
 }
 
 /// A fake node.

@@ -102,6 +102,10 @@ fn administration_needs_its_category() {
             let is_denial = matches!(reply, Reply::Error(ErrorKind::NoPermission, _));
             assert_eq!(is_denial, is_denied, "{request:?}: {reply:?}");
         }
+        for right in ["join", "leave", "transfer", "upgrade", "backup"] {
+            assert_has(&admin.ask("ACL CAT admin"), right);
+            assert_eq!(admin.ask(&format!("ACL DRYRUN app {right}")) != "+OK", is_denied);
+        }
         resp.expect("AUTH app pw => +OK");
         for line in ["CONFIG SET slowlog-max-len 9", "ACL SETUSER other", "ACL LIST"] {
             assert_eq!(resp.ask(line).starts_with("-NOPERM"), is_denied, "{line}");

@@ -86,8 +86,7 @@ pub fn read(input: io::Result<impl Read>, source: &str) -> Result<Password, Fail
             Failure::Usage(format!("cannot read a password from {source}: {error}"))
         })?;
     let password = Password::of_file(&content);
-    let is_line = !password.0.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n'));
-    if !is_line || !(1..=MAX_PASSWORD_BYTES).contains(&password.0.len()) {
+    if !password.is_valid() {
         return Err(Failure::Usage(format!(
             "the password from {source} has to be one line of 1 to {MAX_PASSWORD_BYTES} bytes, and \
              not in UTF-16"

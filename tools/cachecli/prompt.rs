@@ -5,12 +5,12 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::Parser;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
-use crate::args::{Command, Line, with_tip};
+use crate::args::{Line, with_tip};
 use crate::commands::Session;
 
 /// Executes lines until `quit` or the end of the input. Returns the exit code of the last
@@ -52,11 +52,9 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> ExitCode {
 }
 
 /// No valid command takes a password. But people type Redis' commands such as AUTH, paste a
-/// password by accident, or try `passwd secret` and `--password secret`.
+/// password by accident, or try `passwd secret` and `status -a secret`.
 fn may_hold_password(line: &str) -> bool {
-    let is_valid = words(line).is_some_and(|words| Line::try_parse_from(words).is_ok());
-    let is_known = line.split_whitespace().next().is_some_and(Command::has_subcommand);
-    !is_valid && (!is_known || line.contains("pass"))
+    words(line).is_none_or(|words| Line::try_parse_from(words).is_err())
 }
 
 fn history_file() -> Option<PathBuf> {

@@ -97,9 +97,22 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     Ok(nodes)
 }
 
+/// Asks the node of the session, which knows no members because it hasn't joined a cluster.
+async fn ask_newcomer(session: &mut Session) -> Result<Node, Error> {
+    let Status { name, node, .. } = session.client.status().await?;
+    let (client_address, peer_address) = (session.client.address().to_owned(), "-".to_owned());
+    let (voter, leader, durable) = (false, false, None);
+    let member = MemberInfo { name, node, peer_address, client_address, voter, leader, durable };
+    session.client.disconnect();
+    Ok(ask(session.options.clone(), member).await)
+}
+
 /// `status`
 pub async fn show(session: &mut Session) -> Outcome {
-    let nodes = ask_all(session).await?;
+    let mut nodes = ask_all(session).await?;
+    if nodes.is_empty() {
+        nodes.push(ask_newcomer(session).await?);
+    }
     let is_denied = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
     if let Some(denial) = nodes.iter().filter_map(|node| node.status.as_ref().err()).find(is_denied)
     {
@@ -138,9 +151,13 @@ fn with_versions(
     Shown::rows(&[header, &["version", "format"]].concat(), &rows, json.into()).with_raw(raw)
 }
 
-/// Returns the warnings that a node reports, and one if it belongs to another cluster.
+/// Returns the warnings that a node reports, and one if it belongs to another cluster or doesn't
+/// answer.
 fn warnings(node: &Node, home: u128) -> String {
-    let Ok(status) = &node.status else { return String::new() };
+    let status = match &node.status {
+        Ok(status) => status,
+        Err(error) => return format!("warning: {}: {error}\n", node.member.name),
+    };
     let foreign = format!("belongs to another cluster ({:032x})", status.cluster);
     let foreign = node.of(home).is_none().then_some(&foreign);
     let warning = |text| format!("warning: {}: {text}\n", node.member.name);

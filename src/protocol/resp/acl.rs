@@ -1,5 +1,7 @@
 //! ACL: the commands about users, and the check of the rights to a call.
 
+use std::collections::BTreeSet;
+
 use std::task::Poll;
 
 use super::call::{Call, Continuation, Plan, PlanResult, Spec, commands, flags};
@@ -11,6 +13,7 @@ use super::write::Writer;
 use crate::acl::{Denial, NATIVE_COMMANDS, User, Users};
 use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{Judgement, Verdict};
+use crate::request::Declaration;
 use crate::request::security::{Rule, Target};
 use crate::request::syntax::{CommandError, wrong_arity};
 use crate::request::{Category, Request, SecurityChange, Value};
@@ -79,13 +82,17 @@ pub(super) fn dry_run(call: &Call<'_>, spec: Option<&Spec>) -> PlanResult {
     let users = call.node.users();
     let missing = |what, i| format!("ERR {what} '{}' not found", call.text(i));
     let user = users.find(call.get(2)).ok_or_else(|| missing("User", 2))?;
-    let spec = spec.ok_or_else(|| missing("Command", 3))?;
-    if !spec.fits(call.count() - 3) {
-        return Err(wrong_arity(spec.name));
-    }
-    match check(user, spec, call.words, 3) {
-        Err(denial) if !needs_no_login(spec) => call.reply(|out| out.bulk(denial.to_string())),
-        _ => call.ok(),
+    let is_named = |it: &&&Declaration| call.get(3).eq_ignore_ascii_case(it.name.as_bytes());
+    let verdict = match (spec, NATIVE_COMMANDS.iter().find(is_named)) {
+        (Some(spec), _) if !spec.fits(call.count() - 3) => return Err(wrong_arity(spec.name)),
+        (Some(spec), _) if needs_no_login(spec) => Ok(()),
+        (Some(spec), _) => check(user, spec, call.words, 3),
+        (None, Some(native)) => user.check_command(native),
+        (None, None) => return Err(missing("Command", 3).into()),
+    };
+    match verdict {
+        Ok(()) => call.ok(),
+        Err(denial) => call.reply(|out| out.bulk(denial.to_string())),
     }
 }
 
@@ -97,7 +104,10 @@ pub(super) fn categories(call: &Call<'_>, all: &[Spec]) -> PlanResult {
             let unknown = || format!("ERR Unknown category '{}'", call.text(2));
             let category = Category::find(call.get(2)).ok_or_else(unknown)?;
             let specs = all.iter().chain(all.iter().flat_map(|spec| spec.subcommands));
-            specs.filter(|spec| spec.is_in(category)).map(|spec| spec.name).collect()
+            // Rights such as `join` and `backup` have no command in this protocol.
+            let commands = specs.map(|spec| &**spec).chain(NATIVE_COMMANDS.iter().copied());
+            let names = commands.filter(|it| it.is_in(category)).map(|it| it.name);
+            names.collect::<BTreeSet<_>>().into_iter().collect()
         }
         _ => return Err(call.invalid_subcommand()),
     };
