@@ -213,6 +213,14 @@ mutants! {
     ExpiryByLocalClock,
     /// A new leader stamps entries with its own clock, even if that is behind the log.
     LogTimeGoesBack,
+    /// After a restart, a node guesses log time from its wall clock alone.
+    ClockNoteIgnored,
+    /// A new leader with two guesses of log time that differ doesn't wait for a third.
+    NoThirdGuess,
+    /// The offset between log time and the wall clocks is never corrected.
+    OffsetNeverChanges,
+    /// A clock that has gone back, or isn't synchronised, counts at once.
+    DoubtedClocksCount,
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 

@@ -1,4 +1,5 @@
-//! The build script. It finds the commit and its date for `--version`.
+//! The build script. It finds the commit and its date for `--version`, and a time that every
+//! right clock has passed.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,6 +8,15 @@ fn main() {
     println!("cargo::rerun-if-changed=tools/build.rs");
     let source = from_git().or_else(from_package).unwrap_or_else(|| "unknown commit".to_owned());
     println!("cargo::rustc-env=RAFTCACHE_SOURCE={source}");
+    println!("cargo::rustc-env=RAFTCACHE_BUILT_MS={}", built_s() * 1000);
+}
+
+/// The time of the commit keeps the build reproducible. A day less allows for a clock that was ahead.
+fn built_s() -> u64 {
+    let committed = git(&["log", "-1", "--no-show-signature", "--format=%ct"]);
+    let now_s = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
+    let committed_s = committed.and_then(|text| text.parse().ok()).unwrap_or(now_s);
+    committed_s.min(now_s).saturating_sub(24 * 60 * 60)
 }
 
 fn from_git() -> Option<String> {

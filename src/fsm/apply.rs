@@ -73,6 +73,11 @@ impl Fsm {
                 self.advance_log_time(proposal.stamp_ms);
                 Reply::Done
             }
+            Action::SetWallOffset(offset_ms) => {
+                self.advance_log_time(proposal.stamp_ms);
+                self.wall_offset_ms = *offset_ms;
+                Reply::Done
+            }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
                 self.sessions.open(index, *user, self.log_time_ms, &self.limits.sessions);
@@ -160,7 +165,8 @@ impl Fsm {
         mut record_as: Option<SessionStamp>,
         max_bytes: usize,
     ) -> Option<Reply> {
-        let mut execution = Execution::new(&mut self.store, self.log_time_ms, index);
+        let mut execution =
+            Execution::new(&mut self.store, self.log_time_ms, self.wall_offset_ms, index);
         if let Some(entry) = &mut self.unfinished {
             execution.progress = std::mem::take(&mut entry.progress);
             execution.max_work_bytes = max_bytes;

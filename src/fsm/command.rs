@@ -12,6 +12,7 @@
 //!             3 open session
 //!             4 secure         change, optional name of its author (format 2)
 //!             5 open session   user u64, if that isn't `default` (format 2)
+//!             6 wall offset    offset_ms i64 (format 2)
 //! ```
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
@@ -31,6 +32,16 @@ const SECURE: u8 = 4;
 
 /// The latest possible log time and deadline. It is the largest number of a signed 64-bit clock.
 pub const MAX_TIME_MS: u64 = i64::MAX as u64;
+
+/// Turns a log time into a time of the wall clock, by the cluster's offset.
+pub fn to_wall_ms(log_ms: u64, offset_ms: i64) -> u64 {
+    log_ms.saturating_add_signed(offset_ms).min(MAX_TIME_MS)
+}
+
+/// Turns a time of the wall clock into a log time, by the cluster's offset.
+pub fn to_log_ms(wall_ms: u64, offset_ms: i64) -> u64 {
+    wall_ms.saturating_sub_signed(offset_ms).min(MAX_TIME_MS)
+}
 
 /// The maximum length of an i64 in decimal notation.
 pub(super) const INTEGER_BYTES: u64 = 20;
@@ -59,6 +70,8 @@ pub enum Action {
         /// The user who made it; `None` if a node did.
         by: Option<String>,
     },
+    /// Sets the offset: the wall clock minus log time, in milliseconds.
+    SetWallOffset(i64),
 }
 
 impl Action {
@@ -66,7 +79,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
-            Self::Tick | Self::OpenSession(_) | Self::Secure { .. } => 0,
+            Self::Tick | Self::OpenSession(_) | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
         }
     }
 
@@ -74,7 +87,7 @@ impl Action {
     /// are not included, because their size isn't known here.
     pub fn growth_bytes(&self) -> u64 {
         match self {
-            Self::Tick | Self::Secure { .. } => 0,
+            Self::Tick | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
             Self::Run { batch, .. } => growth_bytes(batch),
             Self::OpenSession(_) => SESSION_BYTES,
         }
@@ -168,6 +181,7 @@ impl Proposal {
             }
             Action::OpenSession(0) => buffer.put_u8(3),
             Action::OpenSession(user) => (5u8, *user).encode(buffer),
+            Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
             Action::Secure { change, by } => {
                 buffer.put_u8(SECURE);
                 change.encode(buffer);
@@ -202,6 +216,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
         }
         3 => Action::OpenSession(0),
         5 => Action::OpenSession(reader.u64()?),
+        6 => Action::SetWallOffset(reader.i64()?),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })

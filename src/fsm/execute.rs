@@ -8,7 +8,7 @@
 //! between two keys of a `Clear`. It continues from its [`Progress`]. The result never depends on
 //! the pauses, so each node may pause at other places.
 
-use super::command::MAX_TIME_MS;
+use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::item::{Item, NEVER, NewItem};
 use super::limits::{ENTRY_ANSWER_BYTES, ENTRY_WORK_BYTES, SCANNED_KEYS};
 use super::store::Store;
@@ -28,6 +28,8 @@ pub struct View<'a> {
     pub store: &'a Store,
     /// The log time.
     pub now_ms: u64,
+    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
+    pub offset_ms: i64,
 }
 
 impl<'a> View<'a> {
@@ -73,7 +75,7 @@ impl<'a> View<'a> {
                 Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
                     None => Ttl::Absent,
                     Some(NEVER) => Ttl::Never,
-                    Some(deadline_ms) => Ttl::Ms(deadline_ms),
+                    Some(deadline_ms) => Ttl::Ms(to_wall_ms(deadline_ms, self.offset_ms)),
                 })
             }
             Command::Scan { db, cursor, count, pattern } => {
@@ -144,7 +146,8 @@ impl<'a> View<'a> {
             Expiry::Never => return Ok(NEVER),
             Expiry::Keep => return Ok(self.find_live(key).map_or(NEVER, Item::deadline_ms)),
             Expiry::AfterMs(ms) => self.now_ms.checked_add(ms).ok_or(Failure::InvalidExpiry)?,
-            Expiry::AtMs(ms) => ms,
+            Expiry::AtMs(ms) if ms > MAX_TIME_MS => return Err(Failure::InvalidExpiry),
+            Expiry::AtMs(ms) => to_log_ms(ms, self.offset_ms),
             Expiry::LaterMs(ms) => match self.find_live(key).map_or(NEVER, Item::deadline_ms) {
                 NEVER => return Ok(NEVER),
                 // A time before 1970 is replaced by 0. Both are in the past.
@@ -177,6 +180,8 @@ pub struct Execution<'a> {
     pub store: &'a mut Store,
     /// The log time.
     pub now_ms: u64,
+    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
+    pub offset_ms: i64,
     /// The index of the entry. It becomes the version of the keys that are written.
     pub index: u64,
     /// The progress of the entry.
@@ -189,9 +194,17 @@ pub struct Execution<'a> {
 
 impl<'a> Execution<'a> {
     /// Creates an execution that never pauses.
-    pub fn new(store: &'a mut Store, now_ms: u64, index: u64) -> Self {
+    pub fn new(store: &'a mut Store, now_ms: u64, offset_ms: i64, index: u64) -> Self {
         let progress = Progress::default();
-        Self { store, now_ms, index, progress, work_bytes: 0, max_work_bytes: usize::MAX }
+        Self {
+            store,
+            now_ms,
+            offset_ms,
+            index,
+            progress,
+            work_bytes: 0,
+            max_work_bytes: usize::MAX,
+        }
     }
 
     /// Counts bytes of values that are copied or changed, or fails if the entry has too many.
@@ -213,7 +226,7 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn view(&self) -> View<'_> {
-        View { store: self.store, now_ms: self.now_ms }
+        View { store: self.store, now_ms: self.now_ms, offset_ms: self.offset_ms }
     }
 
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do

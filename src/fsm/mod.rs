@@ -84,7 +84,7 @@ pub mod store;
 mod tests;
 pub mod walk;
 
-pub use command::{Action, MAX_TIME_MS, Proposal};
+pub use command::{Action, MAX_TIME_MS, Proposal, to_log_ms, to_wall_ms};
 pub use limits::{Limits, SessionLimits};
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
@@ -119,10 +119,11 @@ fn contents_hash(
     keys: u64,
     users: &Users,
     sessions: &Sessions,
-    now_ms: u64,
+    (now_ms, offset_ms): (u64, i64),
     format: Format,
 ) -> u64 {
-    hash::words([keys ^ users.hash(), sessions.state_hash(), now_ms, format.0.into()])
+    let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned();
+    hash::words([keys, sessions.state_hash(), now_ms, format.0.into()])
 }
 
 /// The state after applying the log up to some index.
@@ -132,6 +133,7 @@ pub struct Fsm {
     format: Format,
     applied: u64,
     log_time_ms: u64,
+    wall_offset_ms: i64,
     store: Store,
     sessions: Sessions,
     users: Arc<Users>,
@@ -148,6 +150,7 @@ impl Fsm {
             format: Format::V1,
             applied: 0,
             log_time_ms: 0,
+            wall_offset_ms: 0,
             store: Store::default(),
             sessions: Sessions::default(),
             users: Arc::default(),
@@ -188,7 +191,8 @@ impl Fsm {
     /// is later. A batch with a write gets an error.
     pub fn query(&self, batch: &Batch, at_ms: u64) -> Reply {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
-        View { store: &self.store, now_ms: self.log_time_ms.max(at_ms) }.query(batch)
+        let (now_ms, offset_ms) = (self.log_time_ms.max(at_ms), self.wall_offset_ms);
+        View { store: &self.store, now_ms, offset_ms }.query(batch)
     }
 
     /// Whether a key that the batch reads or counts expires after the current log time, but not
@@ -217,6 +221,11 @@ impl Fsm {
     /// The current log time, in milliseconds since 1970.
     pub fn log_time_ms(&self) -> u64 {
         self.log_time_ms
+    }
+
+    /// The wall clock minus log time, in milliseconds, as the cluster has agreed on it.
+    pub fn wall_offset_ms(&self) -> i64 {
+        self.wall_offset_ms
     }
 
     /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
@@ -313,13 +322,14 @@ impl Fsm {
         self.limits.check_altered(altered)
     }
 
-    /// The hash of all keys, sessions, users, log time, the cluster format and the secret.
+    /// The hash of all keys, sessions, users, log time and its offset, the cluster format and the secret.
     pub fn contents_hash(&self) -> u64 {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
-        contents_hash(keys, &self.users, &self.sessions, self.log_time_ms, self.format)
+        let time = (self.log_time_ms, self.wall_offset_ms);
+        contents_hash(keys, &self.users, &self.sessions, time, self.format)
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

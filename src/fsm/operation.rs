@@ -1,9 +1,10 @@
 //! Runs [operations](crate::request::operation) on the store.
 //!
 //! An operation is a pure function. This file gives it the contents of its keys, checks its writes
-//! against the limits of an entry, and then stores all of them or none.
+//! against the limits of an entry, and then stores all of them or none. It sees all times as the
+//! wall clock has them, so it need not know the cluster's offset.
 
-use super::command::MAX_TIME_MS;
+use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::execute::{Execution, View};
 use super::item::{Item, NEVER};
 use super::limits::{ENTRY_WORK_BYTES, GROWN_VALUE_BYTES};
@@ -13,12 +14,13 @@ use crate::request::{Answer, Failure, Operation, Value};
 
 impl<'a> View<'a> {
     fn scope(&self, operation: &Operation) -> Scope<'a> {
+        let by_wall = |ms| to_wall_ms(ms, self.offset_ms);
         let stored = |item: Item<'a>| {
-            let deadline_ms = Some(item.deadline_ms()).filter(|&ms| ms != NEVER);
+            let deadline_ms = Some(item.deadline_ms()).filter(|&ms| ms != NEVER).map(by_wall);
             Stored { value: item.value(), deadline_ms }
         };
         let keys = operation.keys().iter().map(|key| self.find_live(key).map(stored)).collect();
-        Scope { now_ms: self.now_ms, keys, writes: Vec::new() }
+        Scope { now_ms: by_wall(self.now_ms), keys, writes: Vec::new() }
     }
 
     /// Answers an operation that only reads.
@@ -65,7 +67,10 @@ impl Execution<'_> {
         for (key, stored) in writes {
             let key = &operation.keys()[key];
             match stored {
-                Some(stored) => self.put(key, &stored.value, stored.deadline_ms.unwrap_or(NEVER)),
+                Some(Stored { value, deadline_ms }) => {
+                    let deadline_ms = deadline_ms.map(|ms| to_log_ms(ms, self.offset_ms));
+                    self.put(key, &value, deadline_ms.unwrap_or(NEVER));
+                }
                 None => _ = self.delete(key),
             }
         }

@@ -8,6 +8,7 @@
 //! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
+//!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
@@ -26,7 +27,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::command::MAX_TIME_MS;
+use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem, set_deadline};
 use super::sessions::Sessions;
@@ -39,6 +40,9 @@ use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::{DATABASES, SecurityChange};
 
+/// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
+const HAS_OFFSET: u8 = 2;
+
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHead {
@@ -49,6 +53,7 @@ pub struct SnapshotHead {
     pub applied: u64,
     /// The log time at that index.
     pub log_time_ms: u64,
+    wall_offset_ms: i64,
     /// [`Fsm::contents_hash`] at that index.
     pub contents_hash: u64,
     totals: [Totals; DATABASES as usize],
@@ -60,6 +65,11 @@ impl SnapshotHead {
     /// The number of keys, including expired keys that were not removed yet.
     pub fn keys(&self) -> u64 {
         self.totals.iter().fold(0, |sum, totals| sum.saturating_add(totals.keys))
+    }
+
+    /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
+    pub fn written_ms(&self) -> u64 {
+        to_wall_ms(self.log_time_ms, self.wall_offset_ms)
     }
 
     /// The users at the index of the snapshot.
@@ -79,7 +89,7 @@ impl SnapshotHead {
     /// `first_users` count only if the users were never changed.
     pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
         (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
-        self.log_time_ms = self.log_time_ms.max(now_ms.min(MAX_TIME_MS));
+        self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
         for change in if self.users.is_initial() { first_users } else { &[] } {
             self.users =
                 self.users.changed(index, change).expect("the start has checked it").into();
@@ -90,8 +100,8 @@ impl SnapshotHead {
     fn update_hash(&mut self) {
         let keys = self.totals.iter().fold(0_u64, |sum, totals| sum.wrapping_add(totals.hash));
         let keys = keys ^ Hasher::new(self.secret).salt();
-        self.contents_hash =
-            contents_hash(keys, &self.users, &self.sessions, self.log_time_ms, self.format);
+        let time = (self.log_time_ms, self.wall_offset_ms);
+        self.contents_hash = contents_hash(keys, &self.users, &self.sessions, time, self.format);
     }
 
     /// The encoding of the head.
@@ -116,6 +126,9 @@ impl SnapshotHead {
             buffer.put_u64_le(totals.hash);
         }
         self.sessions.encode(buffer);
+        if self.wall_offset_ms != 0 {
+            (HAS_OFFSET, self.wall_offset_ms).encode(buffer);
+        }
         if !self.users.is_initial() {
             self.users.encode(buffer);
             self.sessions.encode_owners(buffer);
@@ -124,7 +137,7 @@ impl SnapshotHead {
 
     /// Reads what [`SnapshotHead::encode`] wrote.
     pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = Reader::new(bytes.clone());
         let format = Format::decode(&mut reader)?;
         let secret = if format >= Format::V2 { Secret::decode(&mut reader)? } else { None };
         let (applied, log_time_ms, contents_hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
@@ -134,7 +147,11 @@ impl SnapshotHead {
             *totals = Totals { keys, memory_bytes, hash };
         }
         let mut sessions = Sessions::decode(&mut reader)?;
-        let mut users = Arc::default();
+        let (mut wall_offset_ms, mut users) = (0, Arc::default());
+        if format >= Format::V2 && bytes.get(bytes.len() - reader.remaining()) == Some(&HAS_OFFSET)
+        {
+            (_, wall_offset_ms) = <(u8, i64)>::decode(&mut reader)?;
+        }
         if format >= Format::V2 && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
@@ -143,7 +160,17 @@ impl SnapshotHead {
         if log_time_ms > MAX_TIME_MS {
             return Err(Malformed("a log time is too large"));
         }
-        Ok(Self { format, secret, applied, log_time_ms, contents_hash, totals, sessions, users })
+        Ok(Self {
+            format,
+            secret,
+            applied,
+            log_time_ms,
+            wall_offset_ms,
+            contents_hash,
+            totals,
+            sessions,
+            users,
+        })
     }
 }
 
@@ -191,6 +218,7 @@ impl Fsm {
                 false => self.log_time_ms,
                 true => 0,
             },
+            wall_offset_ms: self.wall_offset_ms,
             contents_hash: self.contents_hash(),
             totals,
             users: Arc::clone(&self.users),
@@ -250,7 +278,7 @@ impl Restore {
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
         fsm.users = Arc::clone(&head.users);
-        fsm.log_time_ms = head.log_time_ms;
+        (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
         if !mutants::on(Mutant::SessionsNotRestored) {
             fsm.sessions = head.sessions.clone();
         }

@@ -119,6 +119,13 @@ impl Applier {
             let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
             log::info!("{}: at index {}, {author} {change}", core.config.name, id.index.0);
         }
+        if let Action::SetWallOffset(offset_ms) = proposal.action {
+            let (name, seconds) = (&core.config.name, offset_ms / 1000);
+            log::info!(
+                "{name}: at index {}, the wall clocks are {seconds} s ahead of log time",
+                id.index
+            );
+        }
         if reply.is_none() {
             self.unfinished = Some(proposal);
         }

@@ -21,10 +21,11 @@ use crate::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
 /// The maximum number of backups at once. Each may keep a deleted snapshot file on the disk.
 const MAX_BACKUPS: usize = 4;
 
-/// A backup ends if its client takes no step for this long.
+/// A backup ends if neither its client nor its snapshot advances for this long.
 const IDLE_LIMIT: Duration = Duration::from_secs(600);
 
-const NOT_BEGUN: &str = "this connection has no backup, or left it idle for too long: begin again";
+const NOT_BEGUN: &str =
+    "this connection has no backup, or it stood still for ten minutes: begin again";
 const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up from another node";
 
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +45,7 @@ struct Backup {
     stage: Stage,
     /// The step that has no reply yet.
     pending: Option<PendingRequest>,
-    last_step_at: Time,
+    advanced_at: Time,
 }
 
 /// The backups, by the connections of their clients.
@@ -70,7 +71,6 @@ impl Backups {
         let Some(backup) = self.0.get_mut(&connection) else {
             return core.refuse(ticket, ErrorKind::Refused, NOT_BEGUN);
         };
-        backup.last_step_at = now.time;
         match (backup.stage, step) {
             (Stage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
             (Stage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
@@ -98,7 +98,7 @@ impl Backups {
             core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
         } else {
             let (stage, pending) = (Stage::CatchingUp(core.raft.read()), Some(pending));
-            self.0.insert(ticket.connection, Backup { stage, pending, last_step_at: now });
+            self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
         }
     }
 
@@ -143,9 +143,17 @@ impl Backups {
     }
 
     /// Passes a chunk on to its client. Without one, the file couldn't be read.
-    pub fn on_read(&mut self, core: &mut Core, connection: u64, offset: u64, bytes: Option<Bytes>) {
+    pub fn on_read(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        connection: u64,
+        offset: u64,
+        bytes: Option<Bytes>,
+    ) {
         let Some(backup) = self.0.get_mut(&connection) else { return };
         let Stage::Copying(SnapshotInfo { size_bytes, .. }) = backup.stage else { return };
+        backup.advanced_at = now;
         let is_asked =
             |it: &mut PendingRequest| it.request == Request::Backup(BackupStep::Read(offset));
         let Some(PendingRequest { ticket, .. }) = backup.pending.take_if(is_asked) else { return };
@@ -161,19 +169,29 @@ impl Backups {
         }
     }
 
-    /// Ends the backups whose step is late, or whose client is idle.
+    /// Notes that the node has written a piece of a snapshot, which backups may wait for.
+    pub fn on_piece_written(&mut self, now: Time) {
+        let waiting = self.0.values_mut().filter(|it| matches!(it.stage, Stage::Preparing(_)));
+        waiting.for_each(|backup| backup.advanced_at = now);
+    }
+
+    /// Answers the steps that are late, and ends the backups that stand still.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let is_over = |_: &u64, backup: &mut Backup| match &backup.pending {
-            Some(pending) => pending.deadline <= now,
-            None => now.since(backup.last_step_at) >= IDLE_LIMIT,
-        };
-        for (connection, backup) in self.0.extract_if(.., is_over) {
-            core.out.snapshots.push(SnapshotJob::CloseBackup(connection));
-            let (kind, reason) = match backup.stage {
-                Stage::CatchingUp(_) => (ErrorKind::NoLeader, NO_LEADER),
-                _ => (ErrorKind::Busy, "this node's disk is too slow: retry, or ask another node"),
-            };
-            backup.pending.into_iter().for_each(|it| core.refuse(it.ticket, kind, reason));
+        let mut ended = Vec::new();
+        for (&connection, backup) in &mut self.0 {
+            match (backup.pending.take_if(|it| it.deadline <= now), backup.stage) {
+                (Some(late), Stage::CatchingUp(_)) => {
+                    core.refuse(late.ticket, ErrorKind::NoLeader, NO_LEADER);
+                    ended.push(connection);
+                }
+                // The disk is busy, so the client asks again.
+                (Some(late), _) => core.reply(late.ticket, Reply::Backup(Box::default())),
+                _ => {}
+            }
+            if backup.pending.is_none() && now.since(backup.advanced_at) >= IDLE_LIMIT {
+                ended.push(connection);
+            }
         }
+        ended.into_iter().for_each(|connection| self.end(core, connection));
     }
 }

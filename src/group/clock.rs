@@ -11,10 +11,18 @@
 //! Followers keep an estimate, from what the leader last sent them. A new leader continues from the
 //! highest estimate among the voters that elected it, so that no expired key comes back. After a
 //! restart of all nodes there are no estimates. Then log time continues from the lower median of
-//! the voters' wall clocks, so that one clock that is a year ahead doesn't expire all keys.
+//! the voters' *guesses*, so that one clock that is a year ahead doesn't expire all keys. A node
+//! guesses by its last note (`clock_note.rs`), or else by its wall clock.
+//!
+//! Where log time is far from the wall clocks, an offset translates between them: `wall_clocks.rs`.
+
+use std::collections::BTreeMap;
 
 use crate::mutants::{self, Mutant};
-use crate::raft::{Term, Time};
+use crate::raft::{NodeId, Term, Time};
+
+/// Two clocks agree if they differ by no more milliseconds than this.
+pub const AGREEMENT_MS: u64 = 10_000;
 
 /// The clocks of this node, read once per turn.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,8 +40,17 @@ pub struct ClockReading {
     /// The sender's estimate of log time in milliseconds; `None` if it has heard from no leader
     /// since its start.
     pub estimate_ms: Option<u64>,
-    /// The sender's wall clock, in milliseconds since 1970.
+    /// The log time that the sender guesses from its wall clock.
     pub wall_ms: u64,
+}
+
+/// What a node's wall clock says about the cluster's offset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WallReading {
+    /// The wall clock minus log time, in milliseconds.
+    pub offset_ms: i64,
+    /// Whether the clock has gone back since an earlier run of the node, or isn't synchronised.
+    pub is_doubted: bool,
 }
 
 /// How often the leader corrects log time towards its wall clock.
@@ -50,8 +67,14 @@ pub struct LogClock {
     floor_us: u64,
     /// The last log time that the leader of this term has sent. Followers execute reads as of it.
     pub leader_log_time: (Term, u64),
-    /// The clock readings that voters have sent with their votes.
-    pub vote_readings: Vec<(Term, ClockReading)>,
+    /// The last reading that each voter has sent, with its term and when it arrived.
+    pub readings: BTreeMap<NodeId, (Term, Time, ClockReading)>,
+    /// While this leader waits for a third guess: when it goes on without one.
+    pub undecided_until: Option<Time>,
+    /// How far a majority says that this node's wall clock is ahead, if that is much.
+    pub wall_error_ms: i64,
+    /// Whether this node's wall clock has no say, and no majority tells its error.
+    pub ignores_wall: bool,
     /// The latest stamp that this leader has proposed.
     pub last_stamp_ms: u64,
     /// When this leader last proposed a tick. [`Time::ZERO`] if it never has.
@@ -81,11 +104,6 @@ impl LogClock {
         self.estimate_us(now).map(|us| us / 1000)
     }
 
-    /// What this node sends to a candidate with its vote.
-    pub fn reading(&self, now: Now) -> ClockReading {
-        ClockReading { estimate_ms: self.estimate_ms(now), wall_ms: now.wall_ms }
-    }
-
     /// Sets log time to what the leader has sent.
     pub fn follow(&mut self, now: Now, log_ms: u64) {
         self.floor_us = self.estimate_us(now).unwrap_or(0);
@@ -106,16 +124,19 @@ impl LogClock {
         self.follow(now, start.max(applied_stamp_ms).max(own));
     }
 
-    /// Corrects log time towards the wall clock. The leader calls this in every turn.
-    pub fn adjust_to_wall_clock(&mut self, now: Now) {
+    /// Corrects log time towards the wall clock minus the cluster's offset. The leader calls this
+    /// in every turn.
+    pub fn adjust_to_wall_clock(&mut self, now: Now, offset_ms: i64) {
         let Some(anchor) = &mut self.anchor else { return };
         let elapsed_us = now.time.micros().saturating_sub(anchor.at.micros());
         if elapsed_us < ADJUST_INTERVAL_US {
             return;
         }
         let unadjusted_us = anchor.read_us(now);
-        let wall_us = now.wall_ms.saturating_mul(1000);
-        let max_adjustment_us = elapsed_us / MAX_ADJUSTMENT_DIVISOR;
+        let offset_ms = offset_ms.saturating_add(self.wall_error_ms);
+        let wall_us = now.wall_ms.saturating_sub_signed(offset_ms).saturating_mul(1000);
+        let max_adjustment_us =
+            if self.ignores_wall { 0 } else { elapsed_us / MAX_ADJUSTMENT_DIVISOR };
         let adjusted_us = wall_us.clamp(
             unadjusted_us - max_adjustment_us,
             unadjusted_us.saturating_add(max_adjustment_us),
@@ -129,13 +150,6 @@ impl LogClock {
         let anchor = self.anchor?;
         let wait_us = log_ms.saturating_mul(1000).saturating_sub(anchor.read_us(now));
         Some(Time::from_micros(now.time.micros().saturating_add(wait_us)))
-    }
-
-    /// How far log time is ahead of this node's wall clock, in milliseconds.
-    pub fn offset_ms(&self, now: Now) -> i64 {
-        let estimate = self.estimate_ms(now).unwrap_or(now.wall_ms);
-        let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        signed(estimate) - signed(now.wall_ms)
     }
 }
 
@@ -187,12 +201,12 @@ mod tests {
         let mut clock = LogClock::default();
         clock.follow(at(0, 0), 10_000);
         for step in 1..=1000 {
-            clock.adjust_to_wall_clock(at(step, 1_000_000_000));
+            clock.adjust_to_wall_clock(at(step, 1_000_000_000), 0);
         }
         let after = clock.estimate_ms(at(1000, 0)).unwrap();
         assert_eq!(after, 11_005, "log time gained 5 ms in a second");
         for step in 1000..=2000 {
-            clock.adjust_to_wall_clock(at(step, 0));
+            clock.adjust_to_wall_clock(at(step, 0), 0);
         }
         assert_eq!(clock.estimate_ms(at(2000, 0)), Some(12_000), "log time lost them again");
     }

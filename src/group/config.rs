@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::clock_note::ClockNote;
 use crate::format::Program;
 use crate::raft::ClusterId;
 use crate::request::MemoryLimit;
@@ -43,6 +44,12 @@ pub struct Config {
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node has a certificate for its links to other nodes.
     pub has_certificate: bool,
+    /// The last note that an earlier run of the node has written about its clocks.
+    pub clock_note: Option<ClockNote>,
+    /// Identifies the present boot of the machine; 0 if the system doesn't tell.
+    pub boot: u128,
+    /// A wall clock that shows less than this is wrong, because the program didn't exist yet.
+    pub built_ms: u64,
 }
 
 impl Config {
@@ -54,6 +61,9 @@ impl Config {
             cluster: None,
             credentials: None,
             has_certificate: false,
+            clock_note: None,
+            boot: 0,
+            built_ms: 0,
             request_timeout: Duration::from_secs(3),
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,

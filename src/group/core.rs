@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::clock::{LogClock, Now};
+use super::clock::{ClockReading, LogClock, Now};
 use super::config::Config;
 use super::early_users::EarlyUsers;
 use super::eviction::Evictions;
@@ -16,7 +16,8 @@ use super::writes::Writes;
 use crate::acl::Users;
 use crate::encoding::Arena;
 use crate::format::{Format, Program};
-use crate::fsm::{Action, Fsm, Proposal};
+use crate::fsm::{Action, Fsm, Proposal, to_log_ms};
+use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft};
 use crate::request::{ErrorKind, Reply};
 
@@ -104,6 +105,17 @@ impl Core {
     /// The current log time, by this node's estimate. It is never before the last applied stamp.
     pub fn log_time_ms(&self, now: Now) -> u64 {
         self.clock.estimate_ms(now).unwrap_or(0).max(self.fsm.log_time_ms())
+    }
+
+    /// What this node knows about log time, for a new leader.
+    pub fn clock_reading(&self, now: Now) -> ClockReading {
+        // Format 1 has no offset, so there only a start by the wall clocks corrects a large error.
+        let note = self.config.clock_note.filter(|_| self.latest_format() >= Format::V2);
+        let wall_ms = match note.filter(|_| !mutants::on(Mutant::ClockNoteIgnored)) {
+            Some(note) => note.guess_ms(now, self.config.boot),
+            None => to_log_ms(now.wall_ms, self.fsm.wall_offset_ms()),
+        };
+        ClockReading { estimate_ms: self.clock.estimate_ms(now), wall_ms }
     }
 
     /// The users by which this node judges requests.

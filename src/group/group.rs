@@ -13,9 +13,10 @@ use super::snapshots::Snapshots;
 use super::stopping::Stopping;
 use super::streams::Streams;
 use super::turn::{Effects, Input, Output};
+use super::wall_clocks::WallClocks;
 use super::{admission, log_time, node_keys, upgrade};
 use crate::fsm::Fsm;
-use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
+use crate::raft::{NodeId, Raft, Ready, Role, Time};
 use crate::request::{ErrorKind, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
@@ -28,6 +29,7 @@ pub struct Group {
     pub(super) tasks: Tasks,
     pub(super) snapshots: Snapshots,
     pub(super) passwords: Passwords,
+    wall_clocks: WallClocks,
     agreement: Agreement,
     applier: Applier,
     stopping: Option<Stopping>,
@@ -53,6 +55,7 @@ impl Group {
             tasks: Tasks::default(),
             snapshots,
             passwords: Passwords::default(),
+            wall_clocks: WallClocks::default(),
             applier: Applier::default(),
             stopping: None,
         }
@@ -99,6 +102,7 @@ impl Group {
                 core.config.memory = limit;
                 core.evictions.set_policy(limit.eviction);
             }
+            Input::ClockSynchronised(is) => self.wall_clocks.is_unsynchronised = !is,
             Input::Stop => self.stopping = Some(Stopping::HandingOver),
         }
     }
@@ -126,10 +130,9 @@ impl Group {
             }
             PeerMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
-                let is_vote = matches!(envelope.message, Message::VoteResponse(_));
                 core.raft.receive(now.time, envelope);
                 if let Some(reading) = clock.filter(|_| term == core.raft.term()) {
-                    log_time::on_clock_reading(core, now, from, is_vote, reading);
+                    log_time::on_clock_reading(core, now, from, reading);
                 }
             }
             PeerMessage::Snapshot(message) => {
@@ -142,6 +145,7 @@ impl Group {
             PeerMessage::PasswordTag(tag) => {
                 self.passwords.tags.insert(from, tag);
             }
+            PeerMessage::WallClock(it) => self.wall_clocks.on_reading(core, now.time, from, it),
             PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
                 unreachable!("the router handles forwarding")
@@ -165,7 +169,9 @@ impl Group {
             log_time::start_leading(core, now);
         }
         if !leads && core.leads {
-            core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
+            if core.clock.undecided_until.take().is_none() {
+                core.clock.leader_log_time = (core.raft.term(), core.log_time_ms(now));
+            }
             core.outputs.push_back(Output::SteppedDown);
             if self.stopping == Some(Stopping::HandingOver) {
                 self.stopping = Some(Stopping::HandedOver(now.time));
@@ -173,7 +179,7 @@ impl Group {
         }
         core.leads = leads;
         if leads {
-            core.clock.adjust_to_wall_clock(now);
+            log_time::lead(core, now);
         } else {
             self.tasks.release(core);
         }
@@ -189,6 +195,7 @@ impl Group {
         node_keys::begin_turn(core);
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
         self.passwords.advance(core, now);
+        self.wall_clocks.advance(core, now);
         log_time::tick(core, &self.streams.reads, now);
         let has_more_work = admission::evict(core, now);
         Turn { ready: core.raft.ready(now.time), has_more_work }
@@ -203,7 +210,10 @@ impl Group {
             agreement.on_state_replaced(core);
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
-        turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
+        // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
+        if core.clock.undecided_until.is_none() {
+            turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
+        }
         if core.fault.is_none() {
             turn.has_more_work |= streams.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
@@ -236,10 +246,7 @@ impl Group {
             self.streams.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
         }
-        for envelope in ready.messages {
-            let clock = log_time::clock_reading_for(core, now, &envelope);
-            core.send(envelope.to, PeerMessage::Raft { envelope, clock });
-        }
+        ready.messages.into_iter().for_each(|envelope| log_time::send(core, now, envelope));
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
             write: ready.write,

@@ -7,12 +7,15 @@
 use std::time::Duration;
 
 use super::admission::is_short_of_memory;
-use super::clock::{ClockReading, Now};
+use super::clock::{AGREEMENT_MS, ClockReading, Now};
 use super::core::Core;
+use super::messages::PeerMessage;
 use super::reads::Reads;
+use crate::format::Format;
 use crate::fsm::Action;
+use crate::mutants::{self, Mutant};
 use crate::raft::message::VoteResponse;
-use crate::raft::{Envelope, Membership, Message, NodeId, Time};
+use crate::raft::{Envelope, Message, NodeId, Time};
 
 /// The shortest time between two ticks that only delete expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
@@ -21,54 +24,74 @@ const TICK_INTERVAL: Duration = Duration::from_millis(10);
 /// the log's own entries.
 const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
 
-/// Continues log time as a new leader, from the readings of the voters.
+/// How long a new leader waits for a third guess of log time.
+const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins to continue log time as a new leader.
 pub fn start_leading(core: &mut Core, now: Now) {
-    let term = core.raft.term();
-    let of_voters = core.clock.vote_readings.iter().filter(|&&(of, _)| of == term);
-    let readings = of_voters.map(|&(_, reading)| reading).chain([core.clock.reading(now)]);
-    let readings: Vec<ClockReading> = readings.collect();
-    core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
+    core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
     core.clock.last_stamp_ms = 0;
 }
 
+/// Continues or corrects log time. The leader calls this in every turn.
+pub fn lead(core: &mut Core, now: Now) {
+    let Some(until) = core.clock.undecided_until else {
+        return core.clock.adjust_to_wall_clock(now, core.fsm.wall_offset_ms());
+    };
+    let of_term = core.clock.readings.values().filter(|&&(term, ..)| term == core.raft.term());
+    let aged = of_term.map(|&(_, at, ClockReading { estimate_ms, wall_ms })| {
+        // A guess that has waited for a third one is older than that.
+        ClockReading { estimate_ms, wall_ms: wall_ms + now.time.since(at).as_millis() as u64 }
+    });
+    let readings: Vec<ClockReading> = aged.chain([core.clock_reading(now)]).collect();
+    // Of two guesses that differ, either can be the wrong one.
+    let is_disputed = matches!(readings[..], [a, b]
+        if a.estimate_ms.or(b.estimate_ms).is_none() && a.wall_ms.abs_diff(b.wall_ms) > AGREEMENT_MS);
+    let has_third = core.raft.membership().voters().count() > 2;
+    // Only in format 2 do writes wait until the leader has applied an entry of its term.
+    let can_wait = core.latest_format() >= Format::V2 && !mutants::on(Mutant::NoThirdGuess);
+    if !(is_disputed && has_third && can_wait && now.time < until) {
+        core.clock.undecided_until = None;
+        core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
+    }
+}
+
 /// Handles the clock reading that came with a message of the current term.
-pub fn on_clock_reading(
-    core: &mut Core,
-    now: Now,
-    from: NodeId,
-    is_vote: bool,
-    reading: ClockReading,
-) {
-    let term = core.raft.term();
-    if is_vote {
-        core.clock.vote_readings.retain(|&(of, _)| of == term);
-        if core.clock.vote_readings.len() < Membership::LIMIT {
-            core.clock.vote_readings.push((term, reading));
-        }
-    } else if core.raft.leader() == Some(from)
-        && let Some(log_ms) = reading.estimate_ms
-    {
+pub fn on_clock_reading(core: &mut Core, now: Now, from: NodeId, reading: ClockReading) {
+    let (term, membership) = (core.raft.term(), core.raft.membership());
+    if core.raft.leader() != Some(from) {
+        core.clock.readings.insert(from, (term, now.time, reading));
+        core.clock.readings.retain(|&node, _| membership.is_voter(node));
+    } else if let Some(log_ms) = reading.estimate_ms {
         core.clock.follow(now, log_ms);
         core.clock.leader_log_time = core.clock.leader_log_time.max((term, log_ms));
     }
 }
 
-/// The clock reading that is sent with a message, if any.
-pub fn clock_reading_for(core: &Core, now: Now, envelope: &Envelope) -> Option<ClockReading> {
-    match envelope.message {
-        Message::Heartbeat(_) | Message::ReadIndexResponse(_) => {
+/// Sends a message of Raft, with the clock reading that its receiver needs.
+pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
+    let is_undecided = core.clock.undecided_until.is_some();
+    let clock = match envelope.message {
+        // The follower would serve the read as of an old time. It asks again.
+        Message::ReadIndexResponse(_) if is_undecided => return,
+        Message::Heartbeat(_) | Message::ReadIndexResponse(_) if !is_undecided => {
             let estimate_ms = Some(core.log_time_ms(now));
             Some(ClockReading { estimate_ms, wall_ms: now.wall_ms })
         }
-        Message::VoteResponse(VoteResponse { granted: true }) => Some(core.clock.reading(now)),
+        Message::VoteResponse(VoteResponse { granted: true }) => Some(core.clock_reading(now)),
+        // A leader that has named no log time yet waits for this reading.
+        Message::HeartbeatResponse(_) if core.clock.leader_log_time.0 < envelope.term => {
+            Some(core.clock_reading(now))
+        }
         _ => None,
-    }
+    };
+    core.send(envelope.to, PeerMessage::Raft { envelope, clock });
 }
 
 /// Proposes a tick if a key is due, or a read waits for log time, and no entry in the log has a
 /// stamp that is late enough.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads {
+    if !core.leads || core.clock.undecided_until.is_some() {
         return;
     }
     let log_time = core.log_time_ms(now);

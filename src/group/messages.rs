@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::clock::ClockReading;
+use super::clock::{ClockReading, WallReading};
 use super::snapshot_jobs::SnapshotMessage;
 use crate::acl::Claim;
 use crate::format::Program;
@@ -21,6 +21,8 @@ pub enum PeerMessage {
     },
     /// A message about a snapshot. These have a link of their own, because they are large.
     Snapshot(SnapshotMessage),
+    /// The sender's wall clock, once a second from format 2 on.
+    WallClock(WallReading),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.

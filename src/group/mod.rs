@@ -23,12 +23,13 @@
 //! | [`agreement`] | checking that all replicas have the same state |
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
+//! | `wall_clocks` | the offset between log time and the wall clocks |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
 //! | `node_keys` | when the leader draws, hands out and drops a node key |
 //! | `core`, `early_users` | the state that these parts share; the users until the log is replayed |
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
-//! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
+//! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, `clock_note`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
 //! | `key_holders`, `key_ring` | which nodes have which node keys; why members always share one |
 //!
 #![doc = include_str!("../docs/design.md")]
@@ -40,6 +41,7 @@ mod apply;
 mod await_durable;
 mod backups;
 pub mod clock;
+mod clock_note;
 mod config;
 mod core;
 mod early_users;
@@ -65,10 +67,12 @@ mod streams;
 mod turn;
 mod upgrade;
 pub mod usage;
+mod wall_clocks;
 mod writes;
 
 pub use self::core::Counts;
 pub use clock::Now;
+pub use clock_note::ClockNote;
 pub use config::Config;
 pub use group::Group;
 pub use key_holders::{KeyReport, Recipient, Visit};

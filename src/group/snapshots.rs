@@ -300,7 +300,10 @@ impl Snapshots {
     /// Handles the result of a job.
     pub fn on_report(&mut self, core: &mut Core, now: Now, report: SnapshotReport) {
         match report {
-            SnapshotReport::PieceWritten => self.own.on_piece_written(),
+            SnapshotReport::PieceWritten => {
+                self.own.on_piece_written();
+                self.backups.on_piece_written(now.time);
+            }
             SnapshotReport::Written { last, size_bytes } => {
                 self.own.on_written(core, now.time, last, size_bytes);
             }
@@ -325,7 +328,7 @@ impl Snapshots {
                 }
             }
             SnapshotReport::BackupRead { connection, offset, bytes } => {
-                self.backups.on_read(core, connection, offset, bytes);
+                self.backups.on_read(core, now.time, connection, offset, bytes);
             }
             SnapshotReport::Received { last, bytes } => {
                 if let Some(receiving) = &mut self.receiving

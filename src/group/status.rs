@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use super::clock::Now;
+use super::clock_note::ClockNote;
 use super::config::Config;
 use super::core::Counts;
 use super::group::Group;
 use super::node_keys::{self, KeyWork};
 use super::upgrade::explain_too_old;
 use crate::acl::Users;
-use crate::fsm::Fsm;
+use crate::format::Format;
+use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, Raft, Role};
 use crate::request::{Answer, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version};
 
@@ -116,11 +118,31 @@ impl Group {
             memory_bytes: self.core.fsm.memory_bytes(),
             memory_limit_bytes: self.core.config.memory.bytes,
             state_hash: self.core.fsm.contents_hash(),
-            log_time_ms: self.core.log_time_ms(now),
-            clock_offset_ms: self.core.clock.offset_ms(now),
+            log_time_ms: to_wall_ms(self.core.log_time_ms(now), self.core.fsm.wall_offset_ms()),
+            clock_offset_ms: self.clock_error_ms(now),
             warnings: self.warnings(now),
             members,
         }
+    }
+
+    /// How many milliseconds the cluster's time is ahead of this node's wall clock.
+    fn clock_error_ms(&self, now: Now) -> i64 {
+        let Some(log_ms) = self.core.clock.estimate_ms(now) else { return 0 };
+        let cluster_ms = to_wall_ms(log_ms, self.core.fsm.wall_offset_ms());
+        cluster_ms.checked_signed_diff(now.wall_ms).unwrap_or(i64::MIN)
+    }
+
+    /// The note for the next start. `None` in format 1, and while this node isn't up to date.
+    pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
+        let core = &self.core;
+        let is_known = core.is_current() && core.fsm.format() >= Format::V2;
+        Some(ClockNote {
+            log_ms: core.clock.estimate_ms(now).filter(|_| is_known)?,
+            offset_ms: core.fsm.wall_offset_ms(),
+            wall_ms: now.wall_ms,
+            boot: core.config.boot,
+            boot_ms: now.time.micros() / 1000,
+        })
     }
 
     fn warnings(&self, now: Now) -> Vec<String> {
@@ -134,7 +156,7 @@ impl Group {
         } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
             warn("too many members have a full disk: writes are refused until space is freed");
         }
-        let offset_ms = self.core.clock.offset_ms(now);
+        let offset_ms = self.clock_error_ms(now);
         if offset_ms.unsigned_abs() > OFFSET_WARNING_MS {
             warn(&format!(
                 "this node's wall clock and the log time, by which keys expire, differ by \

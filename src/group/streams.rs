@@ -259,7 +259,7 @@ fn read_time_ms(core: &Core, now: Now, read: &Read) -> u64 {
         Some(_) if !core.leads => core.clock.leader_log_time.1,
         // After a restart, this node has no estimate until it hears from a leader. By the
         // stamps in its log, keys would still be there that expired while it was down.
-        None if core.clock.estimate_ms(now).is_none() => now.wall_ms,
+        None if core.clock.estimate_ms(now).is_none() => core.clock_reading(now).wall_ms,
         _ => core.log_time_ms(now),
     }
 }

@@ -87,6 +87,8 @@ pub enum Input {
     Snapshot(SnapshotReport),
     /// The memory limit of the data set has changed.
     MemoryLimit(MemoryLimit),
+    /// The kernel has changed its mind on whether the wall clock is synchronised.
+    ClockSynchronised(bool),
     /// The process is asked to stop. A leader first hands over leadership. It refuses writes only
     /// if no other node can take over.
     Stop,

@@ -60,6 +60,7 @@
 //!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls
 //!        35 password tag        tag u64 (format 2)
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
+//!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -128,6 +129,7 @@ impl LinkClass {
                 _ => Self::Urgent,
             },
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => Self::Entries,
+            PeerMessage::WallClock(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,
             PeerMessage::State(_) | PeerMessage::PasswordTag(_) | PeerMessage::KeyProofs(_) => {
                 Self::Urgent

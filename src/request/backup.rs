@@ -24,7 +24,7 @@ wire_enum! { BackupStep, "unknown step of a backup";
 /// A part of a backup.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupChunk {
-    /// The size of the whole backup. It is 0 while the node still prepares it.
+    /// The size of the whole backup. It is 0 if the node isn't ready, and has to be asked again.
     pub size_bytes: u64,
     /// The bytes at the offset that was asked for.
     pub bytes: Bytes,

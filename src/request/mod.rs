@@ -449,9 +449,9 @@ pub struct Status {
     /// A hash of all keys, sessions and log time. Nodes that have applied the same entries have the
     /// same hash.
     pub state_hash: u64,
-    /// Log time, the replicated clock that TTLs go by, in milliseconds since 1970.
+    /// The cluster's time, in milliseconds since 1970: log time, which TTLs go by, plus its offset.
     pub log_time_ms: u64,
-    /// How many milliseconds log time is ahead of this node's wall clock.
+    /// How many milliseconds that time is ahead of this node's wall clock.
     pub clock_offset_ms: i64,
     /// The members that this node knows.
     pub members: Vec<MemberInfo>,

@@ -65,6 +65,7 @@
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`] | runs the thread for deleted files |
+//! | [`clock_file`] | writes log time down for the next start |
 //! | [`turn_timer`] | warns about long turns |
 //! | [`memory`] | returns unused memory to the system |
 //! | [`os`] | contains every call that differs between systems |
@@ -73,6 +74,7 @@
 
 pub mod access;
 pub mod admission;
+pub mod clock_file;
 pub mod config;
 pub mod conversation;
 pub mod courier;
@@ -280,6 +282,7 @@ impl EventLoop {
         }
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
+        spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
         let remembered = started.keys.addresses.clone();
         let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
         let peers = Rc::new(Peers::new(

@@ -40,6 +40,25 @@ fn boot_time() -> Time {
     Time::from_micros(1 + u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
 }
 
+/// Identifies the present boot of the machine; 0 if the system doesn't tell.
+pub fn boot_id() -> u128 {
+    let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
+}
+
+/// False if the kernel says that no service such as NTP keeps the wall clock right.
+#[cfg(target_os = "linux")]
+pub fn is_clock_synchronised() -> bool {
+    // SAFETY: the struct holds only numbers. With `modes` 0, the call only fills it.
+    unsafe { libc::adjtimex(&mut std::mem::zeroed()) != libc::TIME_ERROR }
+}
+
+/// Other systems aren't asked.
+#[cfg(not(target_os = "linux"))]
+pub fn is_clock_synchronised() -> bool {
+    true
+}
+
 /// Returns random bits for identities and seeds.
 pub fn random_u128() -> u128 {
     let word = || SysRng.try_next_u64().expect("the system provides random numbers");

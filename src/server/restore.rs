@@ -1,7 +1,7 @@
 //! `cached restore` and `cached recover`: a new cluster from a backup, or from what is left of one.
 //!
 //! Both only write the seed, a file with the data. The next start founds the cluster from it; see
-//! [`seed`](super::seed). Until then, deleting that file takes the command back.
+//! [`seed`](super::seed). Until that start, deleting the file takes the command back.
 //!
 #![doc = include_str!("../docs/disasters.md")]
 
@@ -14,8 +14,8 @@ use clap::Parser;
 
 use super::old_members;
 use super::start::unexpected_file;
-use crate::raft::{ClusterId, EntryId, Membership, Payload};
-use crate::storage::backup::{self, SEED};
+use crate::raft::{EntryId, Membership, Payload};
+use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Disk, Identity, StdDisk, Wal};
 
 /// Prepares a new cluster with the data of a backup.
@@ -56,7 +56,8 @@ impl Restore {
         };
         let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
         let disk = lock(&self.data_dir)?;
-        let names = disk.list().map_err(|error| format!("cannot read {dir}: {error}"))?;
+        let mut names = disk.list().map_err(|error| format!("cannot read {dir}: {error}"))?;
+        names.retain(|name| name != UNFINISHED_SEED);
         if let Some(found) = unexpected_file(&names) {
             return Err(format!("{dir} contains {found:?}: name an empty directory"));
         }
@@ -69,8 +70,8 @@ impl Restore {
 
 /// Prepares a new cluster from what is left of one whose majority is lost for good.
 ///
-/// Writes that only the lost nodes had are lost, although they were acknowledged. Stop all members
-/// that are left. Then run this on the one that knows most; it is named if you leave them running.
+/// Writes that only the lost nodes had are lost, although they were acknowledged. Stop one member
+/// that is left, and run this on it. If others still run, the command names the one that knows most.
 #[derive(Debug, Parser)]
 #[command(bin_name = "cached recover")]
 pub struct Recover {
@@ -105,7 +106,7 @@ impl Recover {
             let other = other.dir.display();
             return Err(format!("{dir} and {other} belong to different clusters: leave one out"));
         }
-        check_none_answers(cluster, best)?;
+        check_none_answers(best, &all)?;
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
         let keys = planted.map_err(|error| backup::explain(&error))?.keys();
         hand_over(best.dir, SEED)?;
@@ -144,13 +145,26 @@ fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
     Ok(Remains { dir, disk, name, journal, last: wal.last(), members })
 }
 
-fn check_none_answers(cluster: ClusterId, best: &Remains) -> Result<(), String> {
-    let survivors = old_members::find(cluster, &best.members).map_err(|it| it.to_string())?;
+fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String> {
+    let survivors = old_members::find(best.journal.cluster, &best.members);
+    let survivors = survivors.map_err(|error| error.to_string())?;
     let Some(first) = survivors.first() else { return Ok(()) };
+    let voters = || best.members.iter().filter(|(_, member)| member.voter);
+    let left = voters().filter(|&(node, member)| {
+        stopped.iter().any(|it| it.journal.node == node)
+            || survivors.iter().any(|it| it.member == *member)
+    });
     let latest = if first.last > best.last { &first.member.name } else { &best.name };
+    let advice = match 2 * left.count() > voters().count() {
+        true => {
+            "With the stopped ones they are a majority, so starting those loses nothing. \
+                 Only if that is impossible, stop them"
+        }
+        false => "Stop them",
+    };
     Err(format!(
-        "members of this cluster still answer: {}. If they are a majority, nothing has to be \
-         recovered. Otherwise stop them, and recover {latest:?}, which has the latest entry",
+        "members of this cluster still answer: {}. {advice}, and recover {latest:?}, which has \
+         the latest entry",
         old_members::list(&survivors)
     ))
 }
@@ -171,7 +185,7 @@ fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
 fn next_steps(dir: &Path) -> String {
     format!(
         "Start a node with --data-dir {}; it founds the new cluster. Then start the other nodes \
-         with empty directories and --join.",
+         with empty directories, and with its address in --join.",
         dir.display()
     )
 }

@@ -14,7 +14,7 @@ use super::start::{first_member, group_config, may_remain, move_aside, unexpecte
 use super::{StartError, old_members, os};
 use crate::group::KeyChange;
 use crate::raft::{ClusterId, NodeId};
-use crate::storage::backup::{self, Founder, SEED};
+use crate::storage::backup::{self, Founder, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Disk, SnapshotReader, StdDisk, WalError};
 
 /// The time between two questions to the members of the old cluster.
@@ -38,25 +38,30 @@ pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
         };
         let names = old_members::list(&find().map_err(|it| failure(&config.data_dir, it))?);
         if names.is_empty() {
-            break;
+            return Ok(());
         }
         if names != logged {
             log::warn!(
                 "{}: waiting, because members of the old cluster still answer: {names}; stop them \
-                 for good, or run `cached restore --copy` if both clusters are to run, or delete \
-                 {path:?} to found none",
+                 for good. To keep the old cluster instead, delete {path:?}; to run a backup beside \
+                 it, repeat `cached restore` with --copy",
                 config.name
             );
         }
         logged = names;
         std::thread::sleep(ASK_AGAIN);
     }
-    Ok(())
+    // If the node went on with an empty directory, it might found an empty cluster.
+    if logged.is_empty() { Ok(()) } else { Err(StartError::Seed(path, "it was deleted".into())) }
 }
 
 /// Founds a new cluster if the data directory has a seed. All other files are set aside.
 pub fn found_cluster(config: &ServerConfig) -> Result<(), StartError> {
     let dir = &config.data_dir;
+    if dir.join(UNFINISHED_SEED).exists() {
+        let reason = "`cached restore` or `cached recover` hasn't finished: run it again, or delete this file";
+        return Err(StartError::Seed(dir.join(UNFINISHED_SEED), reason.to_owned()));
+    }
     if !dir.join(SEED).exists() {
         return Ok(());
     }

@@ -9,7 +9,7 @@ use super::config::ServerConfig;
 use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
 use super::key_file::{self, KeyFile};
-use super::{StartError, modes, os, seed};
+use super::{StartError, clock_file, modes, os, seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
@@ -119,6 +119,9 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         memory: config.memory,
         credentials: config.credentials.as_ref().map(hashed),
         has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
+        clock_note: clock_file::load(&config.data_dir),
+        boot: os::boot_id(),
+        built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         ..group::Config::new(config.name.clone(), config.memory.bytes)
     }
 }

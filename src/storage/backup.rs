@@ -2,8 +2,8 @@
 //!
 //! A backup is a snapshot file. `cached restore` and `cached recover` leave such a file, the
 //! *seed*, in a data directory. They don't know the node's name and addresses, so the node founds
-//! the cluster itself, at its next start ([`found`]). The members in a seed are those of the old
-//! cluster that must be gone by then.
+//! the cluster itself, at its next start ([`found`]). A seed lists the old members for
+//! whose end the node has to wait.
 
 use std::io::Read;
 
@@ -20,6 +20,9 @@ use crate::wal::{Wal, WalError};
 
 /// The name of the seed in a data directory.
 pub const SEED: &str = "restored";
+
+/// The name of the seed while it is written.
+pub const UNFINISHED_SEED: &str = "restoring";
 
 /// The number of keys in a block of a seed that is made from a journal.
 const PIECE_KEYS: usize = 1024;
@@ -120,7 +123,13 @@ fn write_seed<D: Disk, T>(
     head: &SnapshotHead,
     write_blocks: impl FnOnce(&mut SnapshotWriter<D>) -> Result<T>,
 ) -> Result<T> {
-    let mut writer = SnapshotWriter::create(disk, cluster, meta, &head.encoded())?;
+    let mut writer = SnapshotWriter::create_as(
+        disk,
+        UNFINISHED_SEED.to_owned(),
+        cluster,
+        meta,
+        &head.encoded(),
+    )?;
     let written = write_blocks(&mut writer).and_then(|it| writer.finish_as(SEED).map(|()| it));
     written.inspect_err(|_| writer.abandon())
 }
@@ -129,8 +138,8 @@ fn write_seed<D: Disk, T>(
 /// written at `written_ms`, and the wall clock shows `now_ms`.
 ///
 /// Versions and lock tokens are log indexes, so none may be given out twice. No cluster appends
-/// 2^20 entries a second, and none has appended 2^40 that its backup lacks. The age of the seed is
-/// added in both cases; otherwise two restores of one backup could begin at the same index.
+/// 2^20 entries a second, and none has appended 2^40 that its backup lacks. That margin grows with the
+/// age of the seed; otherwise two restores of one backup could begin at the same index.
 pub fn first_index(highest: Index, written_ms: u64, now_ms: u64) -> Index {
     let entries_in = |ms: u64| ms.saturating_mul(1 << 20) / 1000;
     let margin = entries_in(now_ms.saturating_sub(written_ms)) + (1 << 40);
@@ -159,7 +168,7 @@ pub fn found<D: Disk>(
     Founder { member, users, journal, now_ms }: Founder,
 ) -> Result<(Identity, SnapshotHead)> {
     let mut head = head_of(seed)?;
-    let index = first_index(seed.meta().last.index, head.log_time_ms, now_ms);
+    let index = first_index(seed.meta().last.index, head.written_ms(), now_ms);
     if !index.is_sane() {
         return Err(seed.damaged("its log index is too large"));
     }

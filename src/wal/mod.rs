@@ -46,7 +46,7 @@
 //! | `read` | reading entries back |
 //! | `compaction` | deleting what snapshots cover |
 //! | [`snapshot_file`] | the format of snapshots, and how they are written, read and received |
-//! | [`stream`] | reading a snapshot from a pipe |
+//! | `temporary_file`, [`stream`] | writing a snapshot under a temporary name; reading one from a pipe |
 //! | [`identity`] | the file that says which node and cluster the directory belongs to |
 //! | [`disk`] | the few file operations that all of this uses |
 //!
@@ -92,6 +92,7 @@ mod recovery;
 mod segment;
 pub mod snapshot_file;
 pub mod stream;
+mod temporary_file;
 
 use std::collections::VecDeque;
 

@@ -25,7 +25,7 @@
 //! It is also damage if both marks were written and neither can be read; see [`Mark`].
 //!
 //! A power cut can leave the sector that was being written unreadable. So one such sector in a
-//! segment is judged as if it held garbage, and the repair writes it again. A second one is damage:
+//! segment is judged as if it held garbage. A second one is damage:
 //! a disk that fails all reads for a moment must not make the log look shorter.
 //!
 //! So a killed process loses nothing. After a power cut, damage is mistaken for an interrupted

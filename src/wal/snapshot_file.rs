@@ -40,6 +40,7 @@ use bytes::{BufMut, Bytes};
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::stream::UNKNOWN_SIZE;
+use super::temporary_file::TemporaryFile;
 use crate::encoding::{Malformed, Reader, put_bytes};
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 
@@ -48,11 +49,6 @@ const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
 const BLOCK_BYTES: usize = 8;
 const FOOTER_BYTES: usize = BLOCK_BYTES + 16;
-
-/// The number of bytes after which a growing file is synced. The journal's syncs have to wait for
-/// such a sync: 5 ms with this value, 30 ms with 8 MiB, and 2 ms with 256 KiB. But the smaller the
-/// value, the longer a large snapshot takes on a disk that needs some milliseconds for any sync.
-const SYNC_EVERY_BYTES: usize = 1 << 20;
 
 /// The largest size of a block, and of the header. Real ones are much smaller. The limit keeps a
 /// damaged length from making a reader allocate too much memory.
@@ -85,52 +81,6 @@ fn chained_crc(chain: u32, parts: &[&[u8]]) -> u32 {
     hasher.finalize()
 }
 
-/// A file that grows under a temporary name, and is renamed when it is complete.
-struct TemporaryFile<D: Disk> {
-    disk: D,
-    file: D::File,
-    temporary: String,
-    size: u64,
-    synced: u64,
-}
-
-impl<D: Disk> TemporaryFile<D> {
-    fn create(disk: &D, temporary: String) -> Result<Self> {
-        let file = disk.create(&temporary).growing("create", || disk.path(&temporary))?;
-        Ok(Self { disk: disk.clone(), file, temporary, size: 0, synced: 0 })
-    }
-
-    fn append(&mut self, bytes: &[u8]) -> Result<()> {
-        let path = || self.disk.path(&self.temporary);
-        for piece in bytes.chunks(SYNC_EVERY_BYTES) {
-            self.file.write_at(self.size, piece).growing("write", path)?;
-            self.size += piece.len() as u64;
-            if self.size - self.synced >= SYNC_EVERY_BYTES as u64 {
-                self.sync()?;
-                self.synced = self.size;
-            }
-        }
-        Ok(())
-    }
-
-    /// Syncs the file. A full disk isn't fatal, because the journal doesn't list this file yet.
-    fn sync(&self) -> Result<()> {
-        self.file.sync_data().synced_growing(|| self.disk.path(&self.temporary))
-    }
-
-    fn finish(&mut self, name: &str) -> Result<()> {
-        let path = || self.disk.path(name);
-        self.sync()?;
-        self.disk.rename(&self.temporary, name).at("rename", path)?;
-        self.disk.sync_dir().synced(|| self.disk.path(""))
-    }
-
-    fn abandon(&self) {
-        // If this fails, the next start deletes the file.
-        let _ = self.disk.remove(&self.temporary);
-    }
-}
-
 /// Writes a snapshot file, block by block.
 pub struct SnapshotWriter<D: Disk> {
     file: TemporaryFile<D>,
@@ -142,6 +92,17 @@ pub struct SnapshotWriter<D: Disk> {
 impl<D: Disk> SnapshotWriter<D> {
     /// Creates the file. [`SnapshotReader::state`] returns `state` again.
     pub fn create(disk: &D, cluster: ClusterId, meta: &SnapshotMeta, state: &[u8]) -> Result<Self> {
+        Self::create_as(disk, temporary_name("own", meta.last), cluster, meta, state)
+    }
+
+    /// Creates the file like [`Self::create`], under this temporary name.
+    pub fn create_as(
+        disk: &D,
+        temporary: String,
+        cluster: ClusterId,
+        meta: &SnapshotMeta,
+        state: &[u8],
+    ) -> Result<Self> {
         let mut body = Vec::new();
         body.put_u128_le(cluster.0);
         meta.encode(&mut body);
@@ -153,7 +114,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let chain = chained_crc(0, &[&header[..12], &header[16..], &body]);
         LittleEndian::write_u32(&mut header[12..16], chain);
         header.extend_from_slice(&body);
-        let file = TemporaryFile::create(disk, temporary_name("own", meta.last))?;
+        let file = TemporaryFile::create(disk, temporary)?;
         let mut writer = Self { file, last: meta.last, chain, count: 0 };
         match writer.file.append(&header) {
             Ok(()) => Ok(writer),

@@ -98,6 +98,11 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     shell(&cluster, &format!("{admin} backup - | cached restore - --data-dir node2"), 0);
     cluster.nodes[1].start();
     wait_log(&cluster.nodes[1], "still answer: \"node1\"");
+    // Without its seed, the node must not go on and found an empty cluster.
+    shell(&cluster, "mv node2/restored aside", 0);
+    assert!(!cluster.nodes[1].wait_for_end().success());
+    shell(&cluster, "mv aside node2/restored", 0);
+    cluster.nodes[1].start();
     shell(&cluster, &format!("{admin} backup - | tee f | cachecli backup --check -"), 0);
     shell(&cluster, "cached restore f --copy --data-dir node2", 0);
     shell(&cluster, "cached restore f --copy --without-users --data-dir node3", 0);
@@ -120,6 +125,13 @@ fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
     assert!(shell(&cluster, "cachecli backup --check cut", 1).contains("cut is damaged"));
     assert!(shell(&cluster, "cached restore cut --data-dir new", 1).contains("cut is damaged"));
     assert_eq!(shell(&cluster, "ls new", 0), "lock\n");
+    shell(&cluster, "echo interrupted >good.tmp && cachecli backup good && test ! -e good.tmp", 0);
+    let unfinished = shell(
+        &cluster,
+        "cp cut new/restoring; cached --data-dir new --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0",
+        1,
+    );
+    assert!(unfinished.contains("hasn't finished"), "{unfinished}");
     assert!(shell(&cluster, "cachecli backup - >/dev/full", 4).contains("cannot write"));
     let recover = "cached recover --unsafe-new-cluster --data-dir";
     assert!(shell(&cluster, &format!("{recover} node1"), 1).contains("in use"));
@@ -146,6 +158,7 @@ fn the_member_that_knows_most_is_recovered_after_the_majority_is_lost() {
     let recover = "cached recover --unsafe-new-cluster --data-dir node2";
     let refusal = shell(&cluster, recover, 1);
     assert!(refusal.contains("recover \"node3\", which has the latest entry"), "{refusal}");
+    assert!(refusal.contains("they are a majority"), "{refusal}");
     cluster.nodes[2].kill9();
     let done = shell(&cluster, &format!("{recover} --data-dir node3"), 0);
     assert!(done.starts_with("node3, the directory of \"node3\", is recovered"), "{done}");

@@ -7,7 +7,9 @@ use crate::files::Files;
 use crate::old_program::needs_format_2;
 use raftcache::format::Program;
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe, Ticket};
+use raftcache::group::{
+    ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe, Ticket,
+};
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
     Payload, Raft, ReadMode, Recovered, Role, Term, Time,
@@ -68,6 +70,9 @@ pub struct Cluster {
     pub duplicates_messages: bool,
     /// How far the wall clock of each node is ahead.
     pub wall_ahead_ms: BTreeMap<NodeId, i64>,
+    /// Identifies the present boot of all machines, and what the nodes find at their next start.
+    pub boot: u128,
+    clock_notes: BTreeMap<NodeId, ClockNote>,
     /// The nodes that run version 0.1 from their next start on.
     pub old: BTreeSet<NodeId>,
     last_number: u64,
@@ -129,6 +134,8 @@ impl Cluster {
             silent_about_state: BTreeSet::new(),
             duplicates_messages: false,
             wall_ahead_ms: BTreeMap::new(),
+            boot: 1,
+            clock_notes: BTreeMap::new(),
             old: BTreeSet::new(),
             last_number: 0,
         };
@@ -160,6 +167,9 @@ impl Cluster {
             memory: self.memory,
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
+            clock_note: self.clock_notes.get(&id(number)).copied(),
+            boot: self.boot,
+            built_ms: WALL_MS - 100 * 24 * 3600 * 1000,
             ..Config::new(format!("node{number}"), 0)
         };
         let last = journal.snapshot.as_ref().map(|meta| meta.last);
@@ -216,6 +226,14 @@ impl Cluster {
         let Node { mut journal, files, .. } = self.nodes.remove(&node).expect("the node runs");
         change(&mut journal);
         self.start_with(node.0, journal, files);
+    }
+
+    /// Lets each node write its clocks down for its next start.
+    pub fn write_clock_notes(&mut self) {
+        for (&id, node) in &self.nodes {
+            let note = node.router.group().clock_note(self.now_at(id));
+            self.clock_notes.insert(id, note.expect("the node is up to date"));
+        }
     }
 
     /// Removes the snapshot files of a node, for a later start.

@@ -7,6 +7,7 @@ mod agreement;
 mod await_durable;
 mod backups;
 mod chaos;
+mod clocks;
 mod cluster;
 mod eviction;
 mod failures;

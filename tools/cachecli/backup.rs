@@ -67,15 +67,15 @@ fn describe<F: DiskFile>(reader: &SnapshotReader<F>, result: &str) -> Result<Sho
     let members = reader.meta().membership.iter().map(|(_, member)| &member.name);
     let mut members: Vec<_> = members.collect();
     members.sort();
-    let written = match Timestamp::from_second((head.log_time_ms / 1000) as i64) {
-        Ok(time) if head.log_time_ms > 0 => format!(", last written at {time}"),
+    let written = match Timestamp::from_second((head.written_ms() / 1000) as i64) {
+        Ok(time) if head.written_ms() > 0 => format!(", last written at {time}"),
         _ => String::new(),
     };
     let json = json!({
         "keys": keys,
         "bytes": bytes,
         "index": head.applied,
-        "log_time_ms": head.log_time_ms,
+        "written_ms": head.written_ms(),
         "state_hash": format!("{hash:016x}"),
         "cluster": reader.cluster().to_string(),
         "members": members,
@@ -103,9 +103,9 @@ fn to_file(options: &Options, file: &Path) -> Outcome {
     if file.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(Failure::Usage(format!("{} isn't a file: name one, or -", file.display())));
     }
-    let temporary = file.with_added_extension(format!("{}.tmp", std::process::id()));
-    let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
-    let target = created.map_err(|error| Failure::Usage(cannot("create", file, error)))?;
+    let temporary = file.with_added_extension("tmp");
+    let target =
+        create(&temporary).map_err(|it| Failure::Usage(cannot("create", &temporary, it)))?;
     let outcome = Download::begin(options, &target, file).and_then(|mut download| {
         let shown = download.copy()?;
         let dir = file.parent().filter(|dir| dir != &Path::new("")).unwrap_or(Path::new("."));
@@ -116,6 +116,17 @@ fn to_file(options: &Options, file: &Path) -> Outcome {
         Ok(shown)
     });
     outcome.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+/// Creates a private file, and locks it. It replaces one that an interrupted backup has left.
+fn create(path: &Path) -> io::Result<File> {
+    let in_use = |_| io::Error::other("another backup writes to it");
+    if let Ok(left) = File::open(path) {
+        left.try_lock().map_err(in_use)?;
+        fs::remove_file(path)?;
+    }
+    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    file.try_lock().map_err(in_use).map(|()| file)
 }
 
 /// Reads a backup from a node, and writes all that it reads to a target.
@@ -140,7 +151,7 @@ impl<'a, W: Write + Send> Download<'a, W> {
         let mut client = options.client(&options.addr);
         runtime.block_on(client.call(Request::Backup(BackupStep::Begin)))?;
         let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
-        let progress = ProgressBar::new(0).with_style(style.expect("the template is valid"));
+        let progress = ProgressBar::new(1).with_style(style.expect("the template is valid"));
         let (offset, unread) = (0, Bytes::new());
         Ok(Self { runtime, client, target, name, offset, unread, progress, failure: None })
     }

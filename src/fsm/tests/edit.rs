@@ -265,8 +265,9 @@ fn an_absent_key_can_not_be_renamed_or_copied() {
 /// would.
 fn run_directly_without_effect(node: &mut Node, command: Command) -> Answer {
     let (before, now_ms, index) = (node.fsm.store.totals(), node.fsm.log_time_ms, node.fsm.applied);
-    let answer =
-        one(Execution::new(&mut node.fsm.store, now_ms, index).run(&Batch::of(command)).unwrap());
+    let answer = one(Execution::new(&mut node.fsm.store, now_ms, 0, index)
+        .run(&Batch::of(command))
+        .unwrap());
     assert_eq!(node.fsm.store.totals(), before);
     answer
 }

@@ -89,7 +89,7 @@ fn no_command_brings_an_expired_key_back() {
         let (name, mut node) = with_an_expired_key();
         // Run the command without removing expired keys first, as an entry would.
         let (command, expected) = writes(&name).into_iter().nth(i).unwrap();
-        let mut execution = Execution::new(&mut node.fsm.store, 50, node.fsm.applied);
+        let mut execution = Execution::new(&mut node.fsm.store, 50, 0, node.fsm.applied);
         assert_eq!(one(execution.run(&Batch::of(command)).unwrap()), expected);
         assert_eq!(node.value(&name), None);
     }
@@ -108,7 +108,7 @@ fn a_write_to_an_expired_key_makes_a_new_key() {
     for i in 0..writes("").len() {
         let (name, mut node) = with_an_expired_key();
         let (command, expected) = writes(&name).into_iter().nth(i).unwrap();
-        let mut execution = Execution::new(&mut node.fsm.store, 50, node.fsm.applied);
+        let mut execution = Execution::new(&mut node.fsm.store, 50, 0, node.fsm.applied);
         execution.run(&Batch::of(command));
         assert_eq!(node.value(&name), Some(expected.to_owned().into()));
         assert_eq!(ttl(&node, &name, 0), Ttl::Never, "the old deadline is gone too");

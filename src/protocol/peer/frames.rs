@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, BytesMut};
 use super::PeerError;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
-use crate::group::clock::ClockReading;
+use crate::group::clock::{ClockReading, WallReading};
 use crate::group::{Forward, LeaderReply, PeerMessage, SnapshotMessage, StateMessage};
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
@@ -34,6 +34,7 @@ const FORWARDED: u8 = 33;
 const FORWARD_WITH_CLAIM: u8 = 34;
 const PASSWORD_TAG: u8 = 35;
 const KEY_PROOFS: u8 = 36;
+const WALL_CLOCK: u8 = 40;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -137,6 +138,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
+        PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
     }
 }
@@ -227,6 +229,10 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
+        WALL_CLOCK => {
+            let (offset_ms, is_doubted) = Wire::decode(reader)?;
+            PeerMessage::WallClock(WallReading { offset_ms, is_doubted })
+        }
         STATE_ASK..=STATE_VERDICT => PeerMessage::State(decode_state(kind, reader)?),
         _ => return Err(Malformed("unknown kind of frame")),
     })

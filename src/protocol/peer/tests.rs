@@ -10,7 +10,7 @@ use super::*;
 use crate::acl::{Claim, Login};
 use crate::encoding::Wire;
 use crate::format::{Format, Program};
-use crate::group::clock::ClockReading;
+use crate::group::clock::{ClockReading, WallReading};
 use crate::group::{Forward, KeyRing, LeaderReply, NodeKey, Peer, SnapshotMessage, StateMessage};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -212,6 +212,7 @@ fn the_bytes_of_format_2_do_not_change() {
     for (name, frame) in [
         ("forward with a login", PeerMessage::Forward(forward)),
         ("password tag", PeerMessage::PasswordTag(7)),
+        ("wall clock", PeerMessage::WallClock(WallReading { offset_ms: -2, is_doubted: true })),
         ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
     ] {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));

@@ -74,7 +74,7 @@ fn about_node(write: fn(&Status, &mut Writer<'_>)) -> PlanResult {
     Ok(Plan::Request((Request::Status, Continuation::Status(write))))
 }
 
-/// TIME returns the log time, because keys expire by it.
+/// TIME returns the cluster's time, because keys expire by it.
 fn write_time(status: &Status, out: &mut Writer<'_>) {
     out.array(2);
     out.bulk((status.log_time_ms / 1000).to_string());

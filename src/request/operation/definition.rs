@@ -122,14 +122,14 @@ impl<A: Wire> Code for Functions<A> {
 pub struct Stored<V> {
     /// The key's value.
     pub value: V,
-    /// The log time at which the key expires, or `None` if it never does.
+    /// The time at which the key expires, or `None` if it never does.
     pub deadline_ms: Option<u64>,
 }
 
 /// The keys of one call, numbered from 0. Reads return what the keys held before the call.
 #[derive(Debug)]
 pub struct Scope<'a> {
-    /// The log time, in milliseconds since 1970.
+    /// The cluster's time, in milliseconds since 1970.
     pub now_ms: u64,
     /// The content of each key, or `None` if it is absent.
     pub keys: Vec<Option<Stored<&'a [u8]>>>,

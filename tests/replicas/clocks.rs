@@ -1,0 +1,154 @@
+//! Wrong wall clocks change no TTL, and absolute deadlines are right again soon after they are.
+
+use raftcache::group::Input;
+use raftcache::raft::NodeId;
+use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request, Ttl, Value};
+
+use crate::cluster::{Cluster, id};
+use crate::{is_stored, set, set_for};
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+const LIFE_MS: u64 = 3_600_000;
+
+/// Three nodes in format 2, and the time at which the key `k` expires.
+fn three() -> (Cluster, u64) {
+    let mut cluster = Cluster::with(3, |cluster| cluster.snapshot_log_bytes = 500);
+    let leader = cluster.leader().unwrap();
+    cluster.call(leader, 1, Request::Upgrade { check: false });
+    assert!(is_stored(&cluster.call(leader, 1, set_for("k", "v", Expiry::AfterMs(LIFE_MS)))));
+    let end_ms = cluster.now().wall_ms + LIFE_MS;
+    cluster.run_ms(200);
+    (cluster, end_ms)
+}
+
+fn set_clocks(cluster: &mut Cluster, ahead_ms: [i64; 3]) {
+    cluster.wall_ahead_ms = (1..=3).map(id).zip(ahead_ms).collect();
+}
+
+/// Restarts all nodes with these errors of their clocks. With `reboots`, their machines restart too.
+fn restart_all(cluster: &mut Cluster, reboots: bool, ahead_ms: [i64; 3]) {
+    cluster.write_clock_notes();
+    cluster.boot += u128::from(reboots);
+    set_clocks(cluster, ahead_ms);
+    (1..=3).for_each(|node| cluster.restart(id(node)));
+}
+
+fn millis(cluster: &mut Cluster, node: NodeId, command: Command) -> u64 {
+    match cluster.call(node, 2, Request::run(command)) {
+        Reply::Answers(answers) if let [Answer::Ttl(Ttl::Ms(ms))] = answers[..] => ms,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Checks by its TTL that a key expires within two seconds of this true time.
+#[track_caller]
+fn assert_ends(cluster: &mut Cluster, node: NodeId, key: &'static str, end_ms: u64) {
+    let found_ms = millis(cluster, node, Command::Ttl(Key::new(key))) + cluster.now().wall_ms;
+    assert!(found_ms.abs_diff(end_ms) < 2000, "{found_ms}, not {end_ms}");
+}
+
+fn offset_days(cluster: &Cluster) -> i64 {
+    let offset_ms = cluster.nodes[&id(1)].router.group().fsm().wall_offset_ms();
+    (offset_ms + DAY_MS / 2).div_euclid(DAY_MS)
+}
+
+#[test]
+fn a_restart_of_all_processes_ignores_the_wall_clocks() {
+    for error_ms in [DAY_MS, -DAY_MS] {
+        let (mut cluster, end_ms) = three();
+        cluster.run_ms(10_000);
+        restart_all(&mut cluster, false, [error_ms; 3]);
+        assert_ends(&mut cluster, id(1), "k", end_ms);
+    }
+}
+
+#[test]
+fn a_new_leader_waits_for_a_third_guess_if_two_differ() {
+    for third_comes in [true, false] {
+        let (mut cluster, end_ms) = three();
+        cluster.write_clock_notes();
+        // The machines are down for a minute. The first then starts in 1970.
+        cluster.paused.extend([1, 2, 3].map(id));
+        cluster.run_ms(60_000);
+        cluster.boot += 1;
+        let in_1970_ms = -(cluster.now().wall_ms as i64);
+        set_clocks(&mut cluster, [in_1970_ms, 0, 0]);
+        (1..=3).for_each(|node| cluster.restart(id(node)));
+        cluster.paused.retain(|&node| node == id(3));
+        cluster.cut_links.extend([1, 2].map(|node| (id(node), id(3))));
+        cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+        let ttl = || Request::run(Command::Ttl(Key::new("k")));
+        let asked = [(1, ttl()), (2, ttl()), (1, set("a", "v")), (2, set("b", "v"))];
+        let asked = (3..).zip(asked).map(|(n, (node, request))| cluster.send(id(node), n, request));
+        let asked: Vec<_> = asked.collect();
+        cluster.run_ms(2000);
+        assert!(asked.iter().all(|&it| cluster.reply(it).is_none()), "{:?}", cluster.replies);
+        if third_comes {
+            cluster.paused.clear();
+            cluster.cut_links.clear();
+            asked.iter().for_each(|&it| assert!(matches!(cluster.wait_for(it), Reply::Answers(_))));
+            assert_ends(&mut cluster, id(1), "k", end_ms);
+        } else {
+            cluster.run_ms(3100);
+            assert_ends(&mut cluster, id(1), "k", end_ms + 65_500);
+        }
+    }
+}
+
+#[test]
+fn absolute_deadlines_follow_the_clocks_of_a_majority() {
+    for days in [3, -3] {
+        let (mut cluster, end_ms) = three();
+        set_clocks(&mut cluster, [days * DAY_MS, 0, 59_000]);
+        cluster.run_ms(3000);
+        assert_eq!(cluster.nodes[&id(1)].router.group().fsm().wall_offset_ms(), 0);
+        set_clocks(&mut cluster, [days * DAY_MS, days * DAY_MS + 500, 0]);
+        cluster.run_ms(3000);
+        assert_eq!(offset_days(&cluster), days);
+        assert_ends(&mut cluster, id(3), "k", end_ms);
+
+        let true_end_ms = cluster.now().wall_ms + LIFE_MS;
+        let at_ms = true_end_ms.saturating_add_signed(days * DAY_MS);
+        cluster.call(id(3), 1, set_for("at", "v", Expiry::AtMs(at_ms)));
+        let words = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
+        let increment = Request::run(Command::Operation(Operation::parse(0, &words).unwrap()));
+        let reply = cluster.call(id(3), 1, increment);
+        assert!(
+            matches!(&reply, Reply::Answers(it) if !matches!(it[0], Answer::Value(Value::Error(_))))
+        );
+        // The offset has to be in the snapshots that these writes cause.
+        (0..20).for_each(|_| _ = cluster.call(id(3), 1, set("other", "v")));
+        restart_all(&mut cluster, true, [days * DAY_MS; 3]);
+        for key in ["at", "count"] {
+            assert_ends(&mut cluster, id(2), key, true_end_ms);
+            assert_eq!(millis(&mut cluster, id(2), Command::Deadline(Key::new(key))), at_ms);
+        }
+        let Reply::Status(status) = cluster.call(id(2), 1, Request::Status) else { panic!() };
+        assert!((status.log_time_ms + LIFE_MS).abs_diff(at_ms) < 3000, "{status:?}");
+        assert!(status.clock_offset_ms.abs() < 2000, "{status:?}");
+    }
+}
+
+#[test]
+fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
+    let doubts: [(fn(&mut Cluster), i64); 3] = [
+        (|cluster| restart_all(cluster, true, [-DAY_MS; 3]), -1),
+        (|cluster| restart_all(cluster, true, [-1000 * DAY_MS; 3]), 0),
+        (
+            |cluster| {
+                (1..=2).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(false)));
+                set_clocks(cluster, [DAY_MS; 3]);
+            },
+            1,
+        ),
+    ];
+    for (doubt, days) in doubts {
+        let (mut cluster, end_ms) = three();
+        doubt(&mut cluster);
+        cluster.run_ms(590_000);
+        assert_eq!(offset_days(&cluster), 0);
+        cluster.run_ms(20_000);
+        assert_eq!(offset_days(&cluster), days);
+        assert_ends(&mut cluster, id(1), "k", end_ms);
+    }
+}
