@@ -77,7 +77,7 @@ use crate::acl::Users;
 use crate::group::{Counts, Input, Ticket};
 use crate::protocol::Protocol;
 use crate::protocol::http::HttpSettings;
-use crate::request::{MemoryLimit, Reply};
+use crate::request::{MemoryLimit, Reply, Request};
 use crate::tls::Tls;
 use connection::{Connection, earlier};
 use context::{ByConnection, Common, Context};
@@ -182,6 +182,23 @@ impl<S: Sockets> Frontend<S> {
     pub fn take_inputs(&mut self) -> impl Iterator<Item = Input> {
         self.common.budget = self.common.limits.work_per_turn;
         self.common.inputs.drain(..)
+    }
+
+    /// Takes the requests to found a cluster out of the inputs, each with the addresses to leave
+    /// out. Those of clients without the right stay, so that the replica refuses them.
+    pub fn take_founding_requests(&mut self, users: &Users) -> Vec<(Ticket, Vec<String>)> {
+        let mut taken = Vec::new();
+        self.common.inputs.retain_mut(|input| {
+            if let Input::Request { ticket, request, claim } = input
+                && claim.check(users, request).is_ok()
+                && let Request::Found { without } = request
+            {
+                taken.push((*ticket, std::mem::take(without)));
+                return false;
+            }
+            true
+        });
+        taken
     }
 
     /// Takes the outputs of a turn, and runs a round. This has to follow every turn.

@@ -87,12 +87,14 @@ mod channel;
 mod frames;
 mod fuzz;
 mod handshake;
+mod standing;
 #[cfg(test)]
 mod tests;
 
 pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
+pub use standing::{Stage, Standing};
 
 use crate::encoding::Malformed;
 use crate::group::PeerMessage;

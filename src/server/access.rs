@@ -236,7 +236,8 @@ mod tests {
         hello.sender.node = NodeId(2);
         let (access, patience) = (Access::default(), Duration::from_secs(60));
         access.publish(ring(2));
-        let intent = [Intent::Link, Intent::Join, Intent::Deliver][rng.random_range(0..3)];
+        let intents = [Intent::Link, Intent::Join, Intent::Deliver, Intent::Ask, Intent::Found];
+        let intent = intents[rng.random_range(0..intents.len())];
         let mut talk = match dial::open(address, &hello, intent, &access, patience).await {
             Ok(opened) if intent != Intent::Link => opened.talk,
             other => return other.is_err() && intent == Intent::Link,
@@ -245,12 +246,13 @@ mod tests {
             let mut bytes = Bytes::from([&b"A"[..], &rng.random::<[u8; 32]>()].concat());
             bytes.truncate(rng.random_range(0..200));
             let user = ["default", "other"][rng.random_range(0..2)].to_owned();
-            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..5) } {
+            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..6) } {
                 0 => Step::Apply(user, rng.random(), vec![bytes; rng.random_range(0..6)]),
                 1 => Step::Chosen(rng.random_range(0..6)),
                 2 => Step::Password(bytes),
                 3 => Step::Done,
-                _ => Step::Ring(ring(2)),
+                4 => Step::Ring(ring(2)),
+                _ => Step::Offer(vec![1, 2], ring(2)),
             };
             // The member may have closed the connection already.
             let _ = talk.send(step).await;

@@ -24,7 +24,7 @@ use crate::request::security::{DEFAULT_USER, PasswordHash};
 const PASSWORDS: usize = 4;
 
 /// A node begins at most one admission for others in this time.
-pub const DELAY: Duration = Duration::from_millis(50);
+const DELAY: Duration = Duration::from_millis(50);
 
 const NO_PASSWORD: &str = "the cluster is closed, and the node has no password: give it an \
                            administrator's in CACHED_PASSWORD or --password-file";
@@ -52,6 +52,19 @@ pub async fn apply(
     access: &Rc<Access>,
     trusts_open: bool,
 ) -> io::Result<()> {
+    let (Step::Ring(ring), _) = log_in(talk, access, trusts_open).await? else {
+        return Err(out_of_turn());
+    };
+    access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
+}
+
+/// Proves the password of this node. Returns the step that follows, and whether the other node has
+/// proved the password too, which it has to without `trusts_open`.
+pub async fn log_in(
+    talk: &mut Conversation,
+    access: &Access,
+    trusts_open: bool,
+) -> io::Result<(Step, bool)> {
     let (binding, credentials) = (talk.channel()?.binding, access.credentials.as_ref());
     let user = credentials.map_or(DEFAULT_USER, |it| &it.user).to_owned();
     let password = credentials.map(|it| it.password.0.clone());
@@ -60,7 +73,7 @@ pub async fn apply(
     let started = hashes.map(move |hash| start(Exchange::start_a, hash, &name, binding));
     let (exchanges, shares): (Vec<_>, _) = aside(async { Ok(started.unzip()) }).await?;
     talk.send(Step::Apply(user, trusts_open, shares)).await?;
-    let last = match (talk.receive().await?, password) {
+    match (talk.receive().await?, password) {
         (Step::Answers(answers), Some(password)) => {
             let pairs = exchanges.into_iter().zip(answers).zip(0..);
             let mut proved = pairs.filter_map(move |((exchange, (share, proof)), position)| {
@@ -73,29 +86,47 @@ pub async fn apply(
             talk.send(Step::Chosen(position)).await?;
             talk.channel()?.mix(&key);
             talk.send(Step::Password(password)).await?;
-            talk.receive().await?
+            Ok((talk.receive().await?, true))
         }
-        (step, _) if trusts_open => step,
-        _ => return talk.fail(UNPROVED).await,
-    };
-    let Step::Ring(ring) = last else { return Err(out_of_turn()) };
-    access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
+        (step, _) if trusts_open => Ok((step, false)),
+        _ => talk.fail(UNPROVED).await,
+    }
 }
 
 /// The member's side: answers an application, and sends the ring if the newcomer may have it.
 pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) -> io::Result<()> {
-    let Step::Apply(name, trusts_open, shares) = application else { return Err(out_of_turn()) };
     // The ring is taken first, so that it isn't newer than the users that decide about it.
     let ring = access.ring_to_send();
     // A node with a key may have missed the upgrade, and the closing after it.
     if ring.is_demanded || !ring.keys.is_empty() {
-        let turn = access.admitting.lock().await;
-        sleep(DELAY).await;
-        drop(turn);
+        wait_for_turn(access).await;
         if !access.requests.catch_up().await {
             return talk.fail("there is no leader to admit a node").await;
         }
     }
+    check_application(talk, access, application).await?;
+    talk.send(Step::Ring(ring)).await
+}
+
+/// The other side of [`log_in`]. It needs no leader, so it goes by the users that this node has.
+pub async fn check_caller(talk: &mut Conversation, access: &Access) -> io::Result<()> {
+    let application = talk.receive().await?;
+    wait_for_turn(access).await;
+    check_application(talk, access, application).await
+}
+
+/// Limits the rate at which strangers can guess passwords.
+pub async fn wait_for_turn(access: &Access) {
+    let _turn = access.admitting.lock().await;
+    sleep(DELAY).await;
+}
+
+async fn check_application(
+    talk: &mut Conversation,
+    access: &Access,
+    application: Step,
+) -> io::Result<()> {
+    let Step::Apply(name, trusts_open, shares) = application else { return Err(out_of_turn()) };
     let users = access.users();
     let user = users.find(name.as_bytes()).filter(|user| user.may_add_nodes());
     let is_open = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
@@ -106,7 +137,7 @@ pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) 
         }
         check_password(talk, name, hashes, shares).await?;
     }
-    talk.send(Step::Ring(ring)).await
+    Ok(())
 }
 
 async fn check_password(

@@ -49,9 +49,11 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
 pub struct Flags {
-    /// The name of this node. Each member of a cluster needs a different one.
-    #[arg(long, env = "CACHED_ID", default_value = "node1", value_name = "NAME")]
-    pub id: String,
+    /// The name of this node. Each member of a cluster needs a different one. Default:
+    /// the name in the data directory. A new node is called by its address in --join if
+    /// that names it and others, and otherwise node1.
+    #[arg(long, env = "CACHED_ID", value_name = "NAME")]
+    pub id: Option<String>,
 
     /// The address for clients. Can be given several times. `:3001` listens on all
     /// addresses of this machine.
@@ -84,9 +86,9 @@ pub struct Flags {
     #[arg(long, env = "CACHED_PEER_ADVERTISE", value_name = "HOST:PORT")]
     pub peer_advertise: Option<String>,
 
-    /// The client address of a member of the cluster to join. Can be given several
-    /// times. A node that is a member already doesn't join again. It only tells these
-    /// nodes its address, if that has changed.
+    /// The client addresses of the nodes, separated by commas. Give all nodes the same
+    /// list: if all are empty, they found one cluster, and otherwise the empty ones join
+    /// the cluster of the others. A list that doesn't name this node only joins.
     #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Vec<String>,
 
@@ -95,8 +97,8 @@ pub struct Flags {
     #[arg(long, env = "CACHED_REBUILD", value_parser = FalseyValueParser::new())]
     pub rebuild: bool,
 
-    /// Whether a node with an empty data directory and without --join creates a new
-    /// cluster.
+    /// Whether a node with an empty data directory may found a cluster: alone if it has
+    /// no --join, or together with the other nodes of --join.
     #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
     pub bootstrap: BootstrapFlag,
 
@@ -243,9 +245,9 @@ pub enum ReadModeFlag {
 /// Whether a node may create a new cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BootstrapFlag {
-    /// The node creates a cluster.
+    /// The node founds a cluster, or takes part in a founding.
     Auto,
-    /// The node refuses to start.
+    /// The node only joins a cluster. Without --join, it refuses to start.
     Never,
 }
 
@@ -305,6 +307,8 @@ impl Default for PeerLimits {
 pub struct ServerConfig {
     /// The name of the node.
     pub name: String,
+    /// Whether `--id` gave the name. If not, the start may choose another one.
+    pub is_named: bool,
     /// The addresses on which the node accepts clients.
     pub listen: Vec<String>,
     /// The address at which clients reach the node.
@@ -314,7 +318,7 @@ pub struct ServerConfig {
     /// The address at which other nodes reach this one. If its host is unspecified, the others fill
     /// in where this node connects from.
     pub peer_advertise: String,
-    /// Client addresses of members of the cluster to join.
+    /// Client addresses of the nodes to join, or to found a cluster with.
     pub join: Vec<String>,
     /// Whether the node replaces a lost one of the same name.
     pub rebuild: bool,
@@ -346,15 +350,7 @@ impl TryFrom<Flags> for ServerConfig {
     type Error = String;
 
     fn try_from(flags: Flags) -> Result<Self, String> {
-        if flags.id.is_empty() || flags.id.len() > 255 {
-            return Err("--id: a name needs 1 to 255 bytes".into());
-        }
-        if flags.id.contains(|c: char| c.is_whitespace() || c.is_control()) {
-            return Err(format!(
-                "--id: {:?} contains a space; write node-1, for example",
-                flags.id
-            ));
-        }
+        flags.id.as_deref().map(check_name).transpose()?;
         let (listen, advertise) =
             listen_and_advertise("--listen", &flags.listen, &flags.advertise)?;
         let (peer_listen, peer_advertise) =
@@ -377,7 +373,8 @@ impl TryFrom<Flags> for ServerConfig {
             );
         }
         Ok(Self {
-            name: flags.id,
+            is_named: flags.id.is_some(),
+            name: flags.id.unwrap_or_else(|| "node1".to_owned()),
             advertise,
             listen,
             peer_listen,
@@ -406,6 +403,17 @@ impl TryFrom<Flags> for ServerConfig {
             snapshot_log_bytes: flags.snapshot_log_bytes,
         })
     }
+}
+
+/// Checks the name of a node.
+pub(super) fn check_name(name: &str) -> Result<(), String> {
+    if name.is_empty() || name.len() > Membership::TEXT_LIMIT_BYTES {
+        return Err("--id: a name needs 1 to 255 bytes".into());
+    }
+    if name.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        return Err(format!("--id: {name:?} contains a space; write node-1, for example"));
+    }
+    Ok(())
 }
 
 fn log_level() -> impl TypedValueParser<Value = log::LevelFilter> {
@@ -437,7 +445,7 @@ fn listen_and_advertise(
 }
 
 /// Reads an address to join, which may be written as a URL.
-fn parse_join_address(address: &str) -> Result<String, String> {
+pub(super) fn parse_join_address(address: &str) -> Result<String, String> {
     let address = without_scheme(address.trim());
     if address.contains("://") {
         return Err(format!("--join: {address:?} is not HOST:PORT; only http:// may precede it"));

@@ -59,7 +59,7 @@ pub enum StartError {
     /// The node has created a cluster, although a member of another one expects it there.
     #[error(
         "this node was started without --join and created a cluster of its own, but node {by:?} \
-         of cluster {cluster} expects it there: start it with --join and an empty data directory"
+         of cluster {cluster} expects it there: start it with --join, so that it moves"
     )]
     Claimed {
         /// The name of that member.

@@ -17,6 +17,7 @@
 //! whether they are reachable or not. It does so for as long as it runs, because later moves can
 //! separate the nodes again.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
@@ -35,7 +36,8 @@ use crate::address;
 use crate::client::Client;
 use crate::group::{KeyRing, Peer};
 use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
-use crate::raft::{ClusterId, Raft};
+use crate::raft::Raft;
+use crate::request::Status;
 
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
@@ -45,7 +47,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum time for each attempt to find out what is at an address.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Number of different results that are logged, once each.
 const MAX_LOGGED_OUTCOMES: usize = 64;
@@ -96,15 +98,16 @@ pub struct Joiner {
     pub peer_address: String,
     /// Returns the current status of this node.
     pub status: Box<dyn Fn() -> MembershipStatus>,
+    /// The results that are in the log already.
+    pub logged: RefCell<BTreeSet<Result<String, String>>>,
 }
 
 impl Joiner {
     /// Asks whenever the node isn't a member, has no leader, or is known under another address.
     /// Ends when the node is removed from its cluster.
     pub async fn run(self) {
-        let mut logged = BTreeSet::new();
         let mut wait = FIRST_WAIT;
-        let (mut was_member, mut was_settled, mut has_checked_join) = (false, false, false);
+        let (mut was_member, mut was_settled) = (false, false);
         // A member that restarts at its old address finds its leader without asking.
         if (self.status)().is_in_log {
             sleep(LONGEST_WAIT).await;
@@ -115,9 +118,6 @@ impl Joiner {
                 return;
             }
             was_member = status.is_member;
-            if status.is_settled && !std::mem::replace(&mut has_checked_join, true) {
-                self.warn_of_other_cluster().await;
-            }
             if status.is_settled || was_settled {
                 // A node that has just lost its leader will soon have another one, or was removed.
                 was_settled = status.is_settled;
@@ -125,40 +125,41 @@ impl Joiner {
                 sleep(LONGEST_WAIT).await;
                 continue;
             }
-            let outcome = self.ask(round).await;
-            if !(self.status)().is_settled
-                && logged.len() < MAX_LOGGED_OUTCOMES
-                && logged.insert(outcome.clone())
-            {
-                match outcome {
-                    Ok(success) => log::info!("{}: {success}", self.own.name),
-                    Err(failure) => log::warn!("{}: {failure}", self.own.name),
-                }
-            }
+            self.log_once(self.ask(round).await);
             sleep(wait).await;
             wait = (wait * 2).min(LONGEST_WAIT);
         }
     }
 
-    /// Warns the operator if `--join` names a member of another cluster than the one that this node
-    /// belongs to.
-    async fn warn_of_other_cluster(&self) {
-        let Some(ClusterId(own)) = self.own.cluster else { return };
-        for address in &self.join_addresses {
-            let status = Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await;
-            if status.is_ok_and(|found| ![0, own].contains(&found.cluster)) {
-                log::warn!(
-                    "{}: {address} belongs to another cluster, so --join has no effect; to move \
-                     this node there, start it with an empty data directory",
-                    self.own.name
-                );
+    /// Logs a success or a failure, unless the log has it already or it doesn't matter any more.
+    pub fn log_once(&self, outcome: Result<String, String>) {
+        let mut logged = self.logged.borrow_mut();
+        if !(self.status)().is_settled
+            && logged.len() < MAX_LOGGED_OUTCOMES
+            && logged.insert(outcome.clone())
+        {
+            match outcome {
+                Ok(success) => log::info!("{}: {success}", self.own.name),
+                Err(failure) => log::warn!("{}: {failure}", self.own.name),
             }
         }
     }
 
-    /// Asks once, and describes the success or the failure for the log.
+    /// Asks at the addresses of `--join` and of all known members.
     async fn ask(&self, round: usize) -> Result<String, String> {
-        let (addresses, peer_address) = self.addresses_to_ask(round);
+        let mut addresses = self.join_addresses.clone();
+        let status = (self.status)();
+        for other in if status.is_in_log { status.others } else { self.remembered.clone() } {
+            if !addresses.contains(&other) {
+                addresses.push(other);
+            }
+        }
+        self.ask_among(addresses, round).await
+    }
+
+    /// Asks once, and describes the success or the failure for the log.
+    pub async fn ask_among(&self, addresses: Vec<String>, round: usize) -> Result<String, String> {
+        let (addresses, peer_address) = self.arrange(addresses, round);
         let mut failures = Vec::new();
         for address in &addresses {
             let outcome = self.ask_at(address, peer_address.clone()).await;
@@ -183,7 +184,8 @@ impl Joiner {
         }
         Err(format!(
             "can't join yet, because no member answers ({reason}); this node keeps trying: start a \
-             member there, or name another one with --join"
+             member there, or name another one with --join; only a list that also leads to this \
+             node founds a cluster"
         ))
     }
 
@@ -222,16 +224,10 @@ impl Joiner {
         own: String,
         is_trusted: bool,
     ) -> io::Result<()> {
-        let cluster = match Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await {
-            Ok(status) if is_trusted && status.cluster != 0 => status.cluster,
-            Ok(_) => return Err(denied(NOT_A_MEMBER)),
-            Err(error) => {
-                return Err(match timeout(PROBE_TIMEOUT, speaks_resp(address)).await {
-                    Ok(Ok(true)) => io::Error::other("it is a Redis server, not a raftcache node"),
-                    _ => io::Error::other(error),
-                });
-            }
-        };
+        let cluster = first_release_status(address).await?.cluster;
+        if !is_trusted || cluster == 0 {
+            return Err(denied(NOT_A_MEMBER));
+        }
         let expected = KeyRing { cluster, ..KeyRing::default() };
         self.access.update(|file| file.ring.adopt(expected)).await.map_err(io::Error::other)?;
         let mut client = Client::new([address]).with_timeout(REQUEST_TIMEOUT);
@@ -242,14 +238,7 @@ impl Joiner {
     /// begins with another address, because a single member may refuse for lack of information. A
     /// node that knows no other asks itself. Then no other node sees where it connects from, so it
     /// fills in its own address.
-    fn addresses_to_ask(&self, round: usize) -> (Vec<String>, String) {
-        let mut addresses = self.join_addresses.clone();
-        let status = (self.status)();
-        for other in if status.is_in_log { status.others } else { self.remembered.clone() } {
-            if !addresses.contains(&other) {
-                addresses.push(other);
-            }
-        }
+    fn arrange(&self, mut addresses: Vec<String>, round: usize) -> (Vec<String>, String) {
         if addresses.is_empty() {
             let own = [&self.own.client_address, &self.peer_address];
             let [client, peer] = own.map(|address| address::with_own_host(address));
@@ -266,8 +255,19 @@ fn is_answer(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::PermissionDenied && error.to_string() != NOT_A_MEMBER
 }
 
+/// Asks for the status of a server that doesn't know the question of a joining node.
+pub async fn first_release_status(address: &str) -> io::Result<Status> {
+    match Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await {
+        Ok(status) => Ok(status),
+        Err(error) => Err(match timeout(PROBE_TIMEOUT, speaks_resp(address)).await {
+            Ok(Ok(true)) => io::Error::other("it is a Redis server, not a raftcache node"),
+            _ => io::Error::other(error),
+        }),
+    }
+}
+
 /// Asks a port for clients for the address for nodes. `None` if it doesn't know the question.
-async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
+pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(JOIN_QUESTION.as_bytes()).await?;
     let mut lines = BufReader::new(stream.take(1024)).lines();
@@ -297,7 +297,7 @@ mod tests {
 
     use super::*;
     use crate::format::Program;
-    use crate::raft::NodeId;
+    use crate::raft::{ClusterId, NodeId};
 
     fn run(test: impl Future<Output = ()>) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -324,6 +324,7 @@ mod tests {
             access: Rc::default(),
             peer_address: ":1".to_owned(),
             status: Box::new(status),
+            logged: RefCell::default(),
         }
     }
 

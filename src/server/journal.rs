@@ -81,21 +81,29 @@ impl Journal {
         Ok(())
     }
 
-    /// Binds this node to `cluster` for good and starts the threads. Returns false if the node has
-    /// a cluster already, or if this fails. After a failure, the threads' reports say why, and the
-    /// process ends.
+    /// Binds this node to `cluster` for good and starts the threads. Returns whether it has.
     pub fn adopt(&self, cluster: ClusterId) -> bool {
-        let Some(mut unjoined) = self.unjoined.take() else { return false };
-        let config = wal_config(&unjoined.identity, cluster, unjoined.segment_bytes);
-        let wal = storage::adopt(&unjoined.disk, &mut unjoined.identity, cluster, config);
-        let start = |wal| {
-            let (what, file) = ("start a thread", "journal".to_owned());
-            self.start(wal).map_err(|source| WalError::Io { what, file, source })
+        let adopt = |Unjoined { disk, mut identity, segment_bytes }| {
+            let config = wal_config(&identity, cluster, segment_bytes);
+            Ok((storage::adopt(&disk, &mut identity, cluster, config)?, ()))
         };
-        let Err(error) = wal.and_then(start) else { return true };
+        self.begin(adopt).is_some()
+    }
+
+    /// Lets `create` make the first journal of this node, and starts the threads. Returns `None` if
+    /// the node has a cluster already, or if this fails. After a failure, the threads' reports say
+    /// why, and the process ends.
+    pub fn begin<T>(
+        &self,
+        create: impl FnOnce(Unjoined) -> Result<(Wal<StdDisk>, T), WalError>,
+    ) -> Option<T> {
+        let start = |(wal, result)| {
+            let (what, file) = ("start a thread", "journal".to_owned());
+            self.start(wal).map(|()| result).map_err(|source| WalError::Io { what, file, source })
+        };
         // Sending fails only if the event loop has ended.
-        let _ = self.reports.send(Err(error));
-        false
+        let report = |error| drop(self.reports.send(Err(error)));
+        create(self.unjoined.take()?).and_then(start).map_err(report).ok()
     }
 
     /// Queues a job for the journal. Without a cluster, it waits until there is one.

@@ -63,6 +63,8 @@
 //! | [`access`], [`key_file`], [`key_reset`] | hold and store the node keys; replace lost ones |
 //! | [`admission`], [`courier`] | give the node key to a newcomer, and a new one to the members |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
+//! | [`founding`], `moving` | found a cluster with the nodes of `--join`; leave an unused one |
+//! | `host` | lets the front end read from the replica |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`] | runs the thread for deleted files |
 //! | [`clock_file`] | writes log time down for the next start |
@@ -83,6 +85,8 @@ pub mod dial;
 pub mod discard;
 pub mod disk;
 mod error;
+pub mod founding;
+mod host;
 pub mod inbox;
 pub mod incoming;
 pub mod join;
@@ -93,6 +97,7 @@ pub mod links;
 pub mod listen;
 pub mod memory;
 pub mod modes;
+mod moving;
 pub mod old_members;
 pub mod os;
 pub mod own_requests;
@@ -123,22 +128,21 @@ use tokio::time::{Instant, Sleep, sleep};
 pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
-use crate::acl::Claim;
 use crate::address;
-use crate::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
-use crate::group::{Effects, Input, ReadPermit};
+use crate::frontend::{ClientLimits, Frontend, Output, TcpSockets};
+use crate::group::{Effects, Input};
 use crate::raft::Index;
-use crate::request::{Expected, Reply, Request};
 use crate::router::Router;
 use crate::storage::JournalJob;
 use access::Access;
 use config::PeerLimits;
 use disk::Report;
+use founding::Founder;
 use inbox::Inbox;
 use join::{Joiner, MembershipStatus};
 use journal::Journal;
 use own_requests::OwnRequests;
-use peers::{ForeignClaim, Peers};
+use peers::Peers;
 use start::Started;
 use turn_timer::TurnTimer;
 
@@ -163,6 +167,9 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     config.advertise = listen::fill_in_port(&config.advertise, &clients)?;
     config.peer_advertise = listen::fill_in_port(&config.peer_advertise, &nodes)?;
     config.max_connections = listen::limit_connections(config.max_connections, descriptors);
+    if !config.is_named {
+        config.name = founding::name::choose(&config, &clients).unwrap_or(config.name);
+    }
     let started = start::open(&config)?;
     let bound = clients.iter().chain(&nodes).flat_map(StdListener::local_addr);
     for warning in bound.filter_map(|it| listen::exposure(it, started.requires_login())) {
@@ -193,41 +200,9 @@ fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
     }
 }
 
-/// The front end runs on the thread of the replica, so it can read the data between two turns.
-impl Host for Router {
-    fn now(&self) -> std::time::Instant {
-        std::time::Instant::now()
-    }
-
-    fn seed(&self) -> u64 {
-        os::random_u128() as u64
-    }
-
-    fn resident_bytes(&self) -> u64 {
-        os::resident_bytes().unwrap_or(0)
-    }
-
-    fn read(
-        &mut self,
-        permit: &mut ReadPermit,
-        id: u64,
-        request: &Request,
-        claim: &Claim,
-    ) -> Option<Reply> {
-        self.try_serve_read(permit, id, request, claim, os::now)
-    }
-
-    fn is_caught_up(&self) -> bool {
-        self.has_read_lease(os::now())
-    }
-
-    fn prefetch(&self, keys: &Expected) {
-        self.group().fsm().prefetch(keys);
-    }
-}
-
 struct EventLoop {
-    name: String,
+    config: ServerConfig,
+    founder: Rc<Founder>,
     router: Rc<RefCell<Router>>,
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
@@ -312,17 +287,20 @@ impl EventLoop {
             status: Box::new(move || {
                 MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
             }),
+            logged: RefCell::default(),
         };
         let own_requests = Rc::clone(&access.requests);
         spawn_local(password_reset::propose_note(
             config.data_dir.clone(),
             Rc::clone(&own_requests),
         ));
-        spawn_local(joiner.run());
+        let founder =
+            Founder::start(config, joiner, peers.clone(), journal.clone(), router.clone());
         spawn_local(courier::run(Rc::clone(&router), Rc::clone(&peers)));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
-            name: config.name.clone(),
+            config: config.clone(),
+            founder,
             router,
             inbox,
             peers,
@@ -373,7 +351,7 @@ impl EventLoop {
                     // The signal comes first, so that it is noticed however much work there is.
                     result = &mut stop, if self.stop_by.is_none() => {
                         result.expect("the task is never cancelled")?;
-                        log::info!("{}: stopping", self.name);
+                        log::info!("{}: stopping", self.config.name);
                         self.stop();
                     }
                     // Clients can't starve the other branches, because the descriptor becomes ready
@@ -404,6 +382,9 @@ impl EventLoop {
         }
         self.peers.close(CLOSE_TIMEOUT).await;
         self.journal.close();
+        if self.peers.founding.starts_over.get() && !stop.is_finished() {
+            return Err(self.start_over());
+        }
         Ok(())
     }
 
@@ -412,6 +393,7 @@ impl EventLoop {
         // Connections of other nodes stay open, because one of them has to take over leadership.
         self.outputs.push(Output::Close);
         self.inbox.submit(Input::Stop);
+        self.peers.founding.is_stopping.set(true);
         self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
     }
 
@@ -422,6 +404,11 @@ impl EventLoop {
         }
         if let Some(claim) = self.peers.claim.take() {
             self.handle_claim(claim)?;
+        }
+        if self.founder.is_waiting() {
+            self.take_founding_requests();
+        } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
+            self.stop();
         }
         let mut router = self.router.borrow_mut();
         let (begun, applied) = (Instant::now(), router.group().fsm().applied());
@@ -464,27 +451,11 @@ impl EventLoop {
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
         }
+        self.peers.founding.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.frontend.deliver(self.outputs.drain(..), &mut *router);
         Ok(effects)
-    }
-
-    /// Handles the claim of a node in another cluster that this node is a member there. The node
-    /// stops only if its own cluster has no other member and no data, so that a message from
-    /// outside can never end a node that is in use. A claim proves nothing, so it never ends a node
-    /// of a closed cluster.
-    fn handle_claim(&self, ForeignClaim { by, cluster }: ForeignClaim) -> Result<(), StartError> {
-        let router = self.router.borrow();
-        if start::is_pristine(router.group()) && router.group().users().admits_any_node() {
-            return Err(StartError::Claimed { by, cluster });
-        }
-        let problem = "expects this node there, but it belongs to another cluster and has data, a \
-                       password or other members: to move it anyway, start it with --join and an \
-                       empty data directory";
-        let node = format!("node {by:?} of cluster {cluster}");
-        self.peers.log_rate_limited(node, log::Level::Warn, problem);
-        Ok(())
     }
 
     fn stop_if_removed(&mut self, removed: bool) {
@@ -492,7 +463,7 @@ impl EventLoop {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \
                  deleted",
-                self.name
+                self.config.name
             );
             if self.stop_by.is_none() {
                 self.stop();

@@ -32,6 +32,7 @@ use super::access::Access;
 use super::config::PeerLimits;
 use super::conversation::Conversation;
 use super::dial::dial;
+use super::founding;
 use super::inbox::Inbox;
 use super::journal::Journal;
 use super::links::Link;
@@ -77,6 +78,8 @@ pub struct Peers {
     pub inbox: Rc<Inbox>,
     /// Decides which nodes are let in.
     pub access: Rc<Access>,
+    /// What this node knows about its `--join` list.
+    pub founding: founding::Shared,
     /// Describes this node to the others.
     own: RefCell<Peer>,
     own_peer_address: String,
@@ -117,6 +120,7 @@ impl Peers {
             limits,
             access,
             inbox,
+            founding: founding::Shared::default(),
             own: RefCell::new(own),
             own_peer_address,
             journal,
@@ -334,11 +338,16 @@ impl Peers {
                 self.own.borrow().name,
                 member.escape_debug()
             );
-            self.own.borrow_mut().cluster = Some(cluster);
-            self.access.bind(cluster);
-            self.inbox.submit(Input::JoinedCluster(cluster));
+            self.bind(cluster);
         }
         has_joined
+    }
+
+    /// Notes that this node's data directory now belongs to a cluster.
+    pub fn bind(&self, cluster: ClusterId) {
+        self.own.borrow_mut().cluster = Some(cluster);
+        self.access.bind(cluster);
+        self.inbox.submit(Input::JoinedCluster(cluster));
     }
 
     /// Registers a connection of another node. It replaces an older one of the same class, because

@@ -11,6 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::admission;
 use super::conversation::{Conversation, Stream, aside, denied, out_of_turn, within};
+use super::founding::questions;
 use super::peers::Peers;
 use crate::format::Format;
 use crate::protocol::peer::{
@@ -134,6 +135,8 @@ pub async fn check(
             talk.send(step).await.map(|()| None)
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
+        Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
+        Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }
 }
 
@@ -180,9 +183,7 @@ async fn take_ring(
     }
     if needs_password {
         // The sender could be a stranger that is guessing this node's password.
-        let turn = access.admitting.lock().await;
-        sleep(admission::DELAY).await;
-        drop(turn);
+        admission::wait_for_turn(access).await;
         admission::apply(talk, access, false).await?;
     } else {
         talk.send(Step::Done).await?;

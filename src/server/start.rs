@@ -13,9 +13,9 @@ use super::{StartError, clock_file, modes, os, seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
-use crate::group::{self, Group, KeyChange, Peer};
-use crate::raft::{self, ClusterId, Member, NodeId, Raft, Recovered};
-use crate::request::security::{LoginMode, PasswordHash, SecurityChange};
+use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
+use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
+use crate::request::security::{LoginMode, PasswordHash};
 use crate::storage;
 use crate::wal::{Disk, Identity, StdDisk, Wal, WalError};
 
@@ -48,7 +48,10 @@ impl Started {
 pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let unusable = |error| StartError::DataDir(config.data_dir.clone(), explain(error));
     seed::found_cluster(config)?;
-    if config.rebuild {
+    // No other node has heard of a cluster whose founder was killed before its journal existed.
+    let is_half_founded = |it: Identity| it.founder && !it.has_journal;
+    let asks_again = || stored_identity(&config.data_dir).is_some_and(is_half_founded);
+    if config.rebuild || (!config.join.is_empty() && asks_again()) {
         set_aside(&config.data_dir).map_err(unusable)?;
     }
     // The same is checked again below, with the directory locked. This check comes first, so that a
@@ -70,34 +73,21 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         member: false,
         program: Program::current(),
     };
-    let group_config = group_config(config, own.cluster);
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
-            let opened =
-                recover(config, &disk, identity, cluster, group_config.founding_changes())?;
+            let opened = recover(config, &disk, identity, cluster, &Membership::default())?;
             journal = Some(opened.wal);
             (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
         None => {
-            log::info!("{}: asking to join the cluster of {}", config.name, config.join.join(", "));
+            log::info!("{}: looking for a cluster at {}", config.name, config.join.join(", "));
             let segment_bytes = config.segment_bytes;
             unjoined = Some(Unjoined { disk: disk.clone(), identity, segment_bytes });
             (Recovered::default(), Fsm::new(Limits::default()), None)
         }
     };
-    let seed = os::random_u128() as u64;
-    let raft_config =
-        raft::Config { read_mode: config.read_mode, ..raft::Config::new(own.node, seed) };
-    let raft = Raft::new(raft_config, recovered, os::now().time);
-    let group = Group::new(group_config, raft, fsm, newest_snapshot);
-    if !config.join.is_empty() && is_only_member(&group) {
-        log::warn!(
-            "{}: this node is the only member of its cluster, so --join has no effect; to join \
-             another cluster, start with an empty data directory",
-            config.name
-        );
-    }
+    let group = replica(config, own.node, own.cluster, recovered, fsm, newest_snapshot);
     if keys.ring.is_demanded && keys.ring.keys.is_empty() && !is_only_member(&group) {
         log::warn!(
             "{}: the file node-key is missing, so the members have to admit this node again; if \
@@ -107,6 +97,21 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         );
     }
     Ok(Started { group, journal, unjoined, own, disk, keys })
+}
+
+/// Makes a node without a cluster the founder of one with these voters.
+pub fn found(
+    config: &ServerConfig,
+    Unjoined { disk, identity, .. }: Unjoined,
+    cluster: ClusterId,
+    voters: &Membership,
+) -> Result<(Wal<StdDisk>, Group), WalError> {
+    let (node, founder) =
+        (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
+    founder.save(&disk)?;
+    let storage::Opened { wal, recovered, fsm, .. } =
+        recover(config, &disk, founder, cluster, voters)?;
+    Ok((wal, replica(config, node, Some(cluster), recovered, fsm, None)))
 }
 
 /// The settings of the group.
@@ -136,6 +141,35 @@ pub(super) fn first_member(config: &ServerConfig) -> Member {
     }
 }
 
+fn replica(
+    config: &ServerConfig,
+    node: NodeId,
+    cluster: Option<ClusterId>,
+    recovered: Recovered,
+    fsm: Fsm,
+    newest_snapshot: Option<SnapshotInfo>,
+) -> Group {
+    let seed = os::random_u128() as u64;
+    let raft_config = raft::Config { read_mode: config.read_mode, ..raft::Config::new(node, seed) };
+    let raft = Raft::new(raft_config, recovered, os::now().time);
+    Group::new(group_config(config, cluster), raft, fsm, newest_snapshot)
+}
+
+/// Returns the identity in a directory, if it has one that can be read. This creates nothing.
+pub fn stored_identity(dir: &Path) -> Option<Identity> {
+    let disk = dir.join(Identity::NAME).exists().then(|| StdDisk::open(dir))?;
+    Identity::load(&disk.ok()?).ok()?
+}
+
+/// Draws the node key of a new cluster.
+pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
+    let is_closed = config.credentials.is_some();
+    let mut ring =
+        KeyRing { cluster: cluster.0, is_demanded: true, is_closed, ..KeyRing::default() };
+    ring.change(KeyChange::Draw(0), 0, os::random_key());
+    ring
+}
+
 /// Loads the node keys. A founder draws one before it writes its first entry, and a rebuilt node
 /// takes those of its old directory.
 fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::Result<KeyFile> {
@@ -147,8 +181,7 @@ fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::
     file.ring.cluster = identity.cluster.map_or(0, |cluster| cluster.0);
     file.ring.is_demanded = identity.format >= Format::V2;
     if identity.founder && !identity.has_journal {
-        file.ring.change(KeyChange::Draw(0), 0, os::random_key());
-        (file.ring.is_demanded, file.ring.is_closed) = (true, config.credentials.is_some());
+        file.ring = first_ring(config, ClusterId(file.ring.cluster));
     } else if config.rebuild
         && let Some(old) = keys_set_aside(&config.data_dir)
     {
@@ -177,21 +210,23 @@ fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
-/// first entries.
+/// first entries, which name the node itself and these `voters`.
 fn recover(
     config: &ServerConfig,
     disk: &StdDisk,
     mut identity: Identity,
     cluster: ClusterId,
-    users: Vec<SecurityChange>,
+    voters: &Membership,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
     let journal = wal_config(&identity, cluster, config.segment_bytes);
-    storage::open(disk, &mut identity, journal, || storage::Founding {
-        member: first_member(config),
+    let listed = voters.get(identity.node).cloned();
+    let founding = || storage::Founding {
+        member: listed.unwrap_or_else(|| first_member(config)),
         format: Format::NEWEST,
         secret: Secret(os::random_u128()),
-        users,
-    })
+        users: group_config(config, Some(cluster)).founding_changes(),
+    };
+    storage::open_with_voters(disk, &mut identity, journal, founding, voters.clone())
 }
 
 /// Whether this node is the only member of its cluster and no client has ever written there. Log
@@ -204,7 +239,8 @@ pub fn is_pristine(group: &Group) -> bool {
     is_only_member(group) && is_unused && raft.applied() == raft.last()
 }
 
-fn is_only_member(group: &Group) -> bool {
+/// Whether the cluster has no member besides this node.
+pub fn is_only_member(group: &Group) -> bool {
     let raft = group.raft();
     raft.membership().iter().map(|(node, _)| node).eq([raft.id()])
 }
@@ -308,9 +344,11 @@ fn set_aside(dir: &Path) -> io::Result<()> {
         // A directory that can't be read is a reason for a rebuild.
         Err(_) => false,
     };
-    if is_new {
-        return Ok(());
-    }
+    if is_new { Ok(()) } else { put_aside(dir) }
+}
+
+/// Sets a directory aside that this process has locked.
+pub fn put_aside(dir: &Path) -> io::Result<()> {
     // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
     // points to a disk with enough space.
     let old = match dir.is_symlink() {
@@ -319,7 +357,7 @@ fn set_aside(dir: &Path) -> io::Result<()> {
     }?;
     modes::restrict(&old);
     log::warn!(
-        "the old data directory is now {}; delete it when the rebuilt node works",
+        "the old data directory is now {}; delete it when the node works again",
         old.display()
     );
     Ok(())
@@ -420,6 +458,27 @@ mod tests {
         drop(again);
         let error = start(temp.path(), &[]).err().unwrap();
         assert!(matches!(error, StartError::Unjoined(_)), "{error}");
+    }
+
+    /// Otherwise it would write a first entry that names only itself, and serve alone.
+    #[test]
+    fn a_founder_that_is_killed_before_its_journal_exists_asks_again() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, args) = (temp.path().join("data"), ["--join", "a:1,b:1"]);
+        let Unjoined { disk, identity, .. } = start(&dir, &args).unwrap().unjoined.unwrap();
+        Identity { cluster: Some(ClusterId(9)), founder: true, ..identity }.save(&disk).unwrap();
+        drop(disk);
+        let again = start(&dir, &args).unwrap();
+        assert!(is_newcomer(&again));
+        let mut voters = Membership::default();
+        voters.insert(again.own.node, Member::test("a", true));
+        voters.insert(NodeId(2), Member::test("b", true));
+        let founding = config(&dir, &["--segment-bytes", "64kb"]);
+        drop((
+            again.disk,
+            found(&founding, again.unjoined.unwrap(), ClusterId(8), &voters).unwrap(),
+        ));
+        assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
     }
 
     #[test]

@@ -28,5 +28,5 @@ pub mod open;
 pub mod snapshots;
 
 pub use journal::{JournalJob, JournalWorker};
-pub use open::{Founding, Opened, adopt, open};
+pub use open::{Founding, Opened, adopt, open, open_with_voters};
 pub use snapshots::{SnapshotConfig, SnapshotWorker, restore};

@@ -46,12 +46,23 @@ pub fn open<D: Disk>(
     config: wal::Config,
     founding: impl FnOnce() -> Founding,
 ) -> Result<Opened<D>> {
+    open_with_voters(disk, identity, config, founding, Membership::default())
+}
+
+/// Does what [`open`] does. If it writes the first entries, they name these `voters` too.
+pub fn open_with_voters<D: Disk>(
+    disk: &D,
+    identity: &mut Identity,
+    config: wal::Config,
+    founding: impl FnOnce() -> Founding,
+    voters: Membership,
+) -> Result<Opened<D>> {
     let cluster = identity.cluster.expect("a member's identity names its cluster");
     let config =
         wal::Config { create: !identity.has_journal, ..owned_by(identity, cluster, config) };
     let (mut wal, mut recovered, state) = Wal::open_with(disk.clone(), config, restore)?;
     if identity.founder && recovered == Recovered::default() {
-        recovered = bootstrap(identity, founding(), &mut wal)?;
+        recovered = bootstrap(identity, founding(), voters, &mut wal)?;
         log::info!("{}: founded the new cluster {cluster}", identity.name);
     }
     if !identity.has_journal {
@@ -94,14 +105,14 @@ fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<(Fsm, Snapshot
     Ok((fsm, SnapshotInfo { last, size_bytes }))
 }
 
-/// Writes the first entries of a new cluster: its first member, then its format, secret and users.
+/// Writes the first entries of a new cluster: its members, then its format, secret and users.
 fn bootstrap<D: Disk>(
     identity: &mut Identity,
     founding: Founding,
+    mut membership: Membership,
     wal: &mut Wal<D>,
 ) -> Result<Recovered> {
     let Founding { member, format, secret, users } = founding;
-    let mut membership = Membership::default();
     membership.insert(identity.node, member);
     let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
     let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };

@@ -117,7 +117,11 @@ impl Node {
     /// The command that starts the node.
     fn command(&self) -> Command {
         let mut command = command_for(&self.program);
-        command.args(["--id", &self.name, "--listen", &self.address]);
+        // A node without --id is called by its address in a founding list.
+        if self.name != self.address {
+            command.args(["--id", &self.name]);
+        }
+        command.args(["--listen", &self.address]);
         command.args(["--peer-listen", &self.peer_address]);
         command.arg("--data-dir").arg(&self.data_dir).args(&self.flags);
         if !self.join.is_empty() {

@@ -12,6 +12,9 @@
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
 //!  inspection <- LastEntry, if the hello names the cluster of the node
+//!  question   a login, unless a key was proved      <- Standing
+//!  founding   a login      <- Done      -> Offer    <- Done
+//!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             An open cluster answers Apply with Ring.
 //! ```
@@ -22,6 +25,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use ring::{aead, hmac};
 use subtle::ConstantTimeEq;
 
+use super::standing::{Standing, decode_voters};
 use super::{Hello, PeerError};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum};
 use crate::group::{KeyRing, Stamp};
@@ -42,6 +46,10 @@ pub enum Intent {
     Join,
     /// It leads, and hands over its ring.
     Deliver,
+    /// It has this node in its `--join` list, and asks for its standing.
+    Ask,
+    /// It wants to found a cluster with this node.
+    Found,
     /// It asks whether a node of the cluster in its hello is there. It needs no key for that.
     Inspect,
 }
@@ -50,6 +58,8 @@ wire_enum! { Intent, "unknown intent of a connection";
     0 (Intent::Link);
     1 (Intent::Join);
     2 (Intent::Deliver);
+    3 (Intent::Ask);
+    4 (Intent::Found);
     8 (Intent::Inspect);
 }
 
@@ -80,6 +90,10 @@ pub enum Step {
     Done,
     /// The sender gives up, for this reason.
     Failed(String),
+    /// The answer to the question who is there.
+    Standing(Standing),
+    /// The voters of a new cluster in ascending order, and its node key.
+    Offer(Vec<u128>, KeyRing),
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -94,6 +108,8 @@ wire_enum! { Step, "unknown step of a handshake";
     8 (Step::Stored(stamp)) stamp;
     9 (Step::Done);
     10 (Step::Failed(reason)) reason;
+    11 (Step::Standing(standing)) standing;
+    12 (Step::Offer(voters, ring)) voters = decode_voters, ring;
     20 (Step::LastEntry(term, index)) term, index;
 }
 

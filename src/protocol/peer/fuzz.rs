@@ -80,6 +80,11 @@ mod tests {
         for (hello, b, c) in [(&hello(rng), b, c), (&first, c, c), (&first, b, b)] {
             assert!(!Binding::new(&a, hello, &b, &c).verify(Side::Dialer, &ring, &proofs));
         }
+        let standing = |stage| {
+            let [name, client_address, peer_address, list] =
+                ["a", "a:1", "a:2", "a:1,b:1"].map(str::to_owned);
+            Step::Standing(Standing { node: 1, name, client_address, peer_address, list, stage })
+        };
         for step in [
             Step::Open(Intent::Join, proofs.clone()),
             Step::Proofs(proofs),
@@ -92,6 +97,10 @@ mod tests {
             Step::Stored((1, 2)),
             Step::Done,
             Step::Failed("reason".to_owned()),
+            standing(Stage::Unwilling),
+            standing(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
+            standing(Stage::Joined { cluster: 9, has_log: true, has_leader: false }),
+            Step::Offer(vec![1, 2, 3], ring.clone()),
         ] {
             let ends = || [Side::Dialer, Side::Acceptor].map(|side| Channel::new(binding, side));
             let [mut sender, mut receiver] = ends();

@@ -1,0 +1,82 @@
+//! A node's answer to the question who it is and whether it belongs to a cluster.
+//!
+//! ```text
+//!  standing  node u128 | name | client address | peer address | list | stage
+//!  stage     0 unwilling
+//!            1 waiting: count u32, node u128 … | is forced u8
+//!            2 joined:  cluster u128 | has a log u8 | has a leader u8
+//! ```
+
+use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::raft::Membership;
+
+/// What a node tells another one that has it in its `--join` list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Standing {
+    /// The identity of the node.
+    pub node: u128,
+    /// Its name.
+    pub name: String,
+    /// Its address for clients. The host may be unspecified.
+    pub client_address: String,
+    /// Its address for nodes. The host may be unspecified.
+    pub peer_address: String,
+    /// The beginning of its `--join` list while it has no cluster. This is only for the log.
+    pub list: String,
+    /// Its relation to a cluster.
+    pub stage: Stage,
+}
+
+impl Standing {
+    /// The longest text in a standing.
+    pub const TEXT_LIMIT_BYTES: usize = Membership::TEXT_LIMIT_BYTES;
+}
+
+/// How far a node is on its way into a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// It has no cluster, and takes part in no founding.
+    #[default]
+    Unwilling,
+    /// It has no cluster, and would take part in a founding.
+    Waiting {
+        /// The nodes with which it would found one, in ascending order, itself included. Empty as
+        /// long as something keeps it from that.
+        voters: Vec<u128>,
+        /// Whether an operator has told this node to leave out those that don't answer.
+        is_forced: bool,
+    },
+    /// It belongs to a cluster.
+    Joined {
+        /// The id of the cluster.
+        cluster: u128,
+        /// Whether the node has any log entry or snapshot.
+        has_log: bool,
+        /// Whether the node knows a leader.
+        has_leader: bool,
+    },
+}
+
+/// Texts end up in the log, where a line break could forge a line.
+fn text(reader: &mut Reader) -> Result<String, Malformed> {
+    let text = reader.string()?;
+    if text.len() > Standing::TEXT_LIMIT_BYTES || text.contains(char::is_control) {
+        return Err(Malformed("a name or an address is too long, or has a control character"));
+    }
+    Ok(text)
+}
+
+pub(super) fn decode_voters(reader: &mut Reader) -> Result<Vec<u128>, Malformed> {
+    let voters = Vec::decode(reader)?;
+    if voters.len() > Membership::LIMIT { Err(Malformed("too many voters")) } else { Ok(voters) }
+}
+
+wire_structs! {
+    Standing { node, name = text, client_address = text, peer_address = text, list = text, stage }
+}
+
+wire_enum! { Stage, "unknown stage of a node";
+    0 (Stage::Unwilling);
+    1 (Stage::Waiting { voters, is_forced }) voters = decode_voters, is_forced;
+    2 (Stage::Joined { cluster, has_log, has_leader }) cluster, has_log, has_leader;
+}

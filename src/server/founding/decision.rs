@@ -1,0 +1,288 @@
+//! Decides from the answers of all `--join` addresses what a node does. These are pure functions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::address;
+use crate::protocol::peer::{Stage, Standing};
+use crate::raft::{Change, ClusterId, InvalidChange, Member, Membership, NodeId};
+
+/// The node that decides.
+#[derive(Debug, Clone, Copy)]
+pub struct Own {
+    /// Its identity.
+    pub node: u128,
+    /// Whether it may take part in a founding.
+    pub is_willing: bool,
+    /// Whether it has a password, so that other nodes have to prove that they know it too.
+    pub is_closed: bool,
+}
+
+/// The result of asking one address of the list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Answer {
+    /// The address, as the list has it.
+    pub address: String,
+    /// The different nodes that it leads to, at least one, or why there is none.
+    pub nodes: Result<Vec<Standing>, Failure>,
+    /// Whether all these nodes have proved the password or the node key.
+    pub is_proved: bool,
+}
+
+/// The reason why an address has no answer, as a sentence that names the address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Failure {
+    /// The address can't be reached.
+    Silent(String),
+    /// A node is there, but it doesn't talk to this one. It may hold data.
+    Refused(String),
+}
+
+/// The next step of a node without a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// It offers a founding to these voters, and founds the cluster if all agree.
+    Found(Membership),
+    /// It would agree to a founding, and waits for other nodes for this reason.
+    Agree(String),
+    /// It asks to join at these addresses, which lead to one cluster.
+    Join(Vec<String>),
+    /// The list doesn't name this node, so the node asks every address to let it join.
+    Unlisted,
+    /// It can do nothing, for this reason.
+    Wait(String),
+}
+
+/// Returns the next step of a node without a cluster, and the stage that it tells the others.
+/// `without` has the addresses that an operator has told this node to leave out.
+pub fn decide(own: Own, answers: &[Answer], without: &[String]) -> (Decision, Stage) {
+    let is_forced = !without.is_empty();
+    let (decision, voters) = match join(answers).map_or_else(|| voters(own, answers, without), Err)
+    {
+        Ok(voters) => {
+            let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
+            (compare(own, answers, &nodes).unwrap_or(Decision::Found(voters)), nodes)
+        }
+        Err(decision) => (decision, Vec::new()),
+    };
+    (decision, if own.is_willing { Stage::Waiting { voters, is_forced } } else { Stage::Unwilling })
+}
+
+/// Returns an address of `without` at which a node is found. That ends the permission to leave it
+/// out, because it may hold data by the time that it falls silent again.
+pub fn first_present<'a>(answers: &'a [Answer], without: &[String]) -> Option<&'a String> {
+    let present = answers.iter().filter(|it| !matches!(it.nodes, Err(Failure::Silent(_))));
+    present.map(|answer| &answer.address).find(|address| without.contains(address))
+}
+
+/// Whether a node at this stage agrees to the founding that `founder` offers.
+pub fn agrees(stage: &Stage, founder: u128, offered: &[u128]) -> bool {
+    matches!(stage, Stage::Waiting { voters, .. } if voters == offered)
+        && offered.first() == Some(&founder)
+}
+
+/// Returns each node that has answered, with its address in the list.
+fn nodes(answers: &[Answer]) -> impl Iterator<Item = (&Answer, &Standing)> {
+    answers.iter().flat_map(|answer| answer.nodes.iter().flatten().map(move |node| (answer, node)))
+}
+
+fn addresses<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> String {
+    answers.into_iter().map(|answer| &answer.address[..]).collect::<Vec<_>>().join(",")
+}
+
+/// Returns the decision if any listed node belongs to a cluster.
+fn join(answers: &[Answer]) -> Option<Decision> {
+    let (mut clusters, mut led) = (BTreeMap::new(), Vec::new());
+    for (answer, node) in nodes(answers) {
+        if let Stage::Joined { cluster, has_leader, .. } = node.stage {
+            clusters.entry(cluster).or_insert(&answer.address);
+            led.extend(has_leader.then(|| answer.address.clone()));
+        }
+    }
+    led.dedup();
+    let describe = |(id, address)| format!("{address} belongs to cluster {}", ClusterId(id));
+    let found: Vec<_> = clusters.into_iter().map(describe).collect();
+    Some(match &found[..] {
+        [] => return None,
+        [_] if !led.is_empty() => Decision::Join(led),
+        [only] => Decision::Wait(format!(
+            "{only}, which has no majority: start its members; if most are lost for good, run \
+             `cached recover --unsafe-new-cluster --data-dir DIR` on one that is left"
+        )),
+        _ => Decision::Wait(format!(
+            "{}, so this node joins neither: name only one cluster in --join",
+            found.join(" and ")
+        )),
+    })
+}
+
+/// Returns the voters with which this node would found a cluster, or why it wouldn't.
+fn voters(own: Own, answers: &[Answer], without: &[String]) -> Result<Membership, Decision> {
+    if !nodes(answers).any(|(_, node)| node.node == own.node) {
+        return Err(Decision::Unlisted);
+    }
+    if let Some(reason) = flaw(own, answers).or_else(|| silence(answers, without)) {
+        return Err(Decision::Wait(reason));
+    }
+    let add = |voters: Membership, (answer, node): (&Answer, &Standing)| {
+        let member = Member {
+            name: node.name.clone(),
+            peer_address: address::with_host_of(&node.peer_address, &answer.address),
+            client_address: address::with_host_of(&node.client_address, &answer.address),
+            voter: false,
+        };
+        let node = NodeId(node.node);
+        voters.with(&Change::AddLearner(node, member))?.with(&Change::Promote(node))
+    };
+    nodes(answers).try_fold(Membership::default(), add).map_err(|error| {
+        Decision::Wait(match error {
+            InvalidChange::NameTaken(name) => format!(
+                "two nodes of --join are called {name:?}: start one with another --id and an \
+                 empty data directory"
+            ),
+            other => format!("{other}: correct --join"),
+        })
+    })
+}
+
+/// Returns what is wrong with the list or with one of its nodes, apart from silence.
+fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
+    const UNWILLING: &str = "founds no cluster, because it has --bootstrap never or is rebuilt";
+    let mut seen = BTreeMap::new();
+    for (answer, node) in nodes(answers) {
+        let address = &answer.address;
+        if let Ok([first, second, ..]) = answer.nodes.as_deref() {
+            return Some(format!(
+                "{address} leads to several nodes, {:?} and {:?}: give each its own address in \
+                 --join",
+                first.name, second.name
+            ));
+        } else if let Some(other) = seen.insert(node.node, address) {
+            return Some(format!(
+                "{other} and {address} lead to the same node, or to copies of one data \
+                 directory: name each node once in --join"
+            ));
+        } else if own.is_closed && !answer.is_proved {
+            return Some(format!("{address} has no password: give all nodes the same one"));
+        }
+    }
+    let refusal = answers.iter().find_map(|answer| match &answer.nodes {
+        Err(Failure::Refused(reason)) => Some(reason.clone()),
+        _ => None,
+    });
+    let unwilling = nodes(answers).find(|(_, node)| node.stage == Stage::Unwilling);
+    if answers.len() == 1 {
+        Some(
+            "--join names only this node, which may have lost its disk: name the other nodes too, \
+             or start with an empty data directory and without --join to found a cluster alone"
+                .to_owned(),
+        )
+    } else if refusal.is_some() {
+        refusal
+    } else if !own.is_willing {
+        Some(format!("no member of a cluster answers at --join, and this node {UNWILLING}"))
+    } else {
+        unwilling.map(|(answer, _)| format!("{} {UNWILLING}", answer.address))
+    }
+}
+
+/// Names the addresses that don't answer, unless an operator has told this node or another listed
+/// one to leave them out. Most of the list has to remain, so that two parts of it can never found
+/// a cluster each.
+fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
+    let (mut silent, mut reasons) = (Vec::new(), Vec::new());
+    for answer in answers {
+        if let Err(Failure::Silent(reason)) = &answer.nodes {
+            silent.push(answer);
+            reasons.push(&reason[..]);
+        }
+    }
+    let present: BTreeSet<_> = nodes(answers).map(|(_, node)| node.node).collect();
+    let is_forced_elsewhere = nodes(answers).any(|(_, node)| {
+        matches!(&node.stage, Stage::Waiting { voters, is_forced: true } if present.iter().eq(voters))
+    });
+    let reasons = reasons.join("; ");
+    if 2 * silent.len() >= answers.len() {
+        Some(format!("{reasons}; a founding needs most nodes of --join: start them"))
+    } else if is_forced_elsewhere || silent.iter().all(|it| without.contains(&it.address)) {
+        None
+    } else {
+        Some(format!(
+            "{reasons}; start every node of --join, or, only if the missing ones never held data, \
+             run `cachecli found --without {}`",
+            addresses(silent)
+        ))
+    }
+}
+
+/// Returns why this node doesn't found a cluster of these voters, if there is a reason.
+fn compare(own: Own, answers: &[Answer], expected: &[u128]) -> Option<Decision> {
+    let mut unready = None;
+    for (answer, node) in nodes(answers).filter(|(_, node)| node.node != own.node) {
+        let Stage::Waiting { voters, .. } = &node.stage else { continue };
+        let (address, ours, theirs) = (&answer.address, addresses(answers), &node.list);
+        let lists = format!("it has --join {theirs}, and this node has --join {ours}");
+        if voters.is_empty() {
+            unready = Some(format!("{address} isn't ready, and its log says why; {lists}"));
+        } else if voters != expected {
+            return Some(Decision::Wait(format!(
+                "{address} waits for other nodes: {lists}; give all nodes the same list"
+            )));
+        }
+    }
+    let founder =
+        nodes(answers).min_by_key(|(_, node)| node.node).filter(|it| it.1.node != own.node);
+    let founder = founder.map(|(it, _)| format!("{} is to found it; see its log", it.address));
+    unready.or(founder).map(Decision::Agree)
+}
+
+/// What a node has stored in its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Holdings {
+    /// It has never stored a log entry.
+    Nothing,
+    /// It is the only member, and no client has ever written.
+    UnusedCluster,
+    /// It has data or other members.
+    Data,
+}
+
+/// The next step of a node that belongs to a cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Review {
+    /// It stays in its cluster.
+    Stay,
+    /// It stays, with this warning.
+    Warn(String),
+    /// It sets its directory aside and starts as a new node, for this reason.
+    StartOver(String),
+}
+
+/// Returns the next step of a node that belongs to `cluster`.
+pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
+    let foreign = nodes(answers).find_map(|(answer, node)| match node.stage {
+        Stage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),
+        _ => None,
+    });
+    if let Some((answer, theirs)) = foreign {
+        let found = format!("{} belongs to another cluster, {}", answer.address, ClusterId(theirs));
+        if holdings == Holdings::UnusedCluster && (answer.is_proved || !own.is_closed) {
+            return Review::StartOver(format!("{found}, and this one was never written to"));
+        }
+        return Review::Warn(format!(
+            "{found}, but this node stays in its own: correct --join, or start the node once with \
+             --rebuild to set its data aside and move it there"
+        ));
+    }
+    // The founder may have lost its disk before any other voter had the first entry.
+    let has_log = |node: &Standing| matches!(node.stage, Stage::Joined { has_log: true, .. });
+    let is_abandoned = answers.len() > 1
+        && answers.iter().all(|answer| answer.nodes.is_ok())
+        && nodes(answers).any(|(_, node)| node.node == own.node)
+        && !nodes(answers).any(|(_, node)| has_log(node));
+    if holdings == Holdings::Nothing && own.is_willing && is_abandoned {
+        return Review::StartOver(
+            "no node of --join has the first entry of its cluster".to_owned(),
+        );
+    }
+    Review::Stay
+}

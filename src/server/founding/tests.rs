@@ -1,0 +1,339 @@
+//! Tables of decisions, and a model of nodes that are started, killed and lose their disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::decision::*;
+use crate::protocol::peer::{Stage, Standing};
+
+fn own(node: u128) -> Own {
+    Own { node, is_willing: true, is_closed: false }
+}
+
+fn standing(node: u128, stage: Stage) -> Standing {
+    let [client_address, peer_address, list] = [":1", ":2", "x:1,y:1"].map(str::to_owned);
+    Standing { node, name: format!("n{node}"), client_address, peer_address, list, stage }
+}
+
+fn waiting(node: u128, voters: &[u128]) -> Standing {
+    standing(node, Stage::Waiting { voters: voters.to_vec(), is_forced: false })
+}
+
+fn member(node: u128, cluster: u128, has_leader: bool) -> Standing {
+    standing(node, Stage::Joined { cluster, has_log: true, has_leader })
+}
+
+fn address(place: usize) -> String {
+    format!("{}:1", char::from(b'a' + place as u8))
+}
+
+fn answer(place: usize, nodes: Vec<Standing>) -> Answer {
+    let address = address(place);
+    let silent = Failure::Silent(format!("cannot reach {address}"));
+    Answer {
+        address,
+        nodes: if nodes.is_empty() { Err(silent) } else { Ok(nodes) },
+        is_proved: false,
+    }
+}
+
+/// The answers of `a:1`, `b:1` and so on. An address without nodes is silent.
+fn list(nodes: &[&[&Standing]]) -> Vec<Answer> {
+    let owned = nodes.iter().map(|nodes| nodes.iter().map(|&node| node.clone()).collect());
+    owned.enumerate().map(|(place, nodes)| answer(place, nodes)).collect()
+}
+
+#[track_caller]
+fn assert_says(result: impl std::fmt::Debug, parts: &str) {
+    let text = format!("{result:?}");
+    assert!(parts.split(" … ").all(|part| text.contains(part)), "no {parts:?} in {text}");
+}
+
+#[test]
+fn an_empty_node_decides_by_the_answers() {
+    let [one, two, three] = &[1, 2, 3].map(|node| waiting(node, &[1, 2, 3]));
+    let (unready, other) = (&waiting(3, &[]), &waiting(3, &[1, 3, 4]));
+    let (twin, never) =
+        (&Standing { name: "n2".into(), ..three.clone() }, &standing(3, Stage::Unwilling));
+    let (led, unled, foreign) = (&member(2, 7, true), &member(2, 7, false), &member(3, 8, true));
+    let table: [(u128, &[&[&Standing]], &str); 18] = [
+        (1, &[&[one], &[two], &[three]], "Found … \"a:2\" … \"b:1\" … \"c:2\""),
+        (1, &[&[three], &[one], &[two]], "Found"),
+        (2, &[&[one], &[two], &[three]], "Agree(\"a:1 is to found it"),
+        (1, &[&[one], &[two], &[unready]], "Agree(\"c:1 isn't ready … x:1,y:1 … a:1,b:1,c:1"),
+        (1, &[&[one], &[two], &[other]], "Wait(\"c:1 waits for other … x:1,y:1 … a:1,b:1,c:1"),
+        (1, &[&[one], &[two], &[]], "Wait(\"cannot reach c:1 … `cachecli found --without c:1`"),
+        (1, &[&[one], &[], &[]], "Wait … b:1 … c:1 … needs most nodes"),
+        (1, &[&[one], &[two, three]], "Wait(\"b:1 leads to several nodes"),
+        (1, &[&[one], &[two], &[two]], "Wait(\"b:1 and c:1 lead to the same node"),
+        (1, &[&[one], &[one]], "Wait(\"a:1 and b:1 lead to the same node"),
+        (1, &[&[one], &[two], &[twin]], "Wait(\"two nodes of --join are called"),
+        (1, &[&[one], &[two], &[never]], "Wait(\"c:1 founds no cluster"),
+        (1, &[&[one]], "Wait(\"--join names only this node"),
+        (1, &[&[two], &[three]], "Unlisted"),
+        (1, &[&[one], &[led], &[]], "Join([\"b:1\"])"),
+        (1, &[&[led, three]], "Join([\"a:1\"])"),
+        (1, &[&[one], &[unled], &[three]], "Wait(\"b:1 … no majority … cached recover"),
+        (1, &[&[one], &[led], &[foreign]], "Wait(\"b:1 … 007 and c:1 … 008 … neither"),
+    ];
+    for (node, nodes, expected) in table {
+        let (decision, stage) = decide(own(node), &list(nodes), &[]);
+        let is_ready = expected.starts_with("Found")
+            || expected.starts_with("Agree")
+            || expected.contains("waits for other");
+        assert_eq!(agrees(&stage, 1, &[1, 2, 3]), is_ready, "{expected}");
+        assert!(!agrees(&stage, 2, &[1, 2, 3]) && !agrees(&stage, 1, &[1, 2]), "{expected}");
+        assert_says(decision, expected);
+    }
+}
+
+#[test]
+fn a_founding_needs_the_will_and_the_password_of_all() {
+    let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
+    let mut answers = list(&[&[one], &[two]]);
+    let never = Own { is_willing: false, ..own(1) };
+    assert_says(decide(never, &answers, &[]), "Wait … --bootstrap never … Unwilling");
+    assert_says(decide(never, &list(&[&[one], &[&member(2, 7, true)]]), &[]), "Join");
+    let closed = Own { is_closed: true, ..own(1) };
+    answers[0].is_proved = true;
+    assert_says(decide(closed, &answers, &[]), "Wait(\"b:1 has no password");
+    answers[1].is_proved = true;
+    assert_says(decide(closed, &answers, &[]), "Found");
+    answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
+    assert_says(decide(closed, &answers, &[address(2)]), "Wait(\"wrong");
+}
+
+#[test]
+fn only_a_silent_minority_is_left_out() {
+    let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
+    let forced = &standing(2, Stage::Waiting { voters: vec![1, 2], is_forced: true });
+    let table: [(&[&[&Standing]], &[usize], &str); 6] = [
+        (&[&[one], &[two], &[]], &[2], "Found … is_forced: true"),
+        (&[&[one], &[forced], &[]], &[], "Found … is_forced: false"),
+        (&[&[one], &[two], &[]], &[1], "Wait"),
+        (&[&[one], &[forced], &[], &[]], &[2, 3], "Wait … needs most nodes"),
+        (&[&[one], &[forced], &[&waiting(3, &[])], &[]], &[], "Wait(\"cannot reach d:1"),
+        (&[&[one], &[], &[]], &[1, 2], "Wait … needs most nodes"),
+    ];
+    for (nodes, without, expected) in table {
+        let without: Vec<_> = without.iter().copied().map(address).collect();
+        assert_says(decide(own(1), &list(nodes), &without), expected);
+    }
+}
+
+#[test]
+fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
+    let bare = &standing(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
+    let (empty, ours, foreign) = (&waiting(2, &[]), &member(2, 7, false), &member(2, 8, true));
+    let table: [(Holdings, &[&[&Standing]], &str); 9] = [
+        (Holdings::UnusedCluster, &[&[foreign]], "StartOver"),
+        (Holdings::UnusedCluster, &[&[bare], &[empty]], "Stay"),
+        (Holdings::Data, &[&[ours], &[foreign]], "Warn(\"b:1 belongs to another … --rebuild"),
+        (Holdings::Data, &[&[bare], &[empty]], "Stay"),
+        (Holdings::Nothing, &[&[bare], &[empty]], "StartOver"),
+        (Holdings::Nothing, &[&[bare], &[empty], &[]], "Stay"),
+        (Holdings::Nothing, &[&[bare], &[ours]], "Stay"),
+        (Holdings::Nothing, &[&[empty], &[empty]], "Stay"),
+        (Holdings::Nothing, &[&[bare]], "Stay"),
+    ];
+    for (holdings, nodes, expected) in table {
+        assert_says(review(own(1), 7, holdings, &list(nodes)), expected);
+    }
+    let closed = Own { is_closed: true, ..own(1) };
+    assert_says(review(closed, 7, Holdings::UnusedCluster, &list(&[&[foreign]])), "Warn");
+}
+
+/// A data directory. `key` is the cluster whose node key it has.
+#[derive(Clone, Default)]
+struct Disk {
+    node: u128,
+    key: u128,
+    is_bound: bool,
+    has_log: bool,
+}
+
+/// The memory of a running node.
+#[derive(Clone, Default)]
+struct Process {
+    stage: Stage,
+    without: Vec<String>,
+    answers: Vec<Answer>,
+    /// The cluster that it offers, its voters, and the number of those that have agreed.
+    offer: Option<(u128, Vec<u128>, usize)>,
+}
+
+/// Nodes with one list. Each step is one answer, one offer or one write of one node.
+struct Model {
+    rng: SmallRng,
+    disks: Vec<Disk>,
+    processes: Vec<Option<Process>>,
+    /// The voters of each cluster whose first entry was written.
+    founded: BTreeMap<u128, Vec<u128>>,
+    /// The nodes that have ever stored the first entry of each cluster.
+    stored: BTreeMap<u128, BTreeSet<u128>>,
+}
+
+impl Model {
+    fn new_disk(&mut self) -> Disk {
+        Disk { node: self.rng.random(), ..Disk::default() }
+    }
+
+    fn running(&self) -> impl Iterator<Item = (usize, &Disk)> {
+        self.disks.iter().enumerate().filter(|(place, _)| self.processes[*place].is_some())
+    }
+
+    fn has_leader(&self, cluster: u128) -> bool {
+        let Some(voters) = self.founded.get(&cluster) else { return false };
+        let votes =
+            |disk: &Disk| disk.is_bound && disk.key == cluster && voters.contains(&disk.node);
+        let up: Vec<_> = self.running().filter(|(_, disk)| votes(disk)).collect();
+        2 * up.len() > voters.len() && up.iter().any(|(_, disk)| disk.has_log)
+    }
+
+    fn ask(&self, place: usize) -> Answer {
+        let Disk { node, key, is_bound, has_log } = self.disks[place];
+        let stage = |process: &Process| match is_bound {
+            true => Stage::Joined { cluster: key, has_log, has_leader: self.has_leader(key) },
+            false => process.stage.clone(),
+        };
+        answer(place, self.processes[place].iter().map(|it| standing(node, stage(it))).collect())
+    }
+
+    fn step(&mut self, place: usize) {
+        let Some(mut process) = self.processes[place].clone() else { return };
+        let Disk { node, key, is_bound, has_log } = self.disks[place];
+        if let Some((cluster, voters, agreed)) = process.offer.take() {
+            if agreed < voters.len() {
+                let found = self.running().find(|(_, disk)| disk.node == voters[agreed]);
+                if let Some((other, _)) = found
+                    && agrees(&self.ask(other).nodes.unwrap()[0].stage, node, &voters)
+                {
+                    self.disks[other].key = cluster;
+                    process.offer = Some((cluster, voters, agreed + 1));
+                }
+            } else if key == cluster && !is_bound {
+                self.founded.insert(cluster, voters);
+                self.store(place);
+            }
+        } else if process.answers.len() < self.disks.len() {
+            process.answers.push(self.ask(process.answers.len()));
+        } else if is_bound {
+            let holdings = if has_log { Holdings::Data } else { Holdings::Nothing };
+            let answers = std::mem::take(&mut process.answers);
+            if let Review::StartOver(_) = review(own(node), key, holdings, &answers) {
+                (self.disks[place], process) = (self.new_disk(), Process::default());
+            }
+        } else {
+            self.decide(place, &mut process);
+        }
+        self.processes[place] = Some(process);
+    }
+
+    fn decide(&mut self, place: usize, process: &mut Process) {
+        let answers = std::mem::take(&mut process.answers);
+        if first_present(&answers, &process.without).is_some() {
+            process.without.clear();
+        }
+        let (decision, stage) = decide(own(self.disks[place].node), &answers, &process.without);
+        process.stage = stage;
+        match decision {
+            Decision::Found(voters) => {
+                self.disks[place].key = self.rng.random();
+                let voters = voters.voters().map(|node| node.0).collect();
+                process.offer = Some((self.disks[place].key, voters, 1));
+            }
+            Decision::Join(at) => {
+                let Disk { key, .. } = self.disks[usize::from(at[0].as_bytes()[0] - b'a')];
+                if self.has_leader(key) {
+                    (self.disks[place].key, self.disks[place].is_bound) = (key, true);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A node with a log connects to another, which binds that one. A leader also sends its log.
+    fn link(&mut self, from: usize, to: usize) {
+        let Disk { key, has_log, .. } = self.disks[from];
+        let are_up = self.processes[from].is_some() && self.processes[to].is_some();
+        if are_up && has_log && self.disks[to].key == key {
+            let was_bound = std::mem::replace(&mut self.disks[to].is_bound, true);
+            if was_bound && self.has_leader(key) {
+                self.store(to);
+            }
+        }
+    }
+
+    fn store(&mut self, place: usize) {
+        let disk = &mut self.disks[place];
+        (disk.is_bound, disk.has_log) = (true, true);
+        self.stored.entry(disk.key).or_default().insert(disk.node);
+    }
+
+    /// The number of clusters that could have acknowledged a write.
+    fn committed(&self) -> usize {
+        let stored = |cluster, voters: &[u128]| {
+            voters.iter().filter(|node| self.stored[cluster].contains(node)).count()
+        };
+        self.founded.iter().filter(|(id, voters)| 2 * stored(id, voters) > voters.len()).count()
+    }
+
+    fn work(&mut self) {
+        let [from, to] = [(); 2].map(|()| self.rng.random_range(0..self.disks.len()));
+        if self.rng.random_bool(0.9) { self.step(from) } else { self.link(from, to) }
+    }
+}
+
+/// One machine loses its disk, or gets an earlier one back. The last machine may start late, and be
+/// left out by an operator until then. Returns the number of first entries that were written.
+fn play(seed: u64) -> usize {
+    let mut rng = SmallRng::seed_from_u64(seed);
+    let (count, late_until) = (rng.random_range(3..=5), rng.random_range(-1500..1500));
+    let (fragile, kill_rate) = (rng.random_range(0..count), rng.random_range(0.0..0.02));
+    let (founded, stored) = Default::default();
+    let mut model = Model { rng, disks: Vec::new(), processes: vec![None; count], founded, stored };
+    model.disks = (0..count).map(|_| model.new_disk()).collect();
+    let (mut unmounted, loses_disks) = (model.new_disk(), !seed.is_multiple_of(4));
+    for step in 0..2000 {
+        let place = model.rng.random_range(0..count);
+        // Most faults matter only in the short time before a majority has the first entry.
+        let is_critical = model.committed() == 0 && model.disks[fragile].has_log;
+        if loses_disks && model.rng.random_bool(if is_critical { 0.03 } else { 0.003 }) {
+            std::mem::swap(&mut model.disks[fragile], &mut unmounted);
+            if model.rng.random_bool(0.3) {
+                unmounted = model.new_disk();
+            }
+            model.processes[fragile] = None;
+        } else if model.rng.random_bool(kill_rate) {
+            model.processes[place] = None;
+        } else if place + 1 < count || step >= late_until {
+            let is_told = step < late_until && model.rng.random_bool(0.02);
+            if model.processes[place].is_some() || model.rng.random_bool(0.2) {
+                let process = model.processes[place].get_or_insert_default();
+                process.without.extend(is_told.then(|| address(count - 1)));
+            }
+        }
+        model.work();
+        assert!(model.committed() <= 1, "two clusters");
+    }
+    model.processes.iter_mut().for_each(|process| _ = process.get_or_insert_default());
+    (0..3000).for_each(|_| model.work());
+    assert!(model.committed() <= 1, "two clusters");
+    // Without a cluster, only a first entry that lacks its majority may be in the way.
+    let has_logs = model.disks.iter().filter(|disk| disk.has_log).count();
+    assert!(has_logs > 0 && (loses_disks || model.committed() == 1), "no cluster");
+    model.founded.len()
+}
+
+#[test]
+fn no_order_of_starts_kills_and_answers_founds_two_clusters() {
+    let first = std::env::var("FUZZ_SEED").map_or(0, |it| it.parse::<u64>().unwrap());
+    let play = |seed| {
+        let played = std::panic::catch_unwind(|| play(seed));
+        played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib founds_two"))
+    };
+    let repeated = (first..first + 500).filter(|&seed| play(seed) > 1).count();
+    assert!(repeated > 10, "only {repeated} founders have lost their first entry");
+}

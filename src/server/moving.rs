@@ -1,0 +1,58 @@
+//! The event loop's part when this node founds a cluster, leaves one, or is claimed by another.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::founding::decision::Holdings;
+use super::founding::holdings;
+use super::peers::ForeignClaim;
+use super::{EventLoop, StartError, start};
+
+impl EventLoop {
+    /// Takes the requests to found a cluster, which only a node without one serves.
+    pub(super) fn take_founding_requests(&mut self) {
+        let users = self.peers.access.users();
+        for (ticket, without) in self.frontend.take_founding_requests(&users) {
+            self.founder.force(ticket, without);
+        }
+    }
+
+    /// Handles the claim of a node in another cluster that this node is a member there. The node
+    /// stops only if its own cluster has no other member and no data, so that a message from
+    /// outside can never end a node that is in use. A claim proves nothing, so it never ends a node
+    /// of a closed cluster.
+    pub(super) fn handle_claim(&self, claim: ForeignClaim) -> Result<(), StartError> {
+        let (ForeignClaim { by, cluster }, router) = (claim, self.router.borrow());
+        let is_unused = start::is_pristine(router.group());
+        let problem = if !self.config.join.is_empty() && is_unused {
+            "expects this node there: it moves if --join leads to that cluster"
+        } else if is_unused && router.group().users().admits_any_node() {
+            return Err(StartError::Claimed { by, cluster });
+        } else {
+            "expects this node there, but it belongs to another cluster and has data, a password \
+             or other members: to move it anyway, start it with --join and an empty data directory"
+        };
+        let node = format!("node {by:?} of cluster {cluster}");
+        self.peers.log_rate_limited(node, log::Level::Warn, problem);
+        Ok(())
+    }
+
+    /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
+    /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
+    pub(super) fn start_over(&self) -> StartError {
+        // A write or an entry may have arrived while the node was stopping.
+        if holdings(self.router.borrow().group()) != Holdings::Data
+            && let Err(error) = start::put_aside(&self.config.data_dir)
+        {
+            return StartError::DataDir(self.config.data_dir.clone(), error);
+        }
+        let mut arguments = std::env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        let error = match std::env::current_exe() {
+            Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+            Err(error) => error,
+        };
+        io::Error::other(format!("cannot start over ({error}): start this node again")).into()
+    }
+}
