@@ -347,6 +347,7 @@ impl Peers {
     pub fn bind(&self, cluster: ClusterId) {
         self.own.borrow_mut().cluster = Some(cluster);
         self.access.bind(cluster);
+        self.founding.end_waiting();
         self.inbox.submit(Input::JoinedCluster(cluster));
     }
 

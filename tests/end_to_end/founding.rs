@@ -5,12 +5,18 @@
 use std::fs;
 use std::process::Command;
 
-use raftcache::raft::ClusterId;
-use raftcache::request::{Password, Reply, Request, Status};
+use raftcache::format::{Format, Program};
+use raftcache::group::{KeyRing, NodeKey, Peer};
+use raftcache::protocol::peer::{Hello, Intent, LinkClass, Step};
+use raftcache::raft::{ClusterId, NodeId};
+use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
+use raftcache::server::access::Access;
+use raftcache::server::admission::log_in;
+use raftcache::server::dial::open;
 use raftcache::server::key_file::KeyFile;
 use raftcache::wal::{Identity, StdDisk};
 
-use crate::cluster::{Cluster, Node, eventually};
+use crate::cluster::{Cluster, Node, PATIENCE, eventually};
 
 const PASSWORD: &str = "right";
 
@@ -69,6 +75,18 @@ fn lose_disk(node: &mut Node) {
     fs::remove_dir_all(&node.data_dir).unwrap();
 }
 
+fn set_identity(node: &Node, id: u128, cluster: Option<ClusterId>) {
+    let (name, format) = (node.name.clone(), Format::V1);
+    let identity =
+        Identity { node: NodeId(id), cluster, founder: false, has_journal: false, name, format };
+    identity.save(&StdDisk::open(&node.data_dir).unwrap()).unwrap();
+}
+
+/// The cluster whose node key is in the directory of a node.
+fn key_of(node: &Node) -> Option<u128> {
+    KeyFile::load(&node.data_dir).unwrap().map(|file| file.ring.cluster)
+}
+
 fn set_password(node: &mut Node, password: &str) {
     let file = node.data_dir.with_extension("password");
     fs::write(&file, password).unwrap();
@@ -101,7 +119,7 @@ fn one_list_founds_one_cluster_and_lost_disks_found_no_second() {
 
     let [second, third] = [1, 2].map(|step| (founder + step) % 3);
     [founder, second].into_iter().for_each(|node| lose_disk(&mut cluster.nodes[node]));
-    // Its directory keeps the name, although the list has another text for it now.
+    // Its directory keeps the name, although it has no founding list any more.
     cluster.nodes[third].join.truncate(1);
     cluster.nodes[third].restart();
     [founder, second].into_iter().for_each(|node| cluster.nodes[node].start());
@@ -130,14 +148,14 @@ fn only_nodes_with_the_same_password_found_a_closed_cluster_over_tls() {
     set_password(&mut cluster.nodes[2], "wrong");
     cluster.nodes[2].restart();
     wait_warning(&cluster.nodes[0], "password is wrong");
-    assert!(cluster.nodes.iter().all(|node| KeyFile::load(&node.data_dir).unwrap().is_none()));
+    assert!(cluster.nodes.iter().all(|node| key_of(node).is_none()));
     set_password(&mut cluster.nodes[2], PASSWORD);
     cluster.nodes[2].restart();
     wait_one_cluster(&cluster.nodes);
     for node in &cluster.nodes {
         assert!(node.user().get("k").unwrap_err().to_string().contains("Authentication required"));
     }
-    let require = Request::Secure(raftcache::request::SecurityChange::RequireTls(true));
+    let require = Request::Secure(SecurityChange::RequireTls(true));
     eventually("all links have TLS", || call(&cluster.nodes[0], require.clone()));
 }
 
@@ -170,16 +188,56 @@ fn bootstrap_never_agrees_to_no_founding() {
     for node in &cluster.nodes {
         assert_eq!(wait_warning(node, "--bootstrap never").cluster, 0);
     }
-    // The founder of an earlier cluster has bound this node, and then lost its disk.
-    let node = &mut cluster.nodes[1];
-    node.kill9();
-    let disk = StdDisk::open(&node.data_dir).unwrap();
-    let identity = Identity::load(&disk).unwrap().unwrap();
-    Identity { cluster: Some(ClusterId(7)), ..identity }.save(&disk).unwrap();
-    drop(disk);
-    node.flags.pop();
-    node.start();
-    assert_ne!(wait_one_cluster(&cluster.nodes), 7);
+    let node = &cluster.nodes[1];
+    let own = wait_status(node, |_| true).node;
+    let refusal = node.user().ask(async |_| offer(&node.peer_address, own).await).unwrap_err();
+    assert!(refusal.to_string().contains("doesn't wait for the same nodes"), "{refusal}");
+    assert_eq!(key_of(node), None);
+}
+
+/// Offers a founding to the node `to`, as a node with the smallest identity.
+async fn offer(address: &str, to: u128) -> std::io::Result<()> {
+    let sender = Peer {
+        node: NodeId(0),
+        cluster: None,
+        name: "founder".to_owned(),
+        client_address: String::new(),
+        rebuild: false,
+        member: false,
+        program: Program::current(),
+    };
+    let hello = Hello {
+        class: LinkClass::Urgent,
+        sender,
+        peer_address: String::new(),
+        to: Some(NodeId(to)),
+    };
+    let (access, keys) = (Access::default(), vec![NodeKey([7; 32])]);
+    let mut talk = open(address, &hello, Intent::Found, &access, PATIENCE).await?.talk;
+    log_in(&mut talk, &access, true).await?;
+    let ring = KeyRing { cluster: 7, keys, is_demanded: true, ..KeyRing::default() };
+    talk.send(Step::Offer(vec![0, to], ring)).await?;
+    talk.receive().await.map(drop)
+}
+
+#[test]
+fn a_founding_waits_for_every_key_and_survives_the_loss_of_its_founder() {
+    let mut cluster = listed(3);
+    cluster.nodes.iter().zip(1..).for_each(|(node, id)| set_identity(node, id, None));
+    let obstacle = cluster.nodes[2].data_dir.join("node-key.tmp");
+    fs::create_dir(&obstacle).unwrap();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    assert_eq!(wait_warning(&cluster.nodes[0], "cannot store the node key").cluster, 0);
+    lose_disk(&mut cluster.nodes[0]);
+    cluster.nodes[1].restart();
+    let abandoned = key_of(&cluster.nodes[1]).unwrap();
+    // This is the state of a voter whose founder has connected to it, but has sent no entry.
+    cluster.nodes[2].kill9();
+    fs::remove_dir(obstacle).unwrap();
+    set_identity(&cluster.nodes[2], 3, Some(ClusterId(abandoned)));
+    [0, 2].into_iter().for_each(|node| cluster.nodes[node].start());
+    let id = wait_one_cluster(&cluster.nodes);
+    assert!(id != abandoned && cluster.nodes.iter().all(|node| key_of(node) == Some(id)));
 }
 
 #[test]

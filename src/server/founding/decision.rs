@@ -89,6 +89,13 @@ fn addresses<'a>(answers: impl IntoIterator<Item = &'a Answer>) -> String {
     answers.into_iter().map(|answer| &answer.address[..]).collect::<Vec<_>>().join(",")
 }
 
+fn refusal(answers: &[Answer]) -> Option<&String> {
+    answers.iter().find_map(|answer| match &answer.nodes {
+        Err(Failure::Refused(reason)) => Some(reason),
+        _ => None,
+    })
+}
+
 /// Returns the decision if any listed node belongs to a cluster.
 fn join(answers: &[Answer]) -> Option<Decision> {
     let (mut clusters, mut led) = (BTreeMap::new(), Vec::new());
@@ -165,10 +172,6 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
             return Some(format!("{address} has no password: give all nodes the same one"));
         }
     }
-    let refusal = answers.iter().find_map(|answer| match &answer.nodes {
-        Err(Failure::Refused(reason)) => Some(reason.clone()),
-        _ => None,
-    });
     let unwilling = nodes(answers).find(|(_, node)| node.stage == Stage::Unwilling);
     if answers.len() == 1 {
         Some(
@@ -176,8 +179,8 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
              or start with an empty data directory and without --join to found a cluster alone"
                 .to_owned(),
         )
-    } else if refusal.is_some() {
-        refusal
+    } else if let Some(reason) = refusal(answers) {
+        Some(reason.clone())
     } else if !own.is_willing {
         Some(format!("no member of a cluster answers at --join, and this node {UNWILLING}"))
     } else {
@@ -272,6 +275,9 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
             "{found}, but this node stays in its own: correct --join, or start the node once with \
              --rebuild to set its data aside and move it there"
         ));
+    }
+    if let Some(reason) = refusal(answers).filter(|_| holdings == Holdings::UnusedCluster) {
+        return Review::Warn(format!("this node stays alone in its own cluster: {reason}"));
     }
     // The founder may have lost its disk before any other voter had the first entry.
     let has_log = |node: &Standing| matches!(node.stage, Stage::Joined { has_log: true, .. });

@@ -51,7 +51,7 @@ use crate::router::Router;
 use decision::{Answer, Decision, Holdings, Own, Review, decide, first_present, review};
 use questions::{offer, survey};
 
-/// The pause between two surveys. It doubles as long as nothing changes.
+/// The pause between two surveys. It grows as long as nothing changes.
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
@@ -95,6 +95,11 @@ impl Shared {
             }
             None => (self.stage.borrow().clone(), self.list.borrow().clone()),
         }
+    }
+
+    /// Ends the warning that this node waits for a cluster.
+    pub fn end_waiting(&self) {
+        self.warning.take();
     }
 
     /// Follows the replica after a turn, and adds this module's replies and its warning to the
@@ -165,7 +170,7 @@ impl Founder {
     }
 
     async fn wait_for_cluster(&self, joiner: &Joiner) {
-        let (shared, mut wait) = (&self.peers.founding, FIRST_WAIT);
+        let shared = &self.peers.founding;
         let mut last: Option<(Decision, Instant)> = None;
         for round in 0.. {
             if !self.is_waiting() {
@@ -178,19 +183,16 @@ impl Founder {
             let without = shared.without.borrow().clone().map_or(Vec::new(), |it| it.0);
             let (decision, stage) = decide(self.own, &answers, &without);
             shared.stage.replace(stage);
-            if last.take_if(|(last, _)| *last != decision).is_some() {
-                wait = FIRST_WAIT;
-            }
+            last.take_if(|(last, _)| *last != decision);
             let (decision, since) = last.get_or_insert_with(|| (decision, Instant::now()));
             let reason = self.carry_out(decision, joiner, round).await;
             let reason = reason.filter(|_| self.is_waiting() && since.elapsed() >= LOG_AFTER);
             let warning = reason.map(|reason| format!("waiting for a cluster: {reason}"));
             warning.iter().for_each(|warning| joiner.log_once(Err(warning.clone())));
             shared.warning.replace(warning);
+            let wait = (since.elapsed() / 4).clamp(FIRST_WAIT, LONGEST_WAIT);
             let _ = timeout(wait, shared.survey_due.notified()).await;
-            wait = (wait * 2).min(LONGEST_WAIT);
         }
-        shared.warning.take();
     }
 
     /// Returns the reason why the node has to wait, unless the joiner has logged one.

@@ -124,7 +124,13 @@ async fn ask_first_release(socket: &str) -> io::Result<Standing> {
 /// Tells a caller the standing of this node, if it has the node key or could be admitted.
 pub async fn answer(talk: &mut Conversation, is_proved: bool, peers: &Peers) -> io::Result<()> {
     if !is_proved {
-        check_caller(talk, &peers.access).await?;
+        // The reason that the caller gets would read as if it were about this node.
+        check_caller(talk, &peers.access).await.map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                denied("it has this node in --join, but has proved no administrator's password")
+            }
+            _ => error,
+        })?;
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
     let (stage, list) = peers.founding.stage(sender.cluster);

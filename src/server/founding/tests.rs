@@ -143,6 +143,8 @@ fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     }
     let closed = Own { is_closed: true, ..own(1) };
     assert_says(review(closed, 7, Holdings::UnusedCluster, &list(&[&[foreign]])), "Warn");
+    let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
+    assert_says(review(closed, 7, Holdings::UnusedCluster, &refused), "Warn … wrong");
 }
 
 /// A data directory. `key` is the cluster whose node key it has.
