@@ -121,6 +121,9 @@ fn only_a_silent_minority_is_left_out() {
         let without: Vec<_> = without.iter().copied().map(address).collect();
         assert_says(decide(own(1), &list(nodes), &without), expected);
     }
+    let answers = list(&[&[one], &[two], &[]]);
+    assert_eq!(first_present(&answers, &[address(2)]), None);
+    assert_eq!(first_present(&answers, &[address(2), address(1)]), Some(&address(1)));
 }
 
 #[test]
