@@ -260,7 +260,8 @@ pub enum Review {
     StartOver(String),
 }
 
-/// Returns the next step of a node that belongs to `cluster`.
+/// Returns the next step of a node that belongs to `cluster`. It must have asked for the answers
+/// after it was bound, because earlier ones may show its founder without a log.
 pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
     let foreign = nodes(answers).find_map(|(answer, node)| match node.stage {
         Stage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),

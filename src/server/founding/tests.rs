@@ -265,7 +265,10 @@ impl Model {
         let are_up = self.processes[from].is_some() && self.processes[to].is_some();
         if are_up && has_log && self.disks[to].key == key {
             let was_bound = std::mem::replace(&mut self.disks[to].is_bound, true);
-            if was_bound && self.has_leader(key) {
+            if !was_bound {
+                // A member reviews only answers that it has asked for as a member.
+                self.processes[to] = Some(Process::default());
+            } else if self.has_leader(key) {
                 self.store(to);
             }
         }
