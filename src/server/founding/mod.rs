@@ -242,6 +242,8 @@ impl Founder {
         peers.founding.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
         peers.founding.has_log.set(true);
         peers.bind(cluster);
+        // The new replica has to be told all that the old one was told.
+        peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
         peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
         peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
     }
