@@ -112,6 +112,8 @@ mutants! {
     LostAppendNotResent,
     /// A snapshot that covers less than the committed entries replaces the log.
     OlderSnapshotInstalled,
+    /// A follower requests a snapshot again at once, although it didn't fit on its disk.
+    SnapshotNeverRefused,
 
     // Consensus: membership.
     /// A learner counts for the leader's majority.

@@ -27,6 +27,8 @@ pub struct Config {
     pub snapshot_piece_keys: usize,
     /// The largest number of such pieces that wait to be written.
     pub snapshot_pieces_under_way: usize,
+    /// The longest time for which a node refuses snapshots after one didn't fit on its disk.
+    pub longest_snapshot_refusal: Duration,
     /// A turn applies entries until their work reaches this limit, given as the bytes that could be
     /// copied in the same time. The default is about half a millisecond. Without it, a thousand
     /// appends to a value of 16 MiB would keep the node from answering heartbeats for seconds.
@@ -68,6 +70,7 @@ impl Config {
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,
             snapshot_pieces_under_way: 8,
+            longest_snapshot_refusal: Duration::from_secs(300),
             applied_bytes_per_turn: 512 << 10,
             max_pending_requests: 200_000,
             max_pending_bytes: 64 << 20,

@@ -151,8 +151,10 @@ pub enum SnapshotReport {
         /// snapshot, so that a file with an unusable state can't replace a log.
         fsm: Box<Fsm>,
     },
-    /// Another node's snapshot with this last entry is damaged, or the disk is full.
+    /// Another node's snapshot with this last entry is damaged.
     NotReceived(EntryId),
+    /// Another node's snapshot doesn't fit on the disk. Its beginning was deleted again.
+    NoSpace(SnapshotInfo),
 }
 
 /// A snapshot file on this node's disk.

@@ -10,6 +10,8 @@
 //! - *Receiving:* once the file is complete and durable, its state is built on another thread. Then
 //!   Raft decides whether it is newer than what this node has. If so, it replaces the old state in
 //!   one step.
+//! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
+//!   twice as long each time. Otherwise the leader would fill that disk again and again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,6 +35,9 @@ const MAX_RESEND_DELAY: Duration = Duration::from_secs(4);
 
 /// A transfer is given up if the other node is silent for this long.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long offers are refused after the first snapshot that didn't fit on the disk.
+const FIRST_REFUSAL: Duration = Duration::from_secs(2);
 
 /// A snapshot that this leader sends to a follower. It doesn't change as long as its file can be
 /// read, even if messages get lost. If each newer snapshot replaced it, a follower might never get
@@ -76,6 +81,14 @@ struct Receiving {
     resend_delay: Duration,
 }
 
+/// The last snapshot that didn't fit on the disk, and the time in which offers are refused.
+#[derive(Debug, Clone, Copy)]
+struct Refusal {
+    what: SnapshotInfo,
+    since: Time,
+    length: Duration,
+}
+
 /// What a node knows about snapshots, its own and those in transfer.
 #[derive(Debug, Default)]
 pub struct Snapshots {
@@ -83,6 +96,7 @@ pub struct Snapshots {
     pub backups: Backups,
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
+    refusal: Option<Refusal>,
     /// The state of a received snapshot, until Raft asks for it.
     received_state: Option<Box<Fsm>>,
 }
@@ -100,9 +114,22 @@ impl Snapshots {
         self.sending.values().map(|sending| sending.what.last.index).min()
     }
 
+    /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
+    pub fn warning(&self) -> Option<String> {
+        let Refusal { what, length, .. } = self.refusal?;
+        Some(format!(
+            "the leader's snapshot of {} bytes doesn't fit on the disk, so this node can't catch \
+             up: free space; it waits {} s before it tries again",
+            what.size_bytes,
+            length.as_secs()
+        ))
+    }
+
     /// Does the work that is due for all snapshots. Returns whether there is more for the next
     /// turn.
     pub fn advance(&mut self, core: &mut Core, now: Now) -> bool {
+        // Another leader may still have had the entries.
+        self.refusal.take_if(|refusal| refusal.what.last.index < core.applied.index);
         self.own.start(core, now.time);
         let more = self.own.advance(core, now.time);
         self.advance_sending(core, now.time);
@@ -220,7 +247,9 @@ impl Snapshots {
     ) {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
-                if needs_offered(core, now.time, from, last, is_wrong) {
+                let refuses = self.refusal.is_some_and(|it| now.time < it.since + it.length)
+                    && !mutants::on(Mutant::SnapshotNeverRefused);
+                if needs_offered(core, now.time, from, last, is_wrong) && !refuses {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
                 }
             }
@@ -343,6 +372,7 @@ impl Snapshots {
             }
             SnapshotReport::Complete { meta, size_bytes, fsm } => {
                 let last = meta.last;
+                self.refusal = None;
                 let receiving = self.receiving.take_if(|it| it.last == last);
                 let term = receiving.map(|receiving| receiving.term);
                 if term.is_some_and(|term| core.raft.snapshot_received(now.time, term, meta)) {
@@ -355,7 +385,18 @@ impl Snapshots {
             SnapshotReport::NotReceived(last) => {
                 self.receiving.take_if(|receiving| receiving.last == last);
             }
+            SnapshotReport::NoSpace(what) => self.refuse_offers(core, now.time, what),
         }
+    }
+
+    fn refuse_offers(&mut self, core: &Core, now: Time, what: SnapshotInfo) {
+        if self.receiving.take_if(|receiving| receiving.last == what.last).is_none() {
+            return;
+        }
+        let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
+        let length = length.min(core.config.longest_snapshot_refusal);
+        self.refusal = Some(Refusal { what, since: now, length });
+        log::error!("{}: {}", core.config.name, self.warning().unwrap_or_default());
     }
 
     /// Replaces the state by that of a received snapshot, because Raft asks for it.

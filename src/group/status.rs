@@ -156,6 +156,9 @@ impl Group {
         } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
             warn("too many members have a full disk: writes are refused until space is freed");
         }
+        if let Some(refusal) = self.snapshots.warning() {
+            warn(&refusal);
+        }
         let offset_ms = self.clock_error_ms(now);
         if offset_ms.unsigned_abs() > OFFSET_WARNING_MS {
             warn(&format!(

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::fsm::{Fsm, Limits, Restore};
-use crate::group::{SnapshotJob, SnapshotReport};
+use crate::group::{SnapshotInfo, SnapshotJob, SnapshotReport};
 use crate::mutants::{self, Mutant};
 use crate::raft::{ClusterId, EntryId, Index, NodeId};
 use crate::wal::snapshot_file::BLOCK_LIMIT_BYTES;
@@ -209,7 +209,9 @@ impl<D: Disk> SnapshotWorker<D> {
             let limit_bytes = self.config.receive_limit_bytes;
             match SnapshotReceiver::create(&self.disk, self.cluster, last, limit_bytes) {
                 Ok(receiver) => self.receiving = Some((last, size_bytes, receiver)),
-                Err(WalError::Full { .. }) => return Ok(SnapshotReport::NotReceived(last)),
+                Err(WalError::Full { .. }) => {
+                    return Ok(SnapshotReport::NoSpace(SnapshotInfo { last, size_bytes }));
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -239,12 +241,9 @@ impl<D: Disk> SnapshotWorker<D> {
             Err(error) => Err(error),
         };
         match stored {
-            Err(WalError::Full { file }) => {
-                log::error!(
-                    "{file}: the leader's snapshot doesn't fit on the disk; free disk space"
-                );
+            Err(WalError::Full { .. }) => {
                 self.abandon_receiving();
-                Ok(Some(SnapshotReport::NotReceived(last)))
+                Ok(Some(SnapshotReport::NoSpace(SnapshotInfo { last, size_bytes })))
             }
             other => other,
         }
@@ -367,7 +366,7 @@ mod tests {
         };
         to.fill_at_next_sync();
         let said = receive();
-        assert!(matches!(said[..], [SnapshotReport::NotReceived(LAST)]), "{said:?}");
+        assert!(matches!(said[..], [SnapshotReport::NoSpace(_)]), "{said:?}");
         assert_eq!(to.list().unwrap(), [""; 0], "the unfinished file is deleted");
         let said = receive();
         assert!(matches!(said[..], [SnapshotReport::Complete { .. }]), "{said:?}");

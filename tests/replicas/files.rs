@@ -22,6 +22,8 @@ pub struct Files {
     pub begun: usize,
     /// How many files from a leader were completed.
     pub received: usize,
+    /// Whether the disk has no space for the last chunk of a file from a leader.
+    pub is_too_small: bool,
 }
 
 #[derive(Clone)]
@@ -126,6 +128,9 @@ impl Files {
             return Some(SnapshotReport::Received { last, bytes: here.len() as u64 });
         }
         let (_, size_bytes, bytes) = self.receiving.take()?;
+        if self.is_too_small {
+            return Some(SnapshotReport::NoSpace(SnapshotInfo { last, size_bytes }));
+        }
         let mut first = Reader::new(blocks(&bytes)[0].clone());
         let meta = SnapshotMeta::decode(&mut first).expect("the file is complete");
         self.files.insert(last, File { meta: meta.clone(), bytes });

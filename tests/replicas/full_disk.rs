@@ -404,3 +404,30 @@ fn a_leader_that_commits_entries_does_not_step_down() {
     cluster.run_ms(3000);
     assert_eq!((cluster.leader(), term(&cluster, leader)), (Some(leader), began));
 }
+
+#[test]
+fn a_disk_that_is_too_small_for_a_snapshot_refuses_it_for_longer_each_time() {
+    let mut cluster = crate::with_small_journals(3);
+    let (leader, small) = (cluster.leader().unwrap(), cluster.follower());
+    let journal = cluster.kill(small);
+    for n in 0..300 {
+        cluster.call(leader, 1, set(&format!("k{n}"), "v"));
+    }
+    cluster.start(small.0, journal);
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = true;
+    let mut begun_ms = Vec::new();
+    for attempt in 1..=4 {
+        cluster.run_until("an attempt", |cluster| cluster.nodes[&small].files.begun == attempt);
+        begun_ms.push(cluster.now_ms);
+    }
+    for (pair, wait_ms) in begun_ms.windows(2).zip([2000, 4000, 8000]) {
+        assert!((wait_ms..wait_ms + 2000).contains(&(pair[1] - pair[0])), "{begun_ms:?}");
+    }
+    cluster.run_ms(500);
+    let said = crate::warnings(&mut cluster, small);
+    assert!(said.contains("doesn't fit on the disk") && said.contains("16 s"), "{said}");
+    cluster.nodes.get_mut(&small).unwrap().files.is_too_small = false;
+    cluster.run_until("the snapshot", |cluster| cluster.nodes[&small].files.received == 1);
+    cluster.run_ms(100);
+    assert_eq!(crate::warnings(&mut cluster, small), "");
+}

@@ -98,6 +98,12 @@ fn members(cluster: &mut Cluster) -> String {
     members.iter().map(show).collect::<Vec<_>>().join(" ")
 }
 
+/// The warnings in the status of a node, one per line.
+fn warnings(cluster: &mut Cluster, node: raftcache::raft::NodeId) -> String {
+    let Reply::Status(status) = cluster.call(node, 99, Request::Status) else { panic!() };
+    status.warnings.join("\n")
+}
+
 #[test]
 fn a_write_through_any_node_is_read_on_every_node() {
     let mut cluster = Cluster::new(3);

@@ -150,7 +150,9 @@ impl Invariants {
                 }
             }
             Input::Snapshot(SnapshotReport::Complete { .. }) => trace.count("snapshots received"),
-            Input::Snapshot(SnapshotReport::NotReceived(_)) => trace.count("refused snapshots"),
+            Input::Snapshot(SnapshotReport::NotReceived(_) | SnapshotReport::NoSpace(_)) => {
+                trace.count("refused snapshots");
+            }
             _ => {}
         }
     }

@@ -100,6 +100,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OffsetNeverChanges, "replicas", "clocks"),
     (Mutant::DoubtedClocksCount, "replicas", "clocks"),
     (Mutant::ExpiredKeyServed, "replicas", "together"),
+    (Mutant::SnapshotNeverRefused, "replicas", "too_small"),
     (Mutant::OldNodeAdmitted, "replicas", "upgrade"),
     (Mutant::ForwardedOn, "replicas", "failures"),
     (Mutant::ForwardTermIgnored, "replicas", "failures"),
