@@ -5,11 +5,12 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 use super::config::Config;
+use super::configurations::Configurations;
 use super::durability::{DiskWrite, Durability, Recovered};
 use super::entry::{Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
 use super::lease::Promise;
 use super::log::Log;
-use super::membership::{Configurations, Membership};
+use super::membership::Membership;
 use super::message::{Envelope, Message, ReadId, VoteResponse};
 use super::reads::Reads;
 use super::ready::{Fault, Ready};
@@ -380,8 +381,12 @@ impl Core {
     }
 
     fn note_own_membership(&mut self, committed: &Membership) {
-        let is_member = committed.contains(self.config.id);
-        self.is_removed |= self.was_member && !is_member;
+        let id = self.config.id;
+        let is_member = committed.contains(id);
+        // A snapshot may skip both the entry that added this node and the one that removed it.
+        let has_left = (self.was_member && !is_member) || committed.has_removed(id);
+        // A leader of version 0.1 may have added it again. It would then stop at every start.
+        self.is_removed |= has_left && !self.membership().contains(id);
         self.was_member |= is_member;
     }
 

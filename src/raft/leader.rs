@@ -43,6 +43,8 @@ pub struct Leader {
     pub(super) commit_check_due: Time,
     /// The commit index at the last such check, or the index of the no-op if that is larger.
     pub(super) commit_at_last_check: Index,
+    /// The same value at the check before. A member that has the log up to here keeps up.
+    pub(super) earlier_commit: Index,
     /// Whether the commit index stayed the same between the last two checks, although entries
     /// waited to be committed.
     pub(super) is_commit_stalled: bool,
@@ -78,6 +80,7 @@ impl Leader {
             heartbeat_due: now,
             commit_check_due: now,
             commit_at_last_check: noop,
+            earlier_commit: noop,
             is_commit_stalled: false,
             last_progress_at: now,
             others_stalled_at: Time::ZERO,
@@ -308,10 +311,10 @@ impl Leader {
         self.commit_check_due = now + core.config.heartbeat_interval;
         // A new leader may not know yet that entries before its no-op are committed.
         let commit = core.commit().max(self.noop);
-        let earlier_commit = std::mem::replace(&mut self.commit_at_last_check, commit);
+        self.earlier_commit = std::mem::replace(&mut self.commit_at_last_check, commit);
         self.is_commit_stalled =
-            core.commit() == earlier_commit && earlier_commit < core.log.last().index;
-        self.promote_learner(core, now, earlier_commit);
+            core.commit() == self.earlier_commit && self.earlier_commit < core.log.last().index;
+        self.promote_learner(core, now);
     }
 
     /// Confirms new reads: at once with a lease, otherwise after a round of heartbeats.

@@ -7,20 +7,28 @@
 //! A change adds or removes at most one voter, so any majority of the old configuration overlaps
 //! with any majority of the new one. A new member starts as a learner: it receives the whole log,
 //! but doesn't count in any majority until it has caught up.
+//!
+//! From cluster format 2 on, a configuration also says which member replaces which, and which nodes
+//! were removed. So every later leader knows that, too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
 use bytes::BufMut;
 
-use super::entry::{Index, NodeId};
+use super::entry::NodeId;
 use crate::encoding::{Malformed, Reader, put_bytes};
-use crate::mutants::{self, Mutant};
+
+/// This bit in the encoded number of members says that replacements and removed nodes follow.
+const HAS_RECORDS: u32 = 1 << 31;
+
+/// The number of removed nodes that are remembered.
+const MAX_REMOVED: usize = 64;
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// The name that users gave the node. No two members share a name.
+    /// The name that users gave the node. Only a member and its replacement can share a name.
     pub name: String,
     /// The address at which other nodes reach it.
     pub peer_address: String,
@@ -43,6 +51,15 @@ impl Member {
     }
 }
 
+/// Says whose place a member is to take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Replacement {
+    /// The member that is removed once the new one has caught up.
+    pub old: NodeId,
+    /// Whether an operator has asked for it. Otherwise the new member only has the same name.
+    pub is_requested: bool,
+}
+
 /// A change of one member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
@@ -61,6 +78,11 @@ pub enum Change {
     },
     /// Removes a member for good.
     Remove(NodeId),
+    /// Removes a member for good, and records its id. This needs format 2.
+    RemoveAndRecord(NodeId),
+    /// Records that a node replaces a member. If it isn't a member itself, it is added as a learner.
+    /// This needs format 2.
+    Replace(NodeId, Member, Replacement),
 }
 
 /// Why a change is invalid in the current configuration.
@@ -78,6 +100,9 @@ pub enum InvalidChange {
     /// The member to promote is already a voter.
     #[error("{0} is already a voter")]
     AlreadyVoter(NodeId),
+    /// A member with this name is the old or the new one in another replacement.
+    #[error("{0:?} takes part in another replacement: wait for its end, or remove the new node")]
+    Replacing(String),
     /// The cluster would have no voter left.
     #[error("the last voter can't be removed")]
     LastVoter,
@@ -93,6 +118,10 @@ pub enum InvalidChange {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Membership {
     members: BTreeMap<NodeId, Member>,
+    /// The unfinished replacements, by the id of the new member.
+    replacements: BTreeMap<NodeId, Replacement>,
+    /// The last [`MAX_REMOVED`] nodes whose removal was recorded, the oldest first.
+    removed: VecDeque<NodeId>,
 }
 
 impl Membership {
@@ -101,6 +130,9 @@ impl Membership {
 
     /// The longest name or address, in bytes.
     pub const TEXT_LIMIT_BYTES: usize = 255;
+
+    /// The end of each message about a removed node.
+    pub const WAY_BACK: &str = "to bring it back, start it with an empty data directory and --join";
 
     /// Adds or replaces a member.
     pub fn insert(&mut self, node: NodeId, member: Member) {
@@ -112,9 +144,31 @@ impl Membership {
         self.members.get(&node)
     }
 
-    /// The member with this name, and its id.
+    /// The member with this name, and its id. If its replacement has the same name, this is the old
+    /// member.
     pub fn by_name(&self, name: &str) -> Option<(NodeId, &Member)> {
-        self.iter().find(|(_, member)| member.name == name)
+        let named = self.iter().filter(|(_, member)| member.name == name);
+        named.min_by_key(|(node, _)| self.replacements.contains_key(node))
+    }
+
+    /// The unfinished replacements, by the id of the new member.
+    pub fn replacements(&self) -> &BTreeMap<NodeId, Replacement> {
+        &self.replacements
+    }
+
+    /// The member that is to replace this one.
+    pub fn replacement_of(&self, old: NodeId) -> Option<NodeId> {
+        self.replacements.iter().find(|(_, it)| it.old == old).map(|(&new, _)| new)
+    }
+
+    /// Whether the removal of this node is recorded.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        self.removed.contains(&node)
+    }
+
+    /// Whether it has replacements or removed nodes, which need format 2.
+    pub fn has_records(&self) -> bool {
+        !self.replacements.is_empty() || !self.removed.is_empty()
     }
 
     /// All members, ordered by id.
@@ -146,29 +200,16 @@ impl Membership {
     pub fn size(&self) -> usize {
         let member =
             |m: &Member| 16 + 1 + 12 + m.name.len() + m.peer_address.len() + m.client_address.len();
-        4 + self.members.values().map(member).sum::<usize>()
+        let records = 4 + (16 + 16 + 1) * self.replacements.len() + 4 + 16 * self.removed.len();
+        let records = if self.has_records() { records } else { 0 };
+        4 + self.members.values().map(member).sum::<usize>() + records
     }
 
     /// The configuration after a change. `Err` says why the change is invalid.
     pub fn with(&self, change: &Change) -> Result<Self, InvalidChange> {
         let mut next = self.clone();
         match change {
-            Change::AddLearner(node, member) => {
-                if self.contains(*node) {
-                    return Err(InvalidChange::AlreadyMember(*node));
-                }
-                if self.by_name(&member.name).is_some() {
-                    return Err(InvalidChange::NameTaken(member.name.clone()));
-                }
-                if self.members.len() >= Self::LIMIT {
-                    return Err(InvalidChange::Full);
-                }
-                check_text(&member.peer_address, &member.client_address)?;
-                if member.name.is_empty() || member.name.len() > Self::TEXT_LIMIT_BYTES {
-                    return Err(InvalidChange::Text);
-                }
-                next.insert(*node, Member { voter: false, ..member.clone() });
-            }
+            Change::AddLearner(node, member) => next.add_learner(*node, member, None)?,
             Change::Promote(node) => {
                 let member = next.members.get_mut(node).ok_or(InvalidChange::NotMember(*node))?;
                 if member.voter {
@@ -182,24 +223,86 @@ impl Membership {
                 member.peer_address.clone_from(peer_address);
                 member.client_address.clone_from(client_address);
             }
-            Change::Remove(node) => {
-                next.members.remove(node).ok_or(InvalidChange::NotMember(*node))?;
-                if next.voters().next().is_none() {
-                    return Err(InvalidChange::LastVoter);
-                }
+            Change::Remove(node) => next.remove(*node)?,
+            Change::RemoveAndRecord(node) => {
+                next.remove(*node)?;
+                remember(&mut next.removed, *node);
+            }
+            Change::Replace(node, member, replacement) => {
+                next.replace(*node, member, *replacement)?;
             }
         }
         Ok(next)
     }
 
+    /// Adds a learner. It may have the name of the member `old`.
+    fn add_learner(
+        &mut self,
+        node: NodeId,
+        member: &Member,
+        old: Option<NodeId>,
+    ) -> Result<(), InvalidChange> {
+        if self.contains(node) {
+            return Err(InvalidChange::AlreadyMember(node));
+        }
+        if self.by_name(&member.name).is_some_and(|(named, _)| Some(named) != old) {
+            return Err(InvalidChange::NameTaken(member.name.clone()));
+        }
+        if self.members.len() >= Self::LIMIT {
+            return Err(InvalidChange::Full);
+        }
+        check_text(&member.peer_address, &member.client_address)?;
+        if member.name.is_empty() || member.name.len() > Self::TEXT_LIMIT_BYTES {
+            return Err(InvalidChange::Text);
+        }
+        self.insert(node, Member { voter: false, ..member.clone() });
+        Ok(())
+    }
+
+    fn remove(&mut self, node: NodeId) -> Result<(), InvalidChange> {
+        self.members.remove(&node).ok_or(InvalidChange::NotMember(node))?;
+        self.replacements.retain(|&new, it| new != node && it.old != node);
+        self.voters().next().map(|_| ()).ok_or(InvalidChange::LastVoter)
+    }
+
+    fn replace(
+        &mut self,
+        new: NodeId,
+        member: &Member,
+        replacement: Replacement,
+    ) -> Result<(), InvalidChange> {
+        let old = replacement.old;
+        let old_name = &self.get(old).ok_or(InvalidChange::NotMember(old))?.name;
+        let others = self.replacements.iter().map(|(&node, it)| [node, it.old]);
+        let busy: Vec<NodeId> = others.filter(|&pair| pair != [new, old]).flatten().collect();
+        for (node, name) in [(old, old_name), (new, &member.name)] {
+            if busy.contains(&node) {
+                return Err(InvalidChange::Replacing(name.clone()));
+            }
+        }
+        if new == old || !self.contains(new) {
+            self.add_learner(new, member, Some(old))?;
+        }
+        self.replacements.insert(new, replacement);
+        Ok(())
+    }
+
     /// Describes the change from the configuration before this one, for a log line. `None` if there
     /// were no members before, or nothing has changed.
-    fn describe_change(&self, previous: &Self) -> Option<String> {
+    pub(super) fn describe_change(&self, previous: &Self) -> Option<String> {
         if previous.is_empty() {
             return None;
         }
-        if let Some((_, removed)) = previous.iter().find(|(node, _)| !self.contains(*node)) {
-            return Some(format!("{} was removed: {}", removed.name, self.fault_tolerance()));
+        if let Some((node, removed)) = previous.iter().find(|(node, _)| !self.contains(*node)) {
+            let next = match previous.replacement_of(node).and_then(|new| self.get(new)) {
+                Some(new) => format!("{} at {} takes its place", new.name, new.peer_address),
+                None => Self::WAY_BACK.to_owned(),
+            };
+            return Some(format!(
+                "{} was removed: {}; {next}",
+                removed.name,
+                self.fault_tolerance()
+            ));
         }
         let (node, member) =
             self.iter().find(|&(node, member)| previous.get(node) != Some(member))?;
@@ -224,10 +327,13 @@ impl Membership {
 
     /// Appends the number of members (u32), then for each member its id (u128), whether it is a
     /// voter (u8), its name, peer address and client address.
+    ///
+    /// If the highest bit of that number is set, two lists follow, each after its length (u32): the
+    /// replacements (new id u128, old id u128, is requested u8), and the removed ids (u128).
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         let count =
             u32::try_from(self.members.len()).expect("a configuration has at most LIMIT members");
-        buffer.put_u32_le(count);
+        buffer.put_u32_le(if self.has_records() { count | HAS_RECORDS } else { count });
         for (node, member) in self.iter() {
             buffer.put_u128_le(node.0);
             buffer.put_u8(u8::from(member.voter));
@@ -235,11 +341,22 @@ impl Membership {
             put_bytes(buffer, member.peer_address.as_bytes());
             put_bytes(buffer, member.client_address.as_bytes());
         }
+        if self.has_records() {
+            buffer.put_u32_le(self.replacements.len() as u32);
+            for (new, replacement) in &self.replacements {
+                buffer.put_u128_le(new.0);
+                buffer.put_u128_le(replacement.old.0);
+                buffer.put_u8(u8::from(replacement.is_requested));
+            }
+            buffer.put_u32_le(self.removed.len() as u32);
+            self.removed.iter().for_each(|node| buffer.put_u128_le(node.0));
+        }
     }
 
     /// Reads what [`Membership::encode`] wrote.
     pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let count = reader.count(16 + 1 + 12)?;
+        let head = reader.u32()?;
+        let count = (head & !HAS_RECORDS) as usize;
         if count > Self::LIMIT {
             return Err(Malformed("too many members"));
         }
@@ -252,83 +369,38 @@ impl Membership {
             let client_address = reader.string()?;
             membership.insert(node, Member { name, peer_address, client_address, voter });
         }
+        if head & HAS_RECORDS != 0 {
+            membership.decode_records(reader)?;
+        }
         Ok(membership)
     }
+
+    fn decode_records(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
+        for _ in 0..reader.count(16 + 16 + 1)? {
+            let (new, old) = (NodeId(reader.u128()?), NodeId(reader.u128()?));
+            if new == old || !self.contains(new) || !self.contains(old) {
+                return Err(Malformed("a replacement isn't between two members"));
+            }
+            self.replacements.insert(new, Replacement { old, is_requested: reader.bool()? });
+        }
+        for _ in 0..reader.count(16)? {
+            remember(&mut self.removed, NodeId(reader.u128()?));
+        }
+        Ok(())
+    }
+}
+
+/// Adds a node to a list of removed ones, and forgets the oldest if the list is full.
+pub(super) fn remember(removed: &mut VecDeque<NodeId>, node: NodeId) {
+    if removed.len() == MAX_REMOVED {
+        removed.pop_front();
+    }
+    removed.push_back(node);
 }
 
 fn check_text(peer_address: &str, client_address: &str) -> Result<(), InvalidChange> {
     let longest = peer_address.len().max(client_address.len());
     if longest <= Membership::TEXT_LIMIT_BYTES { Ok(()) } else { Err(InvalidChange::Text) }
-}
-
-/// The configuration that was in force at the last applied entry, and all later ones in the log.
-///
-/// Invariants: there is at least one, and their indexes increase.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Configurations {
-    list: Vec<(Index, Membership)>,
-}
-
-impl Configurations {
-    /// Starts with the configuration that is in force at an index.
-    pub fn new(index: Index, membership: Membership) -> Self {
-        Self { list: vec![(index, membership)] }
-    }
-
-    /// The configuration in use: the latest one in the log, committed or not.
-    pub fn effective(&self) -> &Membership {
-        if mutants::on(Mutant::MembershipAtApply) {
-            return &self.list[0].1;
-        }
-        &self.list.last().expect("there is always a configuration").1
-    }
-
-    /// The index of the entry that holds the configuration in use.
-    pub fn index(&self) -> Index {
-        self.list.last().expect("there is always a configuration").0
-    }
-
-    /// The configuration in force at an index, which must not be before the oldest one here.
-    pub fn at(&self, index: Index) -> &Membership {
-        let in_force = self.list.iter().rev().find(|(since, _)| *since <= index);
-        &in_force.unwrap_or(&self.list[0]).1
-    }
-
-    /// The name of a node for log lines: the one that users gave it, or its id if it isn't a
-    /// member. A node that is being removed has its name until the removal is applied. Line breaks
-    /// in a name are escaped, because a forged name could otherwise add lines to the log.
-    pub fn name_of(&self, node: NodeId) -> String {
-        let member = self.list.iter().rev().find_map(|(_, membership)| membership.get(node));
-        member.map_or_else(|| node.to_string(), |member| member.name.escape_debug().to_string())
-    }
-
-    /// Describes the changes after one index and up to another, for log lines. Line breaks in names
-    /// and addresses are escaped.
-    pub fn describe_changes(&self, after: Index, upto: Index) -> impl Iterator<Item = String> {
-        let pairs = self.list.windows(2).filter(move |pair| after < pair[1].0 && pair[1].0 <= upto);
-        let lines = pairs.filter_map(|pair| pair[1].1.describe_change(&pair[0].1));
-        lines.map(|line| line.escape_debug().to_string())
-    }
-
-    /// Adds a configuration that was appended to the log.
-    pub fn append(&mut self, index: Index, membership: Membership) {
-        debug_assert!(index > self.index(), "configurations are appended in log order");
-        self.list.push((index, membership));
-    }
-
-    /// Forgets the configurations after an index, because the log was truncated there.
-    pub fn truncate_after(&mut self, index: Index) {
-        while self.list.len() > 1 && self.index() > index {
-            self.list.pop();
-        }
-    }
-
-    /// Forgets the configurations that were replaced by an applied one.
-    pub fn applied(&mut self, index: Index) {
-        while self.list.len() > 1 && self.list[1].0 <= index {
-            self.list.remove(0);
-        }
-    }
 }
 
 impl fmt::Display for Membership {
@@ -384,67 +456,44 @@ mod tests {
         assert_eq!(one.with(&Change::Remove(NodeId(1))), Err(InvalidChange::LastVoter));
     }
 
+    fn replace(new: u128, name: &str, old: u128) -> Change {
+        let replacement = Replacement { old: NodeId(old), is_requested: true };
+        Change::Replace(NodeId(new), Member::test(name, false), replacement)
+    }
+
     #[test]
-    fn changes_are_described_by_name() {
-        let mut configurations = Configurations::new(Index(0), three());
-        let node = NodeId(4);
-        let (peer_address, client_address) = ("e:1".to_owned(), "e:2".to_owned());
-        let changes = [
-            Change::AddLearner(node, Member::test("d", false)),
-            Change::Promote(node),
-            Change::UpdateAddresses { node, peer_address, client_address },
-            Change::Remove(node),
-            Change::Remove(NodeId(1)),
-        ];
-        for (index, change) in (1..).zip(&changes) {
-            let next = configurations.effective().with(change).unwrap();
-            configurations.append(Index(index), next);
+    fn a_member_takes_part_in_one_replacement_at_a_time() {
+        let four = three().with(&replace(0, "c", 3)).unwrap();
+        assert_eq!(four.by_name("c").unwrap().0, NodeId(3));
+        assert_eq!(four.with(&replace(0, "c", 3)).as_ref(), Ok(&four));
+        for change in [replace(5, "e", 3), replace(5, "e", 0), replace(3, "c", 1)] {
+            assert_eq!(four.with(&change), Err(InvalidChange::Replacing("c".into())));
         }
-        let lines: Vec<String> = configurations.describe_changes(Index(0), Index(9)).collect();
-        assert_eq!(
-            lines,
-            [
-                "d is copying the data; then it joins",
-                "d has joined: 4 nodes, 1 may fail",
-                "d has moved to e:1, for clients e:2",
-                "d was removed: 3 nodes, 1 may fail",
-                "a was removed: 2 nodes, none may fail",
-            ]
-        );
-        assert_eq!(configurations.name_of(node), "d", "its removal isn't applied yet");
-        configurations.applied(Index(5));
-        assert_eq!(configurations.name_of(node), "n4");
+        assert_eq!(four.with(&replace(5, "a", 2)), Err(InvalidChange::NameTaken("a".into())));
+        assert_eq!(four.with(&replace(1, "a", 1)), Err(InvalidChange::AlreadyMember(NodeId(1))));
+        for node in [0, 3] {
+            assert!(four.with(&Change::Remove(NodeId(node))).unwrap().replacements().is_empty());
+        }
     }
 
-    /// A node checks only its own name. Another program could send any text.
     #[test]
-    fn a_name_cannot_add_lines_to_the_log() {
-        let mut configurations = Configurations::new(Index(0), three());
-        let (node, name) = (NodeId(4), "d\n[ERROR] all is lost");
-        let change = Change::AddLearner(node, Member::test(name, false));
-        let next = configurations.effective().with(&change).unwrap();
-        configurations.append(Index(1), next);
-        let lines: Vec<String> = configurations.describe_changes(Index(0), Index(1)).collect();
-        assert_eq!(lines, ["d\\n[ERROR] all is lost is copying the data; then it joins"]);
-        assert!(!configurations.name_of(node).contains('\n'));
-    }
-
-    /// [`Membership::with`] never removes the last voter, but a forged entry can do so.
-    #[test]
-    fn a_configuration_without_voters_can_be_described() {
-        let mut learner = Membership::default();
-        learner.insert(NodeId(1), Member::test("a", false));
-        let mut configurations = Configurations::new(Index(0), three());
-        configurations.append(Index(1), learner);
-        let lines: Vec<String> = configurations.describe_changes(Index(0), Index(1)).collect();
-        assert_eq!(lines, ["b was removed: 0 nodes, 0 may fail"]);
+    fn only_the_last_removals_are_recorded() {
+        let mut membership = three();
+        for node in (100..=100 + MAX_REMOVED as u128).map(NodeId) {
+            let added = membership.with(&Change::AddLearner(node, Member::test("d", false)));
+            membership = added.unwrap().with(&Change::RemoveAndRecord(node)).unwrap();
+        }
+        assert!(!membership.has_removed(NodeId(100)) && membership.has_removed(NodeId(101)));
     }
 
     #[test]
     fn encoding_and_decoding_returns_the_same_members() {
-        let mut bytes = Vec::new();
-        three().encode(&mut bytes);
-        assert_eq!(bytes.len(), three().size());
-        assert_eq!(Membership::decode(&mut Reader::new(bytes.into())), Ok(three()));
+        let two = three().with(&Change::RemoveAndRecord(NodeId(1))).unwrap();
+        for membership in [three(), two.with(&replace(4, "c", 3)).unwrap(), two] {
+            let mut bytes = Vec::new();
+            membership.encode(&mut bytes);
+            assert_eq!(bytes.len(), membership.size());
+            assert_eq!(Membership::decode(&mut Reader::new(bytes.into())), Ok(membership));
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! and the leader promotes it to a voter once it has caught up.
 
 use super::core::Core;
-use super::entry::{EntryId, Index, Payload};
+use super::entry::{EntryId, NodeId, Payload};
 use super::leader::Leader;
 use super::membership::{Change, InvalidChange, Membership};
 use super::progress::Progress;
@@ -60,7 +60,9 @@ impl Leader {
         if is_changing && !mutants::on(Mutant::TwoChangesAtOnce) {
             return Err(ChangeError::InFlight);
         }
-        if *change == Change::Remove(core.config.id) {
+        if let Change::Remove(node) | Change::RemoveAndRecord(node) = *change
+            && node == core.config.id
+        {
             return Err(ChangeError::Leader);
         }
         let next = core.membership().with(change)?;
@@ -81,16 +83,21 @@ impl Leader {
             || next.voters().eq(core.voters())
     }
 
-    /// Makes a learner a voter, if it has responded lately and has the log up to `earlier_commit`:
-    /// the commit index of a heartbeat interval ago, or the index of the term's no-op if that is
-    /// larger.
-    pub(super) fn promote_learner(&mut self, core: &mut Core, now: Time, earlier_commit: Index) {
+    /// Whether a member has responded lately, and has the log up to the commit index of a heartbeat
+    /// interval ago, or up to the term's no-op if that is later. For this node it is true.
+    pub fn keeps_up(&self, core: &Core, node: NodeId, now: Time) -> bool {
+        let has_log = |progress: &Progress| progress.counted_match() >= self.earlier_commit;
+        self.progress.get(&node).is_none_or(has_log) && self.heard_lately(core, node, now)
+    }
+
+    /// Makes a learner a voter, if it keeps up. One that replaces a member is left to the caller,
+    /// which may have to remove that member first.
+    pub(super) fn promote_learner(&mut self, core: &mut Core, now: Time) {
+        let replacements = core.membership().replacements();
         let learners = core.membership().iter().filter(|(_, member)| !member.voter);
-        let ready = learners.map(|(node, _)| node).find(|node| {
-            let keeps_up = |progress: &Progress| progress.counted_match() >= earlier_commit;
-            self.progress.get(node).is_some_and(keeps_up) && self.heard_lately(core, *node, now)
-        });
-        let Some(node) = ready else { return };
+        let is_ready =
+            |node: &_| !replacements.contains_key(node) && self.keeps_up(core, *node, now);
+        let Some(node) = learners.map(|(node, _)| node).find(is_ready) else { return };
         let voters = core.voters().count();
         match self.change_membership(core, now, &Change::Promote(node), false) {
             Ok(_) if voters == 1 => log::warn!(

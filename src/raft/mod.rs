@@ -106,6 +106,7 @@
 
 pub mod candidate;
 pub mod config;
+pub mod configurations;
 pub mod core;
 pub mod durability;
 pub mod election;
@@ -133,7 +134,7 @@ pub mod time;
 pub use config::{Config, ReadMode};
 pub use durability::{DiskWrite, Recovered, WriteSeq};
 pub use entry::{ClusterId, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
-pub use membership::{Change, InvalidChange, Member, Membership};
+pub use membership::{Change, InvalidChange, Member, Membership, Replacement};
 pub use membership_change::ChangeError;
 pub use message::{Envelope, Message, ReadId};
 pub use raft::{Raft, Role};

@@ -39,6 +39,8 @@ pub struct Progress {
     pub promised_at: Option<Time>,
     /// The time of its last response in this term. Its vote for this leader counts as one.
     pub heard_at: Option<Time>,
+    /// The time at which the leader began to send to it.
+    pub created_at: Time,
     /// The latest heartbeat round when `matched` last grew. Only responses to later rounds can show
     /// that the follower has lost entries since.
     pub matched_round: u64,
@@ -113,6 +115,7 @@ impl Progress {
             confirmed: 0,
             promised_at: None,
             heard_at: None,
+            created_at: now,
             matched_round: 0,
             advanced_at: now,
             retries: 0,

@@ -190,6 +190,13 @@ impl Raft {
         Ok(self.core.append(payload))
     }
 
+    /// Appends an empty entry, for which even a full disk has room. `None` if this node doesn't
+    /// lead, or is handing leadership over.
+    pub fn propose_noop(&mut self) -> Option<EntryId> {
+        let may_append = matches!(&self.role, Role::Leader(leader) if !leader.is_transferring());
+        may_append.then(|| self.core.append(Payload::Noop))
+    }
+
     /// Adds a read. It can be served once [`Raft::released_reads`] has returned this id or a later
     /// one. All reads until the next [`Raft::ready`] share an id.
     pub fn read(&mut self) -> ReadId {
@@ -220,6 +227,11 @@ impl Raft {
     pub fn transfer_leadership(&mut self, now: Time, to: NodeId) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         leader.start_transfer(&self.core, now, to)
+    }
+
+    /// Notes that a committed entry has removed this node, although its log may lack that entry.
+    pub fn note_removed(&mut self) {
+        self.core.is_removed = true;
     }
 
     /// Notes that a write and all earlier ones are durable.

@@ -1,5 +1,7 @@
 //! What a caller can ask [`Raft`] about its state. Nothing here changes it.
 
+use std::time::Duration;
+
 use super::entry::{EntryId, Index, NodeId, Term};
 use super::membership::Membership;
 use super::raft::{Raft, Role};
@@ -97,7 +99,7 @@ impl Raft {
     }
 
     /// The name of a node for log lines and errors; see
-    /// [`Configurations::name_of`](super::membership::Configurations::name_of).
+    /// [`Configurations::name_of`](super::configurations::Configurations::name_of).
     pub fn name_of(&self, node: NodeId) -> String {
         self.core.name_of(node)
     }
@@ -127,6 +129,19 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.heard_lately(&self.core, node, now))
     }
 
+    /// For how long a member hasn't responded to this leader. It is zero for this node, and if this
+    /// node doesn't lead.
+    pub fn silence_of(&self, node: NodeId, now: Time) -> Duration {
+        let Role::Leader(leader) = &self.role else { return Duration::ZERO };
+        let progress = leader.progress.get(&node);
+        progress.map_or(Duration::ZERO, |it| now.since(it.heard_at.unwrap_or(it.created_at)))
+    }
+
+    /// Whether this node leads, and a member responds and has nearly all of the log on its disk.
+    pub fn keeps_up(&self, node: NodeId, now: Time) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.keeps_up(&self.core, node, now))
+    }
+
     /// Whether this node leads, and the other one can continue only from a snapshot.
     pub fn needs_snapshot(&self, node: NodeId) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.needs_snapshot(node))
@@ -148,6 +163,11 @@ impl Raft {
     /// Whether a committed entry has removed this node from the cluster.
     pub fn is_removed(&self) -> bool {
         self.core.is_removed
+    }
+
+    /// Whether this node knows that a committed entry has removed another one.
+    pub fn has_removed(&self, node: NodeId) -> bool {
+        self.core.configurations.has_removed(node, self.core.commit())
     }
 
     /// The error after which this node has stopped taking part, if there was one.
