@@ -126,6 +126,20 @@ mutants! {
     MembershipAtApply,
     /// A member that is being removed counts in place of one that stays.
     RemovedCounted,
+    /// A voter is removed if the remaining ones respond, whether or not their disks store anything.
+    RemovalWithoutEmptyEntry,
+    /// A node that was removed before it had caught up is added again.
+    RemovedNodeAdmitted,
+    /// A removed node learns of its removal only from the log.
+    RemovedNodeNotTold,
+    /// A node takes the place of a member with its name as soon as that is silent.
+    NameTakenAtOnce,
+    /// A member that responds again is still replaced by the node with its name.
+    ReturnedMemberReplaced,
+    /// A member is replaced before the new one has caught up.
+    ReplacedBeforeCatchUp,
+    /// A living member is removed before its replacement is promoted, and a dead one after that.
+    ReplacedInWrongOrder,
     /// A leadership transfer that fails is never given up.
     TransferForEver,
 

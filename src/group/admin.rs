@@ -1,5 +1,5 @@
-//! Requests that change the members, the leader or the format: join, leave, transfer and upgrade.
-//! `AwaitDurable` waits on the leader in the same way.
+//! Requests that change the members, the leader or the format: join, replace, leave, transfer and
+//! upgrade. `AwaitDurable` waits on the leader in the same way.
 //!
 //! Each request is stored as a goal. In every turn the leader compares the goal with the
 //! configuration in use, and takes the next step towards it once the step before is committed. So a
@@ -11,24 +11,20 @@
 
 use super::await_durable::Wait;
 use super::core::Core;
-use super::key_holders::Recipient;
+use super::joining::{Joining, finish_when_committed, members_called, no_member};
 use super::messages::Peer;
-use super::node_keys::await_newcomer;
 use super::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
+use super::removal::{NO_SUCCESSOR, Removal};
 use super::turn::Output;
 use super::upgrade::{UpgradeProgress, upgrade};
 use crate::acl::Calls;
-use crate::mutants::{self, Mutant};
-use crate::raft::{Change, ChangeError, InvalidChange, Member, NodeId, Time};
+use crate::raft::{NodeId, Time};
 use crate::request::{ErrorKind, Reply, Request};
 
-/// The maximum number of pending join, leave, transfer and upgrade requests.
+/// The maximum number of pending join, replace, leave, transfer and upgrade requests.
 const MAX_ADMIN_REQUESTS: usize = 32;
 
 const TIMED_OUT: &str = "timed out: check the members and the leader, then retry";
-
-const NO_SUCCESSOR: &str =
-    "no other voter can lead now: check that the others run, are in touch and have disk space";
 
 const CANNOT_LEAD: &str =
     "that member can't lead now: it has to be a voter that runs, is in touch and has disk space";
@@ -39,10 +35,10 @@ const GIVEN_UP: &str =
 /// The state that a request asks for.
 #[derive(Debug, Clone)]
 enum Goal {
-    /// The node at this address is a member with this name.
-    Member { name: String, peer_address: String, found: Option<Peer>, probe: Option<u64> },
+    /// The node at an address is a member. If it is to replace another, that is recorded.
+    Member { joining: Joining, found: Option<Peer>, probe: Option<u64> },
     /// No member has this name or address.
-    Absent { name: String, node: Option<NodeId> },
+    Absent { name: String, nodes: Vec<NodeId>, removal: Removal },
     /// Another voter leads: the one with this name or, without a name, the best candidate.
     Transferred { to: Option<String>, has_started: bool },
     /// The cluster has the newest format. With `check`, it is enough that it could have it.
@@ -69,10 +65,6 @@ impl Task {
     }
 }
 
-fn no_member(name: &str) -> Step {
-    refused(format!("no member is called {name:?}: `cachecli members` lists them"))
-}
-
 /// The requests that this leader works on.
 #[derive(Debug, Default)]
 pub struct Tasks(Vec<Task>);
@@ -94,11 +86,17 @@ impl Tasks {
 
     /// Starts to work on a request, on the leader.
     pub fn start(&mut self, core: &Core, now: Time, pending: PendingRequest) {
+        let (is_invited, removal) = (pending.claim.calls != Calls::Exempt, Removal::default());
+        let member = |name, address, replaces, removal| {
+            let joining = Joining { name, address, replaces, is_invited, removal };
+            Goal::Member { joining, found: None, probe: None }
+        };
         let goal = match pending.request.clone() {
-            Request::Join { name, peer_address } => {
-                Goal::Member { name, peer_address, found: None, probe: None }
+            Request::Join { name, peer_address } => member(name, peer_address, None, removal),
+            Request::Replace { old, peer_address } => {
+                member(String::new(), peer_address, Some(old), removal)
             }
-            Request::Leave { name } => Goal::Absent { name, node: None },
+            Request::Leave { name } => Goal::Absent { name, nodes: Vec::new(), removal },
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },
             Request::Upgrade { check } => {
                 Goal::Upgraded { check, progress: UpgradeProgress::default() }
@@ -211,145 +209,42 @@ fn finish_transfer(core: &mut Core, task: &Task, leader: NodeId) {
 
 fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
     match &mut task.goal {
-        Goal::Member { name, peer_address, found: Some(peer), .. } => {
-            let is_invited = task.pending.claim.calls != Calls::Exempt;
-            add_or_update_member(core, now, name, peer_address, peer, is_invited)
-        }
-        Goal::Member { peer_address, probe, .. } => {
-            probe.get_or_insert_with(|| core.probe(peer_address.clone()));
+        Goal::Member { joining, found: Some(peer), .. } => joining.advance(core, now, peer),
+        Goal::Member { joining, probe, .. } => {
+            probe.get_or_insert_with(|| core.probe(joining.address.clone()));
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
         Goal::Durable(wait) => wait.check(&core.raft, now, stops),
-        Goal::Absent { name, node } => remove_member(core, now, name, node),
+        Goal::Absent { name, nodes, removal } => remove_members(core, now, name, nodes, removal),
         Goal::Transferred { to, has_started } => {
             transfer_leadership(core, now, to.as_deref(), has_started)
         }
     }
 }
 
-/// Proposes a change of the members.
-fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
-    match core.raft.change_membership(now, change, false) {
-        Ok(_) => Step::Proposed,
-        Err(ChangeError::Invalid(reason)) => refused(reason.to_string()),
-        Err(error @ ChangeError::NoLiveQuorum) => Step::Blocked(error.to_string()),
-        // The other errors are temporary: this leader is new, or another change is in progress.
-        Err(_) => Step::Wait,
-    }
-}
-
-/// Finishes a task whose goal is reached, once the last change is committed.
-fn finish_when_committed(core: &Core) -> Step {
-    if core.raft.is_changing() { Step::Wait } else { Step::Finished(Reply::Done) }
-}
-
-fn add_or_update_member(
+/// Removes the members in `nodes`, the last one first. It is filled at the first step, because
+/// another node may get the name later.
+fn remove_members(
     core: &mut Core,
     now: Time,
     name: &str,
-    address: &str,
-    peer: &Peer,
-    is_invited: bool,
+    nodes: &mut Vec<NodeId>,
+    removal: &mut Removal,
 ) -> Step {
-    let name = if name.is_empty() { &peer.name } else { name };
-    if peer.name != name {
-        return refused(format!(
-            "the node at {address} is called {:?}, not {name:?}: correct the name or the \
-             address",
-            peer.name
-        ));
-    }
-    if peer.cluster.is_some() && peer.cluster != core.config.cluster {
-        return refused(format!(
-            "the node at {address} belongs to another cluster; to bring it here, start it \
-             with an empty data directory and --join"
-        ));
-    }
-    if let Some(reason) = peer.program.explain_too_old(name, core.latest_format())
-        && !mutants::on(Mutant::OldNodeAdmitted)
-    {
-        return refused(reason);
-    }
-    let member = Member {
-        name: name.to_owned(),
-        peer_address: address.to_owned(),
-        client_address: peer.client_address.clone(),
-        voter: false,
-    };
     let membership = core.raft.membership();
-    if let Some(known) = membership.get(peer.node) {
-        let is_unchanged = *known == Member { voter: known.voter, ..member.clone() };
-        // This node has found itself at a loopback address, which other machines can't use. So
-        // the known address stays.
-        let is_own_loopback = peer.node == core.raft.id()
-            && membership.iter().count() > 1
-            && is_loopback(address)
-            && !is_loopback(&known.peer_address);
-        if is_unchanged || is_own_loopback {
-            return finish_when_committed(core);
-        }
-        let Member { peer_address, client_address, .. } = member;
-        let update = Change::UpdateAddresses { node: peer.node, peer_address, client_address };
-        return propose_change(core, now, &update);
+    if nodes.is_empty() {
+        *nodes = members_called(membership, name);
+        // Members that have moved may share an address. Only a replacement goes with the first one.
+        let first = nodes.first().copied();
+        let replacement = first.and_then(|first| membership.replacement_of(first));
+        nodes.retain(|&node| [first, replacement].contains(&Some(node)));
     }
-    // The node was a member, doesn't know that it was removed, and has announced its address. A
-    // removed identity can't become a member again.
-    if peer.member {
-        return refused(format!(
-            "the node at {address} was removed from this cluster; to bring it back, start \
-             it with an empty data directory and --join"
-        ));
+    match nodes.iter().rfind(|&&node| membership.contains(node)) {
+        Some(&node) => removal.advance(core, now, node),
+        None if nodes.is_empty() => no_member(name),
+        None => finish_when_committed(core),
     }
-    // Two machines may have got the same name by mistake. So a member with the name is removed only
-    // if it isn't heard from, or if the new node was started with `--rebuild` to replace it.
-    let stays = |old| old == core.raft.id() || (core.raft.heard_lately(old, now) && !peer.rebuild);
-    let change = match membership.by_name(name) {
-        Some(_) if !core.raft.is_settled(now) => return Step::Wait,
-        Some((old, _)) if stays(old) => {
-            return refused(format!(
-                "a member called {name:?} is alive; choose another --id, or stop that node and \
-                 start this one with --rebuild"
-            ));
-        }
-        Some((old, _)) => Change::Remove(old),
-        None => Change::AddLearner(peer.node, member),
-    };
-    // The removal waits too, because it may retire the only key that a rebuilt node has.
-    let (address, newcomer) = (address.to_owned(), Some(name.to_owned()));
-    await_newcomer(core, peer.node, Recipient { address, newcomer, is_invited })
-        .unwrap_or_else(|| propose_change(core, now, &change))
-}
-
-fn remove_member(core: &mut Core, now: Time, name: &str, target: &mut Option<NodeId>) -> Step {
-    let is_meant = |member: &Member| {
-        member.name == name || member.peer_address == name || member.client_address == name
-    };
-    let found = core.raft.membership().iter().find(|(_, member)| is_meant(member));
-    // Another node may get the name later, so the node that was found first counts.
-    let Some(node) = target.or(found.map(|(node, _)| node)) else { return no_member(name) };
-    *target = Some(node);
-    if !core.raft.membership().contains(node) {
-        finish_when_committed(core)
-    } else if node == core.raft.id() {
-        hand_over_removal(core, now)
-    } else {
-        propose_change(core, now, &Change::Remove(node))
-    }
-}
-
-/// Hands over leadership, because a leader can't remove itself. The next leader will do it.
-fn hand_over_removal(core: &mut Core, now: Time) -> Step {
-    if core.raft.membership().voters().count() == 1 {
-        return refused(InvalidChange::LastVoter.to_string());
-    }
-    if !core.raft.is_transferring() {
-        let Some(successor) = core.raft.successor(now) else {
-            return Step::Blocked(NO_SUCCESSOR.to_owned());
-        };
-        core.raft.transfer_leadership(now, successor);
-    }
-    Step::Wait
 }
 
 fn transfer_leadership(
@@ -374,12 +269,11 @@ fn transfer_leadership(
     if *has_started { Step::Wait } else { refused(CANNOT_LEAD) }
 }
 
-fn is_loopback(address: &str) -> bool {
-    address.starts_with("127.") || address.starts_with("[::1]")
-}
-
 /// Whether a request changes the cluster's members, its leader or its format.
 fn is_admin(request: &Request) -> bool {
-    use Request::{Join, Leave, Transfer, Upgrade};
-    matches!(request, Join { .. } | Leave { .. } | Transfer { .. } | Upgrade { .. })
+    use Request::{Join, Leave, Replace, Transfer, Upgrade};
+    matches!(
+        request,
+        Join { .. } | Replace { .. } | Leave { .. } | Transfer { .. } | Upgrade { .. }
+    )
 }

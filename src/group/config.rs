@@ -19,6 +19,9 @@ pub struct Config {
     pub cluster: Option<ClusterId>,
     /// How long a request can take before its client gets an error.
     pub request_timeout: Duration,
+    /// A member that has been silent for this long counts as lost, so an empty node with its name
+    /// takes its place. Each leader measures this anew.
+    pub lost_after: Duration,
     /// The smallest size of the journal, counted from the last snapshot, at which a new snapshot is
     /// taken. If the last snapshot was larger, its size counts instead, up to half of what the data
     /// set can take.
@@ -67,6 +70,7 @@ impl Config {
             boot: 0,
             built_ms: 0,
             request_timeout: Duration::from_secs(3),
+            lost_after: Duration::from_secs(60),
             snapshot_log_bytes: 64 << 20,
             snapshot_piece_keys: 1024,
             snapshot_pieces_under_way: 8,

@@ -8,15 +8,16 @@ use super::config::Config;
 use super::core::Core;
 use super::messages::PeerMessage;
 use super::passwords::Passwords;
+use super::replacement::Replacements;
 use super::snapshot_jobs::SnapshotInfo;
 use super::snapshots::Snapshots;
 use super::stopping::Stopping;
 use super::streams::Streams;
 use super::turn::{Effects, Input, Output};
 use super::wall_clocks::WallClocks;
-use super::{admission, log_time, node_keys, upgrade};
+use super::{admission, log_time, node_keys, removal, upgrade};
 use crate::fsm::Fsm;
-use crate::raft::{NodeId, Raft, Ready, Role, Time};
+use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::{ErrorKind, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
@@ -27,6 +28,7 @@ pub struct Group {
     pub(super) core: Core,
     pub(super) streams: Streams,
     pub(super) tasks: Tasks,
+    pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
     pub(super) passwords: Passwords,
     wall_clocks: WallClocks,
@@ -53,6 +55,7 @@ impl Group {
             core: Core::new(config, raft, fsm),
             streams: Streams::default(),
             tasks: Tasks::default(),
+            replacements: Replacements::default(),
             snapshots,
             passwords: Passwords::default(),
             wall_clocks: WallClocks::default(),
@@ -130,6 +133,9 @@ impl Group {
             }
             PeerMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
+                if matches!(envelope.message, Message::HeartbeatResponse(_) | Message::PreVote(_)) {
+                    removal::tell_if_removed(core, from);
+                }
                 core.raft.receive(now.time, envelope);
                 if let Some(reading) = clock.filter(|_| term == core.raft.term()) {
                     log_time::on_clock_reading(core, now, from, reading);
@@ -146,6 +152,7 @@ impl Group {
                 self.passwords.tags.insert(from, tag);
             }
             PeerMessage::WallClock(it) => self.wall_clocks.on_reading(core, now.time, from, it),
+            PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
                 unreachable!("the router handles forwarding")
@@ -194,6 +201,7 @@ impl Group {
         }
         node_keys::begin_turn(core);
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
+        self.replacements.advance(core, now.time);
         self.passwords.advance(core, now);
         self.wall_clocks.advance(core, now);
         log_time::tick(core, &self.streams.reads, now);

@@ -29,6 +29,8 @@ pub enum PeerMessage {
     PasswordTag(u64),
     /// Proves the sender's node keys again, after they have changed. It ends at the link.
     KeyProofs(Vec<[u8; 32]>),
+    /// A committed entry has removed the receiver from the cluster. This needs format 2.
+    Removed,
     /// A client's request that a follower forwards to the leader. The receiver never forwards it
     /// again.
     Forward(Forward),

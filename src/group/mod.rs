@@ -22,6 +22,7 @@
 //! | `snapshots`, `backups`, `own_snapshots` | sending and receiving snapshots; handing one to a client; taking them |
 //! | [`agreement`] | checking that all replicas have the same state |
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
+//! | `joining`, `replacement`, `removal` | the rules for adding, replacing and removing a member |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
 //! | `wall_clocks` | the offset between log time and the wall clocks |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
@@ -48,6 +49,7 @@ mod early_users;
 pub mod eviction;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
+mod joining;
 mod key_holders;
 mod key_ring;
 mod lease_reads;
@@ -58,6 +60,8 @@ mod own_snapshots;
 mod passwords;
 pub(crate) mod pending;
 mod reads;
+mod removal;
+mod replacement;
 mod requests;
 mod snapshot_jobs;
 mod snapshots;

@@ -47,15 +47,12 @@ impl Group {
             Request::Secure(change) => {
                 Users::check_size(change).map_err(|reason| (ErrorKind::Invalid, reason))
             }
-            Request::Leave { name } if name.is_empty() => {
+            Request::Leave { name } | Request::Replace { old: name, .. } if name.is_empty() => {
                 Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
             }
             Request::Found { .. } => {
                 let reason = "this node doesn't wait to found a cluster: name one that does";
                 Err((ErrorKind::Refused, reason.to_owned()))
-            }
-            Request::Replace { .. } => {
-                Err((ErrorKind::Refused, "this node doesn't offer that".to_owned()))
             }
             // Without a leader, a join request may come from a member whose address has changed.
             // This node then connects to the new address at once, because electing a leader may

@@ -168,6 +168,7 @@ impl Group {
         }
         let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
         warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
+        warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(node_keys::warning(&self.core));
         warnings

@@ -143,6 +143,8 @@ pub enum Output {
     SteppedDown,
     /// The requests in the router's queue can't be executed, and get this error.
     Unavailable(Reply),
+    /// A removed node was found at this address.
+    FormerMember(NodeId, String),
     /// A message for another node.
     Message(NodeId, PeerMessage),
 }

@@ -29,6 +29,7 @@ impl Clients {
             match output {
                 Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
                 Output::Message(to, message) => self.messages.push((to, message)),
+                Output::FormerMember(node, address) => self.peers.note_former_member(node, address),
                 // A node that has forwarded a request sends it to the next leader itself.
                 Output::Returned(pending) if is_from_peer(pending.ticket) => {
                     self.reply(group, pending.ticket, no_leader());

@@ -55,6 +55,12 @@ impl Peers {
         }
     }
 
+    /// Notes the address of a removed node, so that it can be told of its removal.
+    pub fn note_former_member(&mut self, node: NodeId, address: String) {
+        self.addresses.insert(node, address);
+        self.addresses_of = None;
+    }
+
     /// The addresses of the peers, if the members have changed since the last call. Former members
     /// stay in the list for a while, so that they still learn of their removal.
     pub fn changed_addresses(&mut self, raft: &Raft) -> Option<Vec<(NodeId, String)>> {

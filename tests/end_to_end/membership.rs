@@ -132,6 +132,59 @@ fn the_first_node_works_while_the_second_joins() {
     LARGE.verify(&mut cluster.nodes[second].user(), 1, Consistency::Linearizable);
 }
 
+/// No log tells the node of its removal, and it asks to join at each start.
+#[test]
+fn a_node_that_is_removed_while_it_catches_up_stops_at_each_start() {
+    let mut cluster = Cluster::one(&COMPACTING);
+    let mut user = cluster.user();
+    eventually("the log is compacted", || {
+        LARGE.write(&mut user, 1);
+        if cluster.nodes[0].is_compacted() { Ok(()) } else { Err("not yet".to_owned()) }
+    });
+    let second = cluster.add_joining();
+    cluster.nodes[second].start();
+    cluster.nodes[second].wait_receiving();
+    cluster.nodes[second].kill9();
+    let name = cluster.nodes[second].name.clone();
+    user.ask(async |client| client.leave(name).await).expect("the node is removed");
+    cluster.nodes[0].restart();
+    for starts in 1..=2 {
+        cluster.nodes[second].start();
+        assert!(cluster.nodes[second].wait_for_end().success());
+        let log = cluster.nodes[second].log();
+        let is_told = |line: &&str| line.contains("and stops") && line.contains("--join");
+        assert_eq!(log.lines().filter(is_told).count(), starts, "{log}");
+    }
+    let status = cluster.nodes[0].user().status().expect("the node returns its status");
+    assert_eq!(status.members.len(), 1, "{status:?}");
+}
+
+#[test]
+fn a_second_node_with_the_name_of_the_leader_replaces_it_only_on_request() {
+    let mut cluster = Cluster::of(3, &[]);
+    let load = Load::start(&cluster, "load", WRITERS);
+    let (old, new) = (cluster.wait_leader(), cluster.add_joining());
+    cluster.nodes[new].name = cluster.nodes[old].name.clone();
+    cluster.nodes[new].start();
+    eventually("the log explains it", || {
+        let log = cluster.nodes[new].log();
+        if log.contains("is alive") { Ok(()) } else { Err(log) }
+    });
+    let Node { name, peer_address, .. } = &cluster.nodes[new];
+    eventually("the request is accepted", || {
+        let (name, address) = (name.clone(), peer_address.clone());
+        let replaced = cluster.user().ask(async |client| client.replace(name, address).await);
+        replaced.map_err(|error| error.to_string())
+    });
+    assert!(cluster.nodes[old].wait_for_end().success());
+    cluster.nodes.remove(old);
+    load.wait_for(50);
+    let written = load.stop();
+    all_agree(&cluster, &written);
+    let members = cluster.nodes[2].user().status().expect("the node returns its status").members;
+    assert_eq!(members.iter().map(|member| member.voter).collect::<Vec<_>>(), [true; 3]);
+}
+
 /// Changes the ports for clients and nodes.
 fn change_ports(node: &mut Node) {
     node.address = node.address.replace(":3", ":5");

@@ -21,6 +21,8 @@ mod old_program;
 mod order;
 mod pipelines;
 mod released;
+mod removals;
+mod replacements;
 mod slow_links;
 mod turns;
 mod upgrade;
@@ -526,29 +528,6 @@ fn a_join_is_refused_if_no_node_or_the_wrong_one_is_at_the_address() {
     cluster.nodes_by_address.insert("removed".into(), removed);
     let reply = cluster.call(leader, 1, join("node8", "removed"));
     assert!(error(&reply).1.contains("was removed"), "{reply:?}");
-    assert_eq!(members(&mut cluster), "node1 node2 node3");
-}
-
-/// A node that lost its disk must not vote as if it still had its log. So it comes back as a new
-/// member.
-#[test]
-fn a_node_that_lost_its_disk_joins_as_a_new_member() {
-    let mut cluster = Cluster::new(3);
-    let lost = cluster.follower();
-    cluster.kill(lost);
-    let new = lost.0 + 10;
-    cluster.start_newcomer(new);
-    let peer_address = format!("peer{new}");
-    let found = cluster.nodes_by_address.get_mut(&peer_address).unwrap();
-    found.name = format!("node{}", lost.0);
-    let name = found.name.clone();
-    cluster.run_ms(1000);
-    let leader = cluster.leader().unwrap();
-    assert_eq!(cluster.call(leader, 1, Request::Join { name, peer_address }), Reply::Done);
-    cluster.run_until("the new node to become a voter", |cluster| {
-        let membership = cluster.nodes[&leader].router.group().raft().membership();
-        membership.is_voter(id(new)) && !membership.contains(lost)
-    });
     assert_eq!(members(&mut cluster), "node1 node2 node3");
 }
 

@@ -1,6 +1,6 @@
 //! Members join and leave while nodes fail and clients write.
 
-use raftcache::format::Program;
+use raftcache::format::{Format, Program};
 use raftcache::group::{Peer, Ticket};
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{ErrorKind, Reply, Request};
@@ -11,18 +11,35 @@ use crate::{error, get, increment, is_stored, members, set, value};
 /// A request that was sent: the node, and the ticket on it.
 type Asked = (NodeId, Ticket);
 
-fn join(number: u128) -> Request {
+pub fn join(number: u128) -> Request {
     Request::Join { name: format!("node{number}"), peer_address: format!("peer{number}") }
 }
 
-fn leave(node: NodeId) -> Request {
+pub fn leave(node: NodeId) -> Request {
     Request::Leave { name: format!("node{}", node.0) }
 }
 
-fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
+pub fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
     cluster.leader().is_some_and(|leader| {
         cluster.nodes[&leader].router.group().raft().membership().is_voter(node)
     })
+}
+
+/// A cluster that has this format, and a leader that has heard from all nodes.
+pub fn with_format(format: Format, voters: u128) -> Cluster {
+    let mut cluster = Cluster::new(voters);
+    if format == Format::V2 {
+        let reply = cluster.call(id(1), 1, Request::Upgrade { check: false });
+        assert!(matches!(reply, Reply::Upgrade(_)), "{reply:?}");
+    }
+    cluster.run_ms(1000);
+    cluster
+}
+
+#[track_caller]
+pub fn assert_refused(reply: Reply, part: &str) {
+    let (kind, reason) = error(&reply);
+    assert!(kind == ErrorKind::Refused && reason.contains(part), "no {part:?} in {reply:?}");
 }
 
 /// Repeats a request to the current leader until the cluster is as it should be.

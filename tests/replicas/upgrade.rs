@@ -6,6 +6,7 @@ use raftcache::raft::NodeId;
 use raftcache::request::{Answer, Command, ErrorKind, Operation, Reply, Request, Upgrade, Value};
 
 use crate::cluster::{Cluster, id, remaining_node};
+use crate::members::{assert_refused, join};
 use crate::{error, get, is_stored, members, set, value};
 
 const UPGRADE: Request = Request::Upgrade { check: false };
@@ -29,16 +30,6 @@ fn formats(cluster: &mut Cluster) -> Vec<u8> {
 fn go_back(cluster: &mut Cluster, node: NodeId) {
     cluster.old.insert(node);
     cluster.restart(node);
-}
-
-fn join(number: u128) -> Request {
-    Request::Join { name: format!("node{number}"), peer_address: format!("peer{number}") }
-}
-
-#[track_caller]
-fn assert_refused(reply: Reply, part: &str) {
-    let (kind, reason) = error(&reply);
-    assert!(kind == ErrorKind::Refused && reason.contains(part), "no {part:?} in {reply:?}");
 }
 
 #[test]

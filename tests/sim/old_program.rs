@@ -2,7 +2,7 @@
 //! such messages from them.
 
 use raftcache::group::PeerMessage;
-use raftcache::raft::{Envelope, Message};
+use raftcache::raft::{Envelope, Message, Payload};
 use raftcache::request::{Reply, Request};
 
 /// Whether version 0.1 would close the connection on which this message arrives.
@@ -10,7 +10,11 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..
-        } => append.entries.iter().any(|entry| entry.payload.format().is_some()),
+        } => append.entries.iter().any(|entry| match &entry.payload {
+            Payload::Membership(membership) => membership.has_records(),
+            payload => payload.format().is_some(),
+        }),
+        PeerMessage::Removed => true,
         PeerMessage::Forward(forward) => {
             forward.claim.is_some() || matches!(forward.request, Request::Upgrade { .. })
         }

@@ -1,0 +1,183 @@
+//! A new node takes the place of a member: by its name, with `--rebuild`, or on request.
+
+use raftcache::format::Format;
+use raftcache::raft::{Membership, NodeId, Payload};
+use raftcache::request::{Reply, Request};
+
+use crate::cluster::{Cluster, id, remaining_node};
+use crate::members::{assert_refused, is_voter, join, leave, with_format};
+use crate::{is_stored, members, set, warnings};
+
+const NEW: NodeId = NodeId(9);
+
+/// Starts an empty node with the name of a member. Returns its request to join.
+fn start_namesake(cluster: &mut Cluster, new: NodeId, old: NodeId, rebuild: bool) -> Request {
+    cluster.start_newcomer(new.0);
+    let (name, peer_address) = (format!("node{}", old.0), format!("peer{}", new.0));
+    let peer = cluster.nodes_by_address.get_mut(&peer_address).unwrap();
+    (peer.name, peer.rebuild) = (name.clone(), rebuild);
+    Request::Join { name, peer_address }
+}
+
+fn replace(old: NodeId) -> Request {
+    Request::Replace { old: format!("node{}", old.0), peer_address: format!("peer{}", NEW.0) }
+}
+
+fn membership(cluster: &Cluster) -> Option<&Membership> {
+    Some(cluster.nodes[&cluster.leader()?].router.group().raft().applied_membership())
+}
+
+fn wait_until_replaced(cluster: &mut Cluster, old: NodeId, new: NodeId) {
+    cluster.run_until("the replacement", |cluster| {
+        membership(cluster).is_some_and(|it| it.is_voter(new) && !it.contains(old))
+    });
+}
+
+/// The number of voters in each configuration of the leader's log.
+fn voter_counts(cluster: &mut Cluster) -> Vec<usize> {
+    cluster.run_ms(10);
+    let entries = cluster.nodes[&cluster.leader().unwrap()].journal_entries().iter();
+    let counts = entries.filter_map(|entry| match &entry.payload {
+        Payload::Membership(membership) => Some(membership.voters().count()),
+        _ => None,
+    });
+    counts.collect()
+}
+
+/// Three voters, of which one has been silent for a minute. A node with its name was added, and
+/// can't catch up. Returns the cluster and the silent member.
+fn with_unfinished_replacement() -> (Cluster, NodeId) {
+    let mut cluster = with_format(Format::V2, 3);
+    let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.paused.insert(old);
+    cluster.run_ms(60_100);
+    let request = start_namesake(&mut cluster, NEW, old, false);
+    cluster.stuck_disks.insert(NEW);
+    assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+    cluster.run_ms(2000);
+    (cluster, old)
+}
+
+/// A node that lost its disk must not vote as if it still had its log. So it comes back as a new
+/// member.
+#[test]
+fn an_empty_node_takes_the_place_of_one_that_has_been_silent_for_a_minute() {
+    for (format, counts) in [(Format::V1, [3, 2, 2, 3]), (Format::V2, [3, 3, 2, 3])] {
+        let mut cluster = with_format(format, 3);
+        let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
+        let request = start_namesake(&mut cluster, NEW, old, false);
+        assert_refused(cluster.call(leader, 1, request.clone()), "is alive");
+        cluster.kill(old);
+        cluster.run_ms(59_000);
+        assert_refused(cluster.call(leader, 1, request.clone()), "silent for 60 s");
+        cluster.run_ms(1100);
+        assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+        wait_until_replaced(&mut cluster, old, NEW);
+        assert_eq!(voter_counts(&mut cluster), counts);
+        assert_eq!(members(&mut cluster), "node1 node2 node3");
+    }
+}
+
+#[test]
+fn the_old_member_stays_until_the_new_one_has_caught_up() {
+    let (mut cluster, old) = with_unfinished_replacement();
+    let leader = cluster.leader().unwrap();
+    assert!(is_voter(&cluster, old));
+    assert!(warnings(&mut cluster, leader).contains("once it has caught up"));
+    cluster.stuck_disks.clear();
+    wait_until_replaced(&mut cluster, old, NEW);
+    assert_eq!(warnings(&mut cluster, leader), "");
+}
+
+#[test]
+fn a_member_that_returns_in_time_keeps_its_place() {
+    let (mut cluster, old) = with_unfinished_replacement();
+    cluster.paused.clear();
+    cluster.run_until("the new node to stop", |cluster| cluster.nodes[&NEW].removed);
+    assert!(is_voter(&cluster, old));
+    assert_eq!(members(&mut cluster), "node1 node2 node3");
+}
+
+#[test]
+fn leave_removes_both_members_of_a_name() {
+    let (mut cluster, old) = with_unfinished_replacement();
+    assert_eq!(cluster.call(cluster.leader().unwrap(), 1, leave(old)), Reply::Done);
+    assert_eq!(membership(&cluster).unwrap().iter().count(), 2);
+}
+
+#[test]
+fn a_replacement_that_is_lost_itself_is_replaced() {
+    let (mut cluster, old) = with_unfinished_replacement();
+    let leader = cluster.leader().unwrap();
+    let request = start_namesake(&mut cluster, id(10), old, false);
+    assert_refused(cluster.call(leader, 1, request), "is alive");
+    cluster.kill(NEW);
+    let request = start_namesake(&mut cluster, id(10), old, true);
+    assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+    wait_until_replaced(&mut cluster, old, id(10));
+    assert_eq!(members(&mut cluster), "node1 node2 node3");
+}
+
+/// The third voter is down, so the cluster couldn't remove the old member first.
+#[test]
+fn a_living_member_is_removed_after_the_new_one_is_promoted() {
+    for rebuild in [true, false] {
+        let mut cluster = with_format(Format::V2, 3);
+        let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
+        cluster.kill(remaining_node(leader, old));
+        let request = start_namesake(&mut cluster, NEW, old, rebuild);
+        assert_eq!(cluster.call(old, 1, if rebuild { request } else { replace(old) }), Reply::Done);
+        wait_until_replaced(&mut cluster, old, NEW);
+        assert_eq!(voter_counts(&mut cluster), [3, 3, 4, 3]);
+        assert!(cluster.nodes[&old].removed);
+        assert_eq!(cluster.call(leader, 1, replace(old)), Reply::Done, "a repetition is harmless");
+        assert!(is_voter(&cluster, NEW));
+    }
+}
+
+#[test]
+fn the_only_voter_is_replaced_by_a_node_that_has_joined_under_another_name() {
+    let mut cluster = with_format(Format::V2, 1);
+    cluster.start_newcomer(NEW.0);
+    assert_refused(cluster.call(id(1), 1, replace(id(7))), "no member is called");
+    assert_eq!(cluster.call(id(1), 1, join(NEW.0)), Reply::Done);
+    assert_eq!(cluster.call(id(1), 1, replace(id(1))), Reply::Done);
+    wait_until_replaced(&mut cluster, id(1), NEW);
+    assert_eq!(members(&mut cluster), "node9");
+}
+
+#[test]
+fn in_format_1_a_rebuilt_node_waits_for_the_disks_of_the_remaining_voters() {
+    let mut cluster = with_format(Format::V1, 3);
+    let (leader, old) = (cluster.leader().unwrap(), cluster.follower());
+    let request = start_namesake(&mut cluster, NEW, old, true);
+    assert_refused(cluster.call(leader, 1, replace(old)), "needs format 2");
+    cluster.stuck_disks.insert(remaining_node(leader, old));
+    assert_refused(cluster.call(leader, 1, request.clone()), "check their disks");
+    cluster.stuck_disks.clear();
+    assert_eq!(cluster.call(leader, 1, request), Reply::Done);
+    wait_until_replaced(&mut cluster, old, NEW);
+}
+
+/// In each run, the leader restarts a millisecond later. The request is never repeated.
+#[test]
+fn the_next_leader_finishes_a_replacement() {
+    for old_one in ["lives", "is dead", "leads"] {
+        for moment in 0..25 {
+            let mut cluster = with_format(Format::V2, 3);
+            let leader = cluster.leader().unwrap();
+            let old = if old_one == "leads" { leader } else { cluster.follower() };
+            if old_one == "is dead" {
+                cluster.kill(old);
+                cluster.run_ms(1000);
+            }
+            cluster.start_newcomer(NEW.0);
+            assert_eq!(cluster.call(leader, 1, replace(old)), Reply::Done);
+            cluster.run_ms(moment);
+            cluster.restart(leader);
+            wait_until_replaced(&mut cluster, old, NEW);
+            assert_eq!(membership(&cluster).unwrap().iter().count(), 3, "{old_one}, {moment} ms");
+            assert!(is_stored(&cluster.call(cluster.leader().unwrap(), 1, set("k", "v"))));
+        }
+    }
+}
