@@ -129,6 +129,8 @@ impl World {
                 self.after(1, Event::Request { machine, epoch, ticket, request });
             }
             Fault::Membership => self.change_members(),
+            Fault::SameName => self.add_namesake(victim),
+            Fault::RemovalWithHungDisk => self.remove_while_disk_hangs(victim),
             Fault::ChangeAddress => self.move_machine(victim),
         }
     }

@@ -15,6 +15,7 @@
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
 //!  versions   old and new programs, upgrades  old_program what version 0.1 can't decode
+//!  mistakes   what operators get wrong
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -32,6 +33,7 @@ mod faults;
 mod faulty_disk;
 mod invariants;
 mod logs;
+mod mistakes;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
@@ -63,7 +65,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 59] = [
+const EVENT_KINDS: [&str; 63] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -92,6 +94,9 @@ const EVENT_KINDS: [&str; 59] = [
     "membership changes",
     "messages damaged",
     "messages lost",
+    "members replaced by a namesake",
+    "namesakes",
+    "namesakes removed again",
     "nodes added",
     "nodes that joined",
     "nodes that left",
@@ -105,6 +110,7 @@ const EVENT_KINDS: [&str; 59] = [
     "refused requests",
     "refused starts",
     "removals",
+    "removals while a disk hangs",
     "requested transfers",
     "restarts of voters",
     "returning leaders",

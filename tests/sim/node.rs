@@ -234,6 +234,8 @@ pub fn boot(
         snapshot_log_bytes: plan.snapshot_log_bytes,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,
+        // The defaults would outlast a run.
+        lost_after: std::time::Duration::from_secs(2),
         longest_snapshot_refusal: std::time::Duration::from_secs(8),
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };

@@ -6,6 +6,7 @@ use raftcache::request::Request;
 use rand::RngExt;
 
 use super::faulty_disk::Crash;
+use super::mistakes::{HungDisk, Namesakes};
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 
@@ -22,6 +23,10 @@ pub struct Operator {
     leaving: Option<(usize, NodeId)>,
     /// The time until which some node may still process a request to remove a node by its name.
     busy_until: u64,
+    /// Two machines that have the same name.
+    pub namesakes: Option<Namesakes>,
+    /// A disk that hangs during the current removal.
+    pub hung_disk: Option<HungDisk>,
 }
 
 /// How long a request may wait at a node.
@@ -30,7 +35,7 @@ const REQUEST_TIME_US: u64 = 4 * SECOND;
 impl Operator {
     /// Whether no node is being removed, and no request to remove one can still take effect.
     pub fn is_at_rest(&self, now: u64) -> bool {
-        self.leaving.is_none() && now >= self.busy_until
+        self.leaving.is_none() && self.namesakes.is_none() && now >= self.busy_until
     }
 
     /// Delays removals, because a disk was lost. The other nodes must first learn which members are
@@ -97,7 +102,7 @@ impl World {
         let anyone = self.rng.random_range(0..self.machines.len());
         let victim = if self.rng.random_bool(0.4) { leader } else { anyone };
         match self.rng.random_range(0..3) {
-            0 if voters < VOTERS.1 => self.add_node(),
+            0 if voters < VOTERS.1 => _ = self.add_node(),
             1 if voters > VOTERS.0 => self.remove(victim),
             2 if self.can_lose(victim) => {
                 self.crash(victim, Crash::Lost);
@@ -108,21 +113,16 @@ impl World {
         }
     }
 
-    /// Adds a node, or starts a removed machine again, with an empty disk.
-    pub fn add_node(&mut self) {
-        let retired = self.machines.iter().position(|m| m.retired && m.process.is_none());
-        match retired {
-            Some(number) => {
-                self.machines[number].retired = false;
-                self.machines[number].disk = Default::default();
-                self.machines[number].founder = false;
-                self.after(MS, Event::Start { machine: number });
-            }
-            None => {
-                self.add_machine();
-            }
-        }
+    /// Adds a node, or starts a removed machine again, with an empty disk. Returns the machine.
+    pub fn add_node(&mut self) -> usize {
         self.trace.count("nodes added");
+        let retired = self.machines.iter().position(|m| m.retired && m.process.is_none());
+        let Some(number) = retired else { return self.add_machine() };
+        self.machines[number].retired = false;
+        self.machines[number].disk = Default::default();
+        self.machines[number].founder = false;
+        self.after(MS, Event::Start { machine: number });
+        number
     }
 
     /// Starts to remove a node.
@@ -147,6 +147,9 @@ impl World {
                 self.removed(victim);
             }
             self.operator.leaving = None;
+            if self.operator.hung_disk.take().is_some() {
+                self.add_node();
+            }
             self.operator.busy_until = self.now + REQUEST_TIME_US;
             return;
         }

@@ -82,6 +82,10 @@ pub enum Fault {
     ChangeAddress,
     /// A node restarts with an empty disk.
     EmptyDisk,
+    /// A second machine is started with the name of a member.
+    SameName,
+    /// One of three voters is to be removed while the disk of another one hangs.
+    RemovalWithHungDisk,
 }
 
 /// Faults after which all processes keep running, with everything in memory.
@@ -100,7 +104,7 @@ const NO_RESTARTS: [Fault; 12] = [
     Fault::Transfer,
 ];
 
-const FAULTS: [Fault; 30] = [
+const FAULTS: [Fault; 32] = [
     Fault::Crash,
     Fault::CrashAfterSending,
     Fault::CrashVoters,
@@ -131,6 +135,8 @@ const FAULTS: [Fault; 30] = [
     Fault::Membership,
     Fault::ChangeAddress,
     Fault::EmptyDisk,
+    Fault::SameName,
+    Fault::RemovalWithHungDisk,
 ];
 
 /// From this seed on, nodes apply entries slowly: a command per turn, with time in between. So

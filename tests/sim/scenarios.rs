@@ -205,7 +205,7 @@ impl World {
         let (voters, size) = (members.voters().count(), members.iter().count());
         if size == voters && self.operator.is_at_rest(self.now) {
             self.scenarios.split_change = SplitChange::Wanted;
-            if voters < 5 { self.add_node() } else { self.remove(leader) }
+            if voters < 5 { _ = self.add_node() } else { self.remove(leader) }
         }
     }
 

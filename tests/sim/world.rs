@@ -125,6 +125,8 @@ pub enum Event {
     Fault,
     Heal,
     Operate,
+    /// The operator looks after two machines with the same name.
+    SettleNames,
     /// The operator replaces a program, or asks for an upgrade.
     RollOut,
     /// The other nodes notice that this process is gone.
@@ -348,6 +350,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
+            Event::SettleNames => self.settle_names(),
             Event::RollOut => self.roll_out(),
             Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
         }
@@ -552,6 +555,7 @@ impl World {
         }
         let machine = &self.machines[number];
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
+        self.check_removal(number);
         self.advance_scenarios(number);
         if let Some(point) = crash_point {
             self.crash_at_point(number, point);
