@@ -255,7 +255,10 @@ fn a_node_that_knows_no_members_shows_its_own_status() {
 fn members_are_added_and_removed() {
     let fakes = cluster(2);
     assert_eq!(prints(&fakes, &["join", "n9", "127.0.0.1:4009"], 0), "n9 joins\n");
-    assert_eq!(prints(&fakes, &["leave", "n2"], 0), "n2 is removed\n");
+    assert_eq!(
+        prints(&fakes, &["leave", "n2"], 0),
+        "n2 is removed; to bring it back, start it with an empty data directory and --join\n"
+    );
     assert_eq!(prints(&fakes, &["transfer"], 0), "leadership is handed over\n");
     assert_eq!(prints(&fakes, &["transfer", "n2"], 0), "leadership is handed over\n");
 }

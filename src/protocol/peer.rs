@@ -60,6 +60,7 @@
 //!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls
 //!        35 password tag        tag u64 (format 2)
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
+//!        37 you were removed    (format 2)
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
@@ -133,9 +134,10 @@ impl LinkClass {
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => Self::Entries,
             PeerMessage::WallClock(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,
-            PeerMessage::State(_) | PeerMessage::PasswordTag(_) | PeerMessage::KeyProofs(_) => {
-                Self::Urgent
-            }
+            PeerMessage::State(_)
+            | PeerMessage::PasswordTag(_)
+            | PeerMessage::KeyProofs(_)
+            | PeerMessage::Removed => Self::Urgent,
         }
     }
 }

@@ -131,7 +131,7 @@ pub use error::StartError;
 use crate::address;
 use crate::frontend::{ClientLimits, Frontend, Output, TcpSockets};
 use crate::group::{Effects, Input};
-use crate::raft::Index;
+use crate::raft::{Index, Membership};
 use crate::router::Router;
 use crate::storage::JournalJob;
 use access::Access;
@@ -462,8 +462,9 @@ impl EventLoop {
         if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \
-                 deleted",
-                self.config.name
+                 deleted; {}",
+                self.config.name,
+                Membership::WAY_BACK
             );
             if self.stop_by.is_none() {
                 self.stop();

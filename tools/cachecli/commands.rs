@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
+use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
     self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
@@ -211,7 +212,7 @@ impl Session {
             }
             Command::Leave { name } => {
                 self.client.leave(name.clone()).await?;
-                Ok(done(&format!("{name} is removed")))
+                Ok(done(&format!("{name} is removed; {}", Membership::WAY_BACK)))
             }
             Command::Replace { old, peer_address } => {
                 self.client.replace(old.clone(), peer_address.clone()).await?;

@@ -34,6 +34,7 @@ const FORWARDED: u8 = 33;
 const FORWARD_WITH_CLAIM: u8 = 34;
 const PASSWORD_TAG: u8 = 35;
 const KEY_PROOFS: u8 = 36;
+const REMOVED: u8 = 37;
 const WALL_CLOCK: u8 = 40;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
@@ -137,6 +138,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         }
         PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
+        PeerMessage::Removed => buffer.put_u8(REMOVED),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -228,6 +230,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         },
         PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
+        REMOVED => PeerMessage::Removed,
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;

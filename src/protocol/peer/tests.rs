@@ -212,6 +212,7 @@ fn the_bytes_of_format_2_do_not_change() {
     for (name, frame) in [
         ("forward with a login", PeerMessage::Forward(forward)),
         ("password tag", PeerMessage::PasswordTag(7)),
+        ("removed", PeerMessage::Removed),
         ("wall clock", PeerMessage::WallClock(WallReading { offset_ms: -2, is_doubted: true })),
         ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
     ] {
