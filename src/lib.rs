@@ -65,6 +65,7 @@
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How is a backup made and restored? | `group/backups.rs`; `server/restore.rs`, `storage/backup.rs` |
+//! | How do nodes with the same list found one cluster? | [`server::founding`] |
 //! | How does a node join, move or leave? | `group/joining.rs`, `group/replacement.rs`, `group/removal.rs`, `raft/membership_change.rs`, `server/join.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/reception.rs`; `group/key_ring.rs` says how the node key changes |

@@ -321,3 +321,20 @@ fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
     cluster.wait_voter(node);
     cluster.nodes.iter_mut().for_each(assert_refuses_old_program);
 }
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
+fn nodes_whose_list_names_an_old_cluster_join_it() {
+    let mut cluster = Cluster::empty(&[]);
+    (0..3).for_each(|_| _ = cluster.add());
+    cluster.nodes[0].program = released("cached");
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    cluster.user().set("k", "v").unwrap();
+    for node in 1..3 {
+        cluster.nodes[node].join = cluster.addresses();
+        cluster.nodes[node].start();
+    }
+    (1..3).for_each(|node| cluster.wait_voter(node));
+    assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
+}
