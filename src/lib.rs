@@ -55,7 +55,7 @@
 //! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/lease_reads.rs` |
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
 //! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/admission.rs` refuses writes |
-//! | What does a node do with a damaged journal? | `wal/recovery.rs` |
+//! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/rebuild.rs` and `group/rebuild.rs` decide on a repair |
 //! | What does a command do? | `fsm/execute.rs`; its definition is in `request/command.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/log_time.rs` advance an idle log |

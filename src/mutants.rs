@@ -128,6 +128,10 @@ mutants! {
     RemovedCounted,
     /// A voter is removed if the remaining ones respond, whether or not their disks store anything.
     RemovalWithoutEmptyEntry,
+    /// A node may set its data aside although the other voters are no majority.
+    RebuildWithoutMajority,
+    /// A damaged node repairs itself although another voter doesn't store.
+    RepairBesideFault,
     /// A node that was removed before it had caught up is added again.
     RemovedNodeAdmitted,
     /// A removed node learns of its removal only from the log.

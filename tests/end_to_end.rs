@@ -28,6 +28,8 @@ mod node_key;
 mod one_node;
 #[path = "end_to_end/operators.rs"]
 mod operators;
+#[path = "end_to_end/rebuilds.rs"]
+mod rebuilds;
 #[expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 #[path = "redis/wire.rs"]
 mod resp;

@@ -175,7 +175,7 @@ impl User {
             (Request::Join { .. } | Request::Found { .. }, _) => JOIN,
             (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,
             (Request::Backup(_), _) => BACKUP,
-            (Request::Leave { .. }, _) => LEAVE,
+            (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,
             (Request::Transfer { .. }, _) => TRANSFER,
             (Request::Upgrade { .. }, _) => UPGRADE,
             (Request::Secure(SecurityChange::DeleteUsers(_)), _) => DELUSER,

@@ -14,6 +14,7 @@ use super::core::Core;
 use super::joining::{Joining, finish_when_committed, members_called, no_member};
 use super::messages::Peer;
 use super::pending::{OUTCOME_UNKNOWN, PendingRequest, Step, refused};
+use super::rebuild::Rebuild;
 use super::removal::{NO_SUCCESSOR, Removal};
 use super::turn::Output;
 use super::upgrade::{UpgradeProgress, upgrade};
@@ -39,6 +40,8 @@ enum Goal {
     Member { joining: Joining, found: Option<Peer>, probe: Option<u64> },
     /// No member has this name or address.
     Absent { name: String, nodes: Vec<NodeId>, removal: Removal },
+    /// A node may set its data aside.
+    Spared(Rebuild),
     /// Another voter leads: the one with this name or, without a name, the best candidate.
     Transferred { to: Option<String>, has_started: bool },
     /// The cluster has the newest format. With `check`, it is enough that it could have it.
@@ -97,6 +100,7 @@ impl Tasks {
                 member(String::new(), peer_address, Some(old), removal)
             }
             Request::Leave { name } => Goal::Absent { name, nodes: Vec::new(), removal },
+            Request::Rebuild { name, reason } => Goal::Spared(Rebuild::new(name, reason)),
             Request::Transfer { to } => Goal::Transferred { to, has_started: false },
             Request::Upgrade { check } => {
                 Goal::Upgraded { check, progress: UpgradeProgress::default() }
@@ -215,6 +219,7 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),
+        Goal::Spared(rebuild) => rebuild.advance(core, now),
         Goal::Durable(wait) => wait.check(&core.raft, now, stops),
         Goal::Absent { name, nodes, removal } => remove_members(core, now, name, nodes, removal),
         Goal::Transferred { to, has_started } => {
@@ -271,9 +276,14 @@ fn transfer_leadership(
 
 /// Whether a request changes the cluster's members, its leader or its format.
 fn is_admin(request: &Request) -> bool {
-    use Request::{Join, Leave, Replace, Transfer, Upgrade};
+    use Request::{Join, Leave, Rebuild, Replace, Transfer, Upgrade};
     matches!(
         request,
-        Join { .. } | Replace { .. } | Leave { .. } | Transfer { .. } | Upgrade { .. }
+        Join { .. }
+            | Replace { .. }
+            | Rebuild { .. }
+            | Leave { .. }
+            | Transfer { .. }
+            | Upgrade { .. }
     )
 }

@@ -23,6 +23,7 @@
 //! | [`agreement`] | checking that all replicas have the same state |
 //! | `admin`, `upgrade` | requests that wait on the leader, such as join and leave; nodes of different versions |
 //! | `joining`, `replacement`, `removal` | the rules for adding, replacing and removing a member |
+//! | `rebuild` | whether a node may set its data aside |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
 //! | `wall_clocks` | the offset between log time and the wall clocks |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
@@ -60,6 +61,7 @@ mod own_snapshots;
 mod passwords;
 pub(crate) mod pending;
 mod reads;
+mod rebuild;
 mod removal;
 mod replacement;
 mod requests;

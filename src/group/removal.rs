@@ -43,7 +43,7 @@ impl Removal {
             || (mutants::on(Mutant::ChangeBeforeOwnCommit) && !core.is_current());
         if core.raft.membership().is_voter(node)
             && !skips_check
-            && let Some(step) = self.await_disks(core, now, &remaining)
+            && let Some(step) = self.await_disks(core, now, &remaining, remaining.len() / 2 + 1)
         {
             return step;
         }
@@ -57,16 +57,22 @@ impl Removal {
         }
     }
 
-    /// Holds back a removal until a majority of the remaining voters has stored an empty entry.
-    fn await_disks(&mut self, core: &mut Core, now: Time, remaining: &[NodeId]) -> Option<Step> {
+    /// Holds back a removal until this many of the remaining voters have stored an empty entry.
+    pub fn await_disks(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        remaining: &[NodeId],
+        needed: usize,
+    ) -> Option<Step> {
         if let Some((entry, since)) = self.awaited.filter(|it| it.0.term == core.raft.term()) {
             let lacks = |voter: &&NodeId| core.raft.durable_at(**voter) < Some(entry.index);
             let lacking = remaining.iter().filter(lacks);
-            if 2 * lacking.clone().count() >= remaining.len() {
+            if remaining.len() - lacking.clone().count() < needed {
                 let mut names: Vec<_> = lacking.map(|&voter| core.raft.name_of(voter)).collect();
                 names.sort();
                 return Some(Step::Blocked(format!(
-                    "too few voters would store entries after the removal: first start these, or \
+                    "too few voters would store entries without that node: first start these, or \
                      check their disks: {}",
                     names.join(", ")
                 )));

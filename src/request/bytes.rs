@@ -54,7 +54,7 @@ pub use reply::{decode_reply, encode_reply};
 
 use super::{
     Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
-    Request, SessionStamp, Test,
+    RebuildReason, Request, SessionStamp, Test,
 };
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 
@@ -164,6 +164,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             put_bytes(buffer, old.as_bytes());
             put_bytes(buffer, peer_address.as_bytes());
         }
+        Request::Rebuild { name, reason } => (15_u8, name.clone(), *reason).encode(buffer),
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -193,8 +194,15 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         12 => Request::Upgrade { check: reader.bool()? },
         13 => Request::Secure(Wire::decode(reader)?),
         14 => Request::Replace { old: reader.string()?, peer_address: reader.string()? },
+        15 => Request::Rebuild { name: reader.string()?, reason: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown request")),
     })
+}
+
+wire_enum! { RebuildReason, "unknown reason for a rebuild";
+    0 (RebuildReason::Unwanted(node)) node;
+    1 (RebuildReason::Unusable);
+    2 (RebuildReason::Damaged);
 }
 
 fn decode_run(reader: &mut Reader) -> Result<Request, Malformed> {

@@ -223,6 +223,25 @@ pub enum Request {
     },
     /// Takes a step of a backup. All steps go to one node, on one connection.
     Backup(BackupStep),
+    /// Asks the leader whether a node may set its data aside. Only nodes send this. The reply is
+    /// [`Reply::Done`].
+    Rebuild {
+        /// The node's name.
+        name: String,
+        /// The reason why it asks.
+        reason: RebuildReason,
+    },
+}
+
+/// The reason why a node wants to set its data aside.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RebuildReason {
+    /// It has `--rebuild`, and takes part under this id meanwhile.
+    Unwanted(u128),
+    /// It has `--rebuild`, and can't start from its data.
+    Unusable,
+    /// It has found its data damaged, and no operator has asked for anything.
+    Damaged,
 }
 
 impl Request {
@@ -235,7 +254,7 @@ impl Request {
                 FIXED + name.len() + peer_address.len()
             }
             Self::Found { without } => FIXED + without.iter().map(String::len).sum::<usize>(),
-            Self::Leave { name } => FIXED + name.len(),
+            Self::Leave { name } | Self::Rebuild { name, .. } => FIXED + name.len(),
             Self::Transfer { to } => FIXED + to.as_ref().map_or(0, String::len),
             Self::Usage(key) => FIXED + key.name.len(),
             Self::Login { user, password } => FIXED + user.len() + password.0.len(),
@@ -276,6 +295,7 @@ impl Request {
             Self::Replace { .. } => "replace",
             Self::Found { .. } => "found",
             Self::Backup(_) => "backup",
+            Self::Rebuild { .. } => "rebuild",
         }
     }
 
@@ -283,7 +303,7 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Secure(_) | Self::Replace { .. } => Format::V2,
+            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } => Format::V2,
             _ => Format::V1,
         }
     }

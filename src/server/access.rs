@@ -236,7 +236,14 @@ mod tests {
         hello.sender.node = NodeId(2);
         let (access, patience) = (Access::default(), Duration::from_secs(60));
         access.publish(ring(2));
-        let intents = [Intent::Link, Intent::Join, Intent::Deliver, Intent::Ask, Intent::Found];
+        let intents = [
+            Intent::Link,
+            Intent::Join,
+            Intent::Deliver,
+            Intent::Ask,
+            Intent::Found,
+            Intent::Rebuild,
+        ];
         let intent = intents[rng.random_range(0..intents.len())];
         let mut talk = match dial::open(address, &hello, intent, &access, patience).await {
             Ok(opened) if intent != Intent::Link => opened.talk,
@@ -246,12 +253,13 @@ mod tests {
             let mut bytes = Bytes::from([&b"A"[..], &rng.random::<[u8; 32]>()].concat());
             bytes.truncate(rng.random_range(0..200));
             let user = ["default", "other"][rng.random_range(0..2)].to_owned();
-            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..6) } {
+            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..7) } {
                 0 => Step::Apply(user, rng.random(), vec![bytes; rng.random_range(0..6)]),
                 1 => Step::Chosen(rng.random_range(0..6)),
                 2 => Step::Password(bytes),
                 3 => Step::Done,
                 4 => Step::Ring(ring(2)),
+                5 => Step::Rebuild(crate::request::RebuildReason::Unwanted(1)),
                 _ => Step::Offer(vec![1, 2], ring(2)),
             };
             // The member may have closed the connection already.

@@ -14,6 +14,7 @@ use clap::{Arg, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
 use super::credentials::{CredentialFlags, Credentials, PASSWORD_VARIABLE};
 use super::os;
+pub use super::peer_limits::PeerLimits;
 use crate::client::without_scheme;
 use crate::format::LONG_VERSION;
 use crate::protocol::http::HttpSettings;
@@ -92,10 +93,17 @@ pub struct Flags {
     #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Vec<String>,
 
-    /// Replaces the lost node of this name in the cluster of --join. The old data is
-    /// moved aside, not deleted. Give this flag for a single start only.
+    /// Replaces the data of this node by a fresh copy from the cluster of --join, once its
+    /// leader agrees. The old data is moved aside, not deleted. This works once, and then
+    /// again after a start without the flag.
     #[arg(long, env = "CACHED_REBUILD", value_parser = FalseyValueParser::new())]
     pub rebuild: bool,
+
+    /// Whether a node that finds its data damaged gets a fresh copy by itself, if all other
+    /// voters work. The old data is moved aside. Otherwise the node refuses to start.
+    #[arg(long, env = "CACHED_REPAIR", value_name = "WHEN", default_value = "auto",
+          value_parser = ["auto", "never"])]
+    pub repair: String,
 
     /// Whether a node with an empty data directory may found a cluster: alone if it has
     /// no --join, or together with the other nodes of --join.
@@ -251,57 +259,6 @@ pub enum BootstrapFlag {
     Never,
 }
 
-/// Limits for the connections between nodes.
-#[derive(Debug, Clone)]
-pub struct PeerLimits {
-    /// Maximum size of a frame.
-    pub frame_bytes: usize,
-    /// Bytes that may wait to be written to the urgent link of a node.
-    pub urgent_queue_bytes: usize,
-    /// Bytes that may wait to be written to the link for entries of a node. A single frame may
-    /// exceed this.
-    pub entries_queue_bytes: usize,
-    /// Maximum number of connections that other nodes have opened.
-    pub incoming_connections: usize,
-    /// Maximum number of silent connections, and of those in a handshake. A further one closes the
-    /// oldest.
-    pub unidentified_connections: usize,
-    /// Bytes of incomplete frames on all connections together. A connection that grows beyond this
-    /// total is closed.
-    pub partial_frames_total_bytes: usize,
-    /// Maximum time until a new connection has sent its hello.
-    pub hello_timeout: Duration,
-    /// Maximum time to connect a link, including the handshake.
-    pub dial_timeout: Duration,
-    /// Maximum time to find out which node is at an address.
-    pub probe_timeout: Duration,
-    /// A connection that accepts no data for this time counts as broken.
-    pub stall_timeout: Duration,
-    /// Pause before the first new attempt to connect. It doubles with each further one.
-    pub backoff_min: Duration,
-    /// Maximum pause between two attempts to connect.
-    pub backoff_max: Duration,
-}
-
-impl Default for PeerLimits {
-    fn default() -> Self {
-        Self {
-            frame_bytes: 64 << 20,
-            urgent_queue_bytes: 1 << 20,
-            entries_queue_bytes: 64 << 20,
-            incoming_connections: 128,
-            unidentified_connections: 64,
-            partial_frames_total_bytes: 1 << 30,
-            hello_timeout: Duration::from_secs(5),
-            dial_timeout: Duration::from_secs(2),
-            probe_timeout: Duration::from_secs(2),
-            stall_timeout: Duration::from_secs(5),
-            backoff_min: Duration::from_millis(50),
-            backoff_max: Duration::from_secs(1),
-        }
-    }
-}
-
 /// All settings of a node.
 #[derive(Debug, Clone)]
 pub struct ServerConfig {
@@ -322,6 +279,8 @@ pub struct ServerConfig {
     pub join: Vec<String>,
     /// Whether the node replaces a lost one of the same name.
     pub rebuild: bool,
+    /// Whether the node may do so by itself if its data is damaged.
+    pub repair: bool,
     /// Whether a node with an empty data directory may create a new cluster.
     pub bootstrap: bool,
     /// The certificate of the node, if it has one.
@@ -344,6 +303,13 @@ pub struct ServerConfig {
     pub segment_bytes: u64,
     /// The size of the journal at which a snapshot is taken.
     pub snapshot_log_bytes: u64,
+}
+
+impl ServerConfig {
+    /// Whether a node with an empty data directory would found a cluster of its own.
+    pub fn founds_alone(&self) -> bool {
+        self.join.is_empty() && !self.rebuild
+    }
 }
 
 impl TryFrom<Flags> for ServerConfig {
@@ -381,6 +347,7 @@ impl TryFrom<Flags> for ServerConfig {
             peer_advertise,
             join,
             rebuild: flags.rebuild,
+            repair: flags.repair == "auto",
             bootstrap: flags.bootstrap == BootstrapFlag::Auto,
             tls: Tls::load(flags.tls).map_err(|error| format!("cannot use TLS: {error}"))?,
             credentials: Credentials::load(&flags.credentials)?,

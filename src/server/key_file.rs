@@ -45,10 +45,13 @@ impl KeyFile {
         let body = bytes.get(MAGIC.len() + 4..).unwrap_or_default().to_vec();
         match Self::decode(&mut Reader::new(body.into())) {
             Ok(content) if content.to_bytes() == bytes => Ok(Some(content)),
-            _ => Err(io::Error::other(format!(
-                "the file {NAME} is damaged: copy it from another member, or delete it and start \
+            _ => Err(io::Error::new(
+                ErrorKind::InvalidData,
+                format!(
+                    "the file {NAME} is damaged: copy it from another member, or delete it and start \
                  with an administrator's password"
-            ))),
+                ),
+            )),
         }
     }
 

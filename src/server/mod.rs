@@ -49,11 +49,12 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`config`] | turns flags and environment variables into settings |
+//! | [`config`], `peer_limits` | turn flags and environment variables into settings; add fixed ones |
 //! | [`credentials`], [`password_reset`] | read the password of the node; replace a lost one |
 //! | [`own_requests`] | makes requests for tasks of the server |
 //! | [`start`] | opens the data directory and builds the replica |
 //! | [`restore`], [`seed`], [`old_members`] | make a new cluster from a backup, or from a lost one |
+//! | [`rebuild`], [`consent`], [`old_data`] | set the data aside for a fresh copy, if a leader agrees |
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
@@ -78,6 +79,7 @@ pub mod access;
 pub mod admission;
 pub mod clock_file;
 pub mod config;
+pub mod consent;
 pub mod conversation;
 pub mod courier;
 pub mod credentials;
@@ -98,11 +100,14 @@ pub mod listen;
 pub mod memory;
 pub mod modes;
 mod moving;
+pub mod old_data;
 pub mod old_members;
 pub mod os;
 pub mod own_requests;
 pub mod password_reset;
+mod peer_limits;
 pub mod peers;
+pub mod rebuild;
 pub mod reception;
 pub mod restore;
 pub mod seed;
@@ -170,7 +175,7 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     if !config.is_named {
         config.name = founding::name::choose(&config, &clients).unwrap_or(config.name);
     }
-    let started = start::open(&config)?;
+    let (started, asks_for_rebuild) = rebuild::open(&mut config)?;
     let bound = clients.iter().chain(&nodes).flat_map(StdListener::local_addr);
     for warning in bound.filter_map(|it| listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
@@ -178,7 +183,7 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let local = LocalSet::new();
     let result = runtime.block_on(local.run_until(async {
-        let event_loop = EventLoop::start(&config, started, clients, nodes)?;
+        let event_loop = EventLoop::start(&config, started, asks_for_rebuild, clients, nodes)?;
         let result = event_loop.run().await;
         log::info!("{}: stopped", config.name);
         result
@@ -216,6 +221,8 @@ struct EventLoop {
     /// The hash of the users that the front end has.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
+    /// Whether the node runs only until a leader agrees to its rebuild.
+    asks_for_rebuild: bool,
     removed: bool,
     /// The journal keeps the entries after this index, as it was last told.
     pinned: Option<Index>,
@@ -230,6 +237,7 @@ impl EventLoop {
     fn start(
         config: &ServerConfig,
         started: Started,
+        asks_for_rebuild: bool,
         clients: Vec<StdListener>,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
@@ -278,6 +286,10 @@ impl EventLoop {
         log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
         let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
         let shared_router = Rc::clone(&router);
+        if asks_for_rebuild {
+            let (named, known) = (config.join.clone(), remembered.clone());
+            spawn_local(rebuild::ask_while_running(named, known, Rc::clone(&peers)));
+        }
         let joiner = Joiner {
             join_addresses: config.join.clone(),
             own: peers.own(),
@@ -311,6 +323,7 @@ impl EventLoop {
             outputs: Vec::new(),
             users_hash: 0,
             own_requests,
+            asks_for_rebuild,
             removed: false,
             pinned: None,
             turn_timer: TurnTimer::default(),
@@ -459,7 +472,9 @@ impl EventLoop {
     }
 
     fn stop_if_removed(&mut self, removed: bool) {
-        if removed && !std::mem::replace(&mut self.removed, true) {
+        if removed && self.asks_for_rebuild {
+            self.peers.founding.starts_over.set(true);
+        } else if removed && !std::mem::replace(&mut self.removed, true) {
             log::warn!(
                 "{}: this node was removed from its cluster and stops; its data directory can be \
                  deleted; {}",

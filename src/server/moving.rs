@@ -7,7 +7,7 @@ use std::process::Command;
 use super::founding::decision::Holdings;
 use super::founding::holdings;
 use super::peers::ForeignClaim;
-use super::{EventLoop, StartError, start};
+use super::{EventLoop, StartError, old_data, start};
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
@@ -42,8 +42,8 @@ impl EventLoop {
     /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
     pub(super) fn start_over(&self) -> StartError {
         // A write or an entry may have arrived while the node was stopping.
-        if holdings(self.router.borrow().group()) != Holdings::Data
-            && let Err(error) = start::put_aside(&self.config.data_dir)
+        if (self.asks_for_rebuild || holdings(self.router.borrow().group()) != Holdings::Data)
+            && let Err(error) = old_data::put_aside(&self.config.data_dir)
         {
             return StartError::DataDir(self.config.data_dir.clone(), error);
         }

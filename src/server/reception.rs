@@ -9,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio::time::sleep;
 use tokio_rustls::TlsAcceptor;
 
-use super::admission;
 use super::conversation::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::founding::questions;
 use super::peers::Peers;
+use super::{admission, consent};
 use crate::format::Format;
 use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
@@ -135,6 +135,7 @@ pub async fn check(
             talk.send(step).await.map(|()| None)
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
+        Intent::Rebuild => consent::answer(talk, hello, is_proved, access).await.map(|()| None),
         Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
         Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }

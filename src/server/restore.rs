@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
+use super::old_data::unexpected_file;
 use super::old_members;
-use super::start::unexpected_file;
 use crate::raft::{EntryId, Membership, Payload};
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Disk, Identity, StdDisk, Wal};

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use super::config::ServerConfig;
 use super::key_file::KeyFile;
-use super::start::{first_member, group_config, may_remain, move_aside, unexpected_file};
+use super::old_data::{self, may_remain, unexpected_file};
+use super::start::{first_member, group_config};
 use super::{StartError, old_members, os};
 use crate::group::KeyChange;
 use crate::raft::{ClusterId, NodeId};
@@ -72,8 +73,7 @@ pub fn found_cluster(config: &ServerConfig) -> Result<(), StartError> {
         let disk = StdDisk::open_with(dir, os::file_calls())?;
         let seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED))?;
         if unexpected_file(&disk.list()?).is_some() {
-            let old = move_aside(dir)?;
-            log::warn!("the old data is now in {old:?}; delete it when the new cluster works");
+            old_data::announce(&old_data::move_aside(dir)?);
         }
         // A service that restarts on a full disk would otherwise set one attempt after the other
         // aside.

@@ -1,14 +1,13 @@
 //! Opens the data directory and builds the replica from it.
 
-use std::fs::{DirEntry, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::config::ServerConfig;
 use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
-use super::key_file::{self, KeyFile};
+use super::key_file::KeyFile;
+use super::old_data::{self, keys_set_aside, names_in, unexpected_file};
 use super::{StartError, clock_file, modes, os, seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
@@ -51,8 +50,9 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     // No other node has heard of a cluster whose founder was killed before its journal existed.
     let is_half_founded = |it: Identity| it.founder && !it.has_journal;
     let asks_again = || stored_identity(&config.data_dir).is_some_and(is_half_founded);
-    if config.rebuild || (!config.join.is_empty() && asks_again()) {
-        set_aside(&config.data_dir).map_err(unusable)?;
+    if !config.join.is_empty() && asks_again() {
+        let _lock = StdDisk::open(&config.data_dir).map_err(unusable)?;
+        old_data::put_aside(&config.data_dir).map_err(unusable)?;
     }
     // The same is checked again below, with the directory locked. This check comes first, so that a
     // node that is refused doesn't leave a lock file behind.
@@ -81,7 +81,8 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
             (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
         None => {
-            log::info!("{}: looking for a cluster at {}", config.name, config.join.join(", "));
+            let addresses = if config.join.is_empty() { &keys.addresses } else { &config.join };
+            log::info!("{}: looking for a cluster at {}", config.name, addresses.join(", "));
             let segment_bytes = config.segment_bytes;
             unjoined = Some(Unjoined { disk: disk.clone(), identity, segment_bytes });
             (Recovered::default(), Fsm::new(Limits::default()), None)
@@ -166,7 +167,9 @@ pub fn first_ring(config: &ServerConfig, cluster: ClusterId) -> KeyRing {
     let is_closed = config.credentials.is_some();
     let mut ring =
         KeyRing { cluster: cluster.0, is_demanded: true, is_closed, ..KeyRing::default() };
-    ring.change(KeyChange::Draw(0), 0, os::random_key());
+    // Closing a cluster asks for a new key. This one is new enough, and another would hold up joins.
+    let epoch = if is_closed { storage::open::FIRST_USER_INDEX } else { 0 };
+    ring.change(KeyChange::Draw(epoch), 0, os::random_key());
     ring
 }
 
@@ -190,23 +193,6 @@ fn load_keys(config: &ServerConfig, disk: &StdDisk, identity: &Identity) -> io::
         return Ok(file);
     }
     file.save(disk).map(|()| file)
-}
-
-/// Finds the newest key file that was set aside, also by an earlier start that was interrupted.
-fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
-    let beside = format!("{}.{OLD}", dir.file_name().unwrap_or_default().display());
-    let mut old = Vec::new();
-    for (place, prefix) in [(dir.to_owned(), OLD), (dir.join(".."), &beside)] {
-        let names = names_in(&place).unwrap_or_default().into_iter();
-        old.extend(names.filter(|name| name.starts_with(prefix)).map(|name| place.join(name)));
-    }
-    // In a shared directory such as /tmp, another user could have planted a key.
-    let owner = dir.join(Identity::NAME).metadata().ok()?.uid();
-    let dated = old.into_iter().filter_map(|old| {
-        let file = old.join(key_file::NAME).metadata().ok().filter(|it| it.uid() == owner)?;
-        Some((file.modified().ok()?, old))
-    });
-    KeyFile::load(&dated.max()?.1).ok()?.filter(|file| file.ring.is_demanded)
 }
 
 /// Opens the journal of a member. If the node has just created its cluster, the journal gets its
@@ -247,7 +233,7 @@ pub fn is_only_member(group: &Group) -> bool {
 
 /// Loads the identity from the data directory, or creates one if the directory is unused.
 fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, StartError> {
-    let dir = || config.data_dir.clone();
+    let (dir, founds) = (|| config.data_dir.clone(), config.founds_alone());
     match Identity::load(disk)? {
         Some(identity) if identity.name != config.name => Err(StartError::OtherName {
             dir: dir(),
@@ -256,13 +242,10 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
         }),
         // Another cluster may have this node in its log already, so it can't create a cluster of
         // its own.
-        Some(identity) if identity.cluster.is_none() && config.join.is_empty() => {
-            Err(StartError::Unjoined(dir()))
-        }
+        Some(identity) if identity.cluster.is_none() && founds => Err(StartError::Unjoined(dir())),
         Some(identity) => Ok(identity),
         None => {
             check_may_be_used(config, &disk.list()?)?;
-            let founds = config.join.is_empty();
             let identity = Identity {
                 node: NodeId(os::random_u128()),
                 cluster: founds.then(|| ClusterId(os::random_u128())),
@@ -283,35 +266,11 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
 fn check_may_be_used(config: &ServerConfig, names: &[String]) -> Result<(), StartError> {
     match unexpected_file(names) {
         Some(name) => Err(StartError::Occupied(config.data_dir.clone(), name.clone())),
-        None if config.join.is_empty() && !config.bootstrap => {
+        None if config.founds_alone() && !config.bootstrap => {
             Err(StartError::Empty(config.data_dir.clone()))
         }
         None => Ok(()),
     }
-}
-
-/// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
-/// others away.
-pub(super) fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | storage::backup::SEED | "lost+found") || name.starts_with(OLD)
-}
-
-/// Returns a file that keeps a node from using a directory without an identity. Temporary files
-/// don't count, because an interrupted start may have left them.
-pub(super) fn unexpected_file(names: &[String]) -> Option<&String> {
-    let unexpected = names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp"));
-    // `identity-2` would be a confusing example in an error about a missing identity.
-    unexpected.min_by_key(|name| (name.starts_with(Identity::NAME), *name))
-}
-
-/// Returns the names of all files in a directory, or none if it doesn't exist.
-fn names_in(dir: &Path) -> io::Result<Vec<String>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        other => other?,
-    };
-    let name = |entry: io::Result<DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-    entries.map(name).collect()
 }
 
 /// Describes an error so that the operator understands it.
@@ -324,86 +283,13 @@ fn explain(error: io::Error) -> io::Error {
     }
 }
 
-/// Files that are set aside within the data directory go to a folder whose name begins like this.
-const OLD: &str = "old-";
-
-/// Renames the directory of a node that is rebuilt to `DIR.old-N`, or moves its files to
-/// `DIR/old-N`. If the node hasn't joined a cluster, it stays as it is. So an interrupted rebuild
-/// continues with the same identity.
-fn set_aside(dir: &Path) -> io::Result<()> {
-    if !dir.exists() {
-        return Ok(());
-    }
-    // The lock keeps other processes from using the directory until it has its new name.
-    let disk = StdDisk::open(dir)?;
-    let is_new = match Identity::load(&disk) {
-        Ok(None) => unexpected_file(&disk.list()?).is_none(),
-        Ok(Some(identity)) => identity.cluster.is_none(),
-        // A rebuild can't help, because the cluster would not admit this program either.
-        Err(error @ WalError::TooNew { .. }) => return Err(io::Error::other(error)),
-        // A directory that can't be read is a reason for a rebuild.
-        Err(_) => false,
-    };
-    if is_new { Ok(()) } else { put_aside(dir) }
-}
-
-/// Sets a directory aside that this process has locked.
-pub fn put_aside(dir: &Path) -> io::Result<()> {
-    // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
-    // points to a disk with enough space.
-    let old = match dir.is_symlink() {
-        true => move_aside(dir),
-        false => rename_aside(dir).or_else(|_| move_aside(dir)),
-    }?;
-    modes::restrict(&old);
-    log::warn!(
-        "the old data directory is now {}; delete it when the node works again",
-        old.display()
-    );
-    Ok(())
-}
-
-fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
-    let name = dir
-        .file_name()
-        .ok_or_else(|| io::Error::other("the directory has no name that could be changed"))?;
-    let old = first_free(|n| {
-        let mut name = name.to_owned();
-        name.push(format!(".{OLD}{n}"));
-        dir.with_file_name(name)
-    })?;
-    std::fs::rename(dir, &old)?;
-    Ok(old)
-}
-
-/// Moves the identity last. If this is interrupted, a start without `--rebuild` then fails, because
-/// the journal is missing.
-pub(super) fn move_aside(dir: &Path) -> io::Result<PathBuf> {
-    let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
-    std::fs::create_dir(&old)?;
-    let mut names = names_in(dir)?;
-    names.retain(|name| !may_remain(name));
-    names.sort_by_key(|name| name == Identity::NAME);
-    for name in names {
-        std::fs::rename(dir.join(&name), old.join(&name))?;
-    }
-    // Otherwise a power failure could lose both the old and the new name of a file.
-    File::open(&old)?.sync_all()?;
-    Ok(old)
-}
-
-fn first_free(numbered: impl Fn(u32) -> PathBuf) -> io::Result<PathBuf> {
-    let free = (1..).map(numbered).find(|path| !path.exists());
-    free.ok_or_else(|| io::Error::other("all names for the old directory are taken"))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
 
     use super::*;
     use crate::raft::EntryId;
-    use crate::server::Flags;
+    use crate::server::{Flags, key_file};
 
     fn config(dir: &Path, args: &[&str]) -> ServerConfig {
         let dir = ["cached", "--id", "a", "--data-dir", dir.to_str().unwrap()];
@@ -411,7 +297,11 @@ mod tests {
         Flags::try_parse_from(args).unwrap().try_into().unwrap()
     }
 
+    /// With `--rebuild`, this does what the consent of a leader leads to.
     fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
+        if args.contains(&"--rebuild") && stored_identity(dir).is_some_and(|it| it.has_journal) {
+            old_data::put_aside(dir).unwrap();
+        }
         open(&config(dir, args))
     }
 

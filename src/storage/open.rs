@@ -10,6 +10,9 @@ use crate::raft::{
 use crate::request::SecurityChange;
 use crate::wal::{self, Disk, DiskFile, Identity, Result, SnapshotReader, Wal};
 
+/// The index of the entry that closes a cluster which is founded with a password.
+pub const FIRST_USER_INDEX: u64 = 3;
+
 /// The opened data directory of a member.
 pub struct Opened<D: Disk> {
     /// The journal.
@@ -122,7 +125,7 @@ fn bootstrap<D: Disk>(
         identity.save(wal.disk())?;
         let payload = Payload::Format { format, secret: Some(secret) };
         entries.push(Entry { id: EntryId::new(1, 2), payload });
-        for (change, index) in users.into_iter().zip(3..) {
+        for (change, index) in users.into_iter().zip(FIRST_USER_INDEX..) {
             let proposal = Proposal { stamp_ms: 0, action: Action::Secure { change, by: None } };
             let payload = Payload::Command(proposal.encode());
             entries.push(Entry { id: EntryId::new(1, index), payload });

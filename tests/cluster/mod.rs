@@ -215,6 +215,11 @@ impl Node {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// How often the node has set its data aside.
+    pub fn count_set_aside(&self) -> usize {
+        self.log().matches("the old data directory is now").count()
+    }
+
     /// The maximum resident memory of the process so far, in bytes. 0 if the system doesn't tell.
     pub fn peak_resident_bytes(&self) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
@@ -320,9 +325,18 @@ impl Cluster {
         let node = &mut self.nodes[number];
         node.join = others;
         node.flags.push("--rebuild".to_owned());
+        let before = node.count_set_aside();
         node.start();
         node.flags.pop();
+        self.wait_rebuilt(number, before);
+    }
+
+    /// Waits until a node has set its data aside more often than `before`, and is a voter again.
+    pub fn wait_rebuilt(&self, number: usize, before: usize) {
         eventually("the rebuilt node is a voter", || {
+            if self.nodes[number].count_set_aside() == before {
+                return Err("it still has its data".to_owned());
+            }
             let status = self.nodes[number].user().status().map_err(|error| error.to_string())?;
             let counts = |member: &MemberInfo| {
                 member.node == status.node

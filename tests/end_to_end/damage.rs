@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use raftcache::request::Consistency;
 
@@ -31,6 +32,12 @@ fn compacted() -> Cluster {
         }
     });
     cluster
+}
+
+fn without_repair(node: &Node) -> Command {
+    let mut command = command_like(node, &node.name, &node.data_dir);
+    command.args(["--repair", "never"]);
+    command
 }
 
 /// Replaces the contents of a directory with these files.
@@ -68,7 +75,7 @@ fn a_damaged_node_refuses_to_start_and_can_be_rebuilt() {
     let whole = contents(&dir);
     let journal: Vec<_> = node.files("journal-0").into_iter().map(|(name, _)| name).collect();
     let snapshots: Vec<_> = node.snapshots().into_iter().map(|(name, _)| name).collect();
-    let command = || command_like(node, &node.name, &node.data_dir);
+    let command = || without_repair(node);
     let read = |name: &String| fs::read(dir.join(name)).expect("the file can be read");
     let is_refused = |what: &str, file: &str| {
         println!("{what} {file}");
@@ -170,7 +177,7 @@ fn a_missing_newest_segment_is_noticed() {
     let (name, _) = node.files("journal-0").pop().expect("a segment");
     fs::remove_file(node.data_dir.join(&name)).expect("the file can be removed");
     let damaged = contents(&node.data_dir);
-    let command = command_like(node, &node.name, &node.data_dir);
+    let command = without_repair(node);
     assert_refuses(command, &["damaged", &name, "cached --rebuild --join"]);
     assert!(contents(&node.data_dir) == damaged, "the files have changed");
 }

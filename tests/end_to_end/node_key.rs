@@ -261,10 +261,13 @@ fn members_move_and_rebuild_without_a_password() {
     let node = &mut cluster.nodes[2];
     (node.join, node.flags) = (vec![node.address.clone()], vec!["--rebuild".to_owned()]);
     node.start();
-    wait_log(node, "no member answers");
+    wait_log(node, "keeping the data until a leader agrees");
     let error = node.user().status().unwrap_err().to_string();
     assert!(error.contains("Authentication required"), "{error}");
     cluster.nodes[..2].iter_mut().for_each(Node::start);
+    eventually("the node is rebuilt", || {
+        (cluster.nodes[2].count_set_aside() > 0).then_some(()).ok_or(String::new())
+    });
     wait_voter(&cluster.nodes[2]);
 }
 
@@ -400,6 +403,8 @@ fn a_node_is_rebuilt_during_a_change_and_keeps_out_of_an_open_cluster() {
     let node = &mut cluster.nodes[2];
     node.join.insert(0, other.address.clone());
     node.flags = vec!["--rebuild".to_owned()];
+    // The node can't take part, so it gets the new key only by its old one.
+    fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
     node.start();
     wait_log(node, "proved neither");
     wait_voter(node);

@@ -88,7 +88,7 @@ fn refuses(cluster: &mut Cluster, number: usize) -> bool {
 
 /// Starts three nodes and waits until their logs are compacted.
 fn compacted() -> Cluster {
-    let cluster = Cluster::of(3, &[&PATIENT[..], &COMPACTING].concat());
+    let cluster = Cluster::of(3, &[&PATIENT[..], &COMPACTING, &["--repair", "never"]].concat());
     let mut user = cluster.user();
     eventually("every log is compacted", || {
         SOME.write(&mut user, 0);

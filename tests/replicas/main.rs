@@ -20,6 +20,7 @@ mod members;
 mod old_program;
 mod order;
 mod pipelines;
+mod rebuilds;
 mod released;
 mod removals;
 mod replacements;

@@ -99,6 +99,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::NoThirdGuess, "replicas", "clocks"),
     (Mutant::OffsetNeverChanges, "replicas", "clocks"),
     (Mutant::DoubtedClocksCount, "replicas", "clocks"),
+    (Mutant::RebuildWithoutMajority, "replicas", "rebuilds"),
+    (Mutant::RepairBesideFault, "replicas", "rebuilds"),
     (Mutant::ExpiredKeyServed, "replicas", "together"),
     (Mutant::RemovalWithoutEmptyEntry, "replicas", "removals"),
     (Mutant::RemovedNodeAdmitted, "replicas", "removals"),

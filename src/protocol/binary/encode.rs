@@ -127,7 +127,9 @@ impl Writer<'_> {
                 frame.output.put_slice(&step.encoded());
                 Ok(())
             }),
-            Request::AwaitDurable { .. } | Request::Usage(_) => Err(ProtocolError::Unspoken),
+            Request::AwaitDurable { .. } | Request::Usage(_) | Request::Rebuild { .. } => {
+                Err(ProtocolError::Unspoken)
+            }
         }
     }
 

@@ -11,6 +11,7 @@
 //!  link       <- Welcome     then frames follow, unless the hello was a probe
 //!  join       an admission and -> Done, unless a key was proved     <- Done
 //!  delivery   <- Done, or an admission      -> Ring        <- Stored
+//!  rebuild    without a key, an admission that ends with <- Done     -> Rebuild     <- Done
 //!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  question   a login, unless a key was proved      <- Standing
 //!  founding   a login      <- Done      -> Offer    <- Done
@@ -29,6 +30,7 @@ use super::standing::{Standing, decode_voters};
 use super::{Hello, PeerError};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum};
 use crate::group::{KeyRing, Stamp};
+use crate::request::RebuildReason;
 use crate::request::security::MAX_PASSWORD_BYTES;
 
 /// The largest encrypted message.
@@ -52,6 +54,8 @@ pub enum Intent {
     Found,
     /// It asks whether a node of the cluster in its hello is there. It needs no key for that.
     Inspect,
+    /// It asks whether it may set its data aside.
+    Rebuild,
 }
 
 wire_enum! { Intent, "unknown intent of a connection";
@@ -60,7 +64,8 @@ wire_enum! { Intent, "unknown intent of a connection";
     2 (Intent::Deliver);
     3 (Intent::Ask);
     4 (Intent::Found);
-    8 (Intent::Inspect);
+    5 (Intent::Inspect);
+    6 (Intent::Rebuild);
 }
 
 /// An encrypted message. It has no `Debug`, because it may hold a password.
@@ -86,6 +91,8 @@ pub enum Step {
     Stored(Stamp),
     /// The term and the index of the last entry in the sender's log.
     LastEntry(u64, u64),
+    /// The reason why the sender wants to set its data aside.
+    Rebuild(RebuildReason),
     /// The sender agrees.
     Done,
     /// The sender gives up, for this reason.
@@ -110,7 +117,8 @@ wire_enum! { Step, "unknown step of a handshake";
     10 (Step::Failed(reason)) reason;
     11 (Step::Standing(standing)) standing;
     12 (Step::Offer(voters, ring)) voters = decode_voters, ring;
-    20 (Step::LastEntry(term, index)) term, index;
+    13 (Step::LastEntry(term, index)) term, index;
+    14 (Step::Rebuild(reason)) reason;
 }
 
 /// An end of a connection.

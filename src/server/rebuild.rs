@@ -1,0 +1,170 @@
+//! Decides when a node sets its data aside to copy that of the others: for `--rebuild`, or as a
+//! *repair* after it has found damage. Both need the [consent](super::consent) of a leader.
+//!
+//! The empty file `rebuilt` marks a directory that began in this way. Until the node has joined, it
+//! keeps the node from founding a cluster. Afterwards it makes the node ignore `--rebuild`, which
+//! may have been left in a service file, until a start without that flag deletes the mark.
+
+use std::fs::File;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
+
+use super::access::Access;
+use super::config::ServerConfig;
+use super::key_file::KeyFile;
+use super::old_data::{self, REBUILT};
+use super::peers::Peers;
+use super::start::{self, Started};
+use super::{StartError, consent, os};
+use crate::format::Program;
+use crate::group::Peer;
+use crate::raft::NodeId;
+use crate::request::RebuildReason;
+use crate::wal::{Disk, StdDisk, WalError};
+
+/// The pause between two questions.
+const ASK_AGAIN: Duration = Duration::from_millis(300);
+
+/// A damaged node asks for this long before it refuses to start. After a power cut, the other nodes
+/// need some time to start, too.
+const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A node doesn't repair itself while it keeps this many old copies of its data.
+const MAX_OLD_COPIES: usize = 2;
+
+/// Opens the data directory, after setting it aside if that is due and can't wait. Also returns
+/// whether the node has to ask for a rebuild while it runs.
+pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
+    let dir = config.data_dir.clone();
+    let unusable = |error| StartError::DataDir(dir.clone(), error);
+    let is_marked = dir.join(REBUILT).exists();
+    let is_asked = config.rebuild && !is_marked;
+    match is_marked && start::stored_identity(&dir).is_some_and(|it| it.cluster.is_some()) {
+        true if config.rebuild => log::warn!(
+            "{}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
+             CACHED_REBUILD out, so that it works again after the next start",
+            config.name
+        ),
+        true => std::fs::remove_file(dir.join(REBUILT)).map_err(unusable)?,
+        false => config.rebuild |= is_marked,
+    }
+    let started = match start::open(config) {
+        Ok(started) if is_asked && started.journal.is_some() => return Ok((started, true)),
+        Err(error) if is_asked && needs_rebuild(&error) => {
+            log::warn!("{}: {error}", config.name);
+            let disk = StdDisk::open(&dir).map_err(unusable)?;
+            await_consent(config, &disk, RebuildReason::Unusable).map_err(unusable)?;
+            old_data::put_aside(&dir).map_err(unusable)?;
+            drop(disk);
+            start::open(config)?
+        }
+        Err(error @ StartError::Journal(WalError::Damaged { .. })) if config.repair => {
+            if let Err(reason) = repair(config, &error) {
+                log::warn!("{}: this node can't repair itself: {reason}", config.name);
+                return Err(error);
+            }
+            config.rebuild = true;
+            start::open(config)?
+        }
+        other => other?,
+    };
+    if is_asked {
+        mark(&started.disk).map_err(unusable)?;
+    }
+    Ok((started, false))
+}
+
+/// Whether an error is about what the directory holds. A later format isn't, because the cluster
+/// would not admit this program either.
+fn needs_rebuild(error: &StartError) -> bool {
+    match error {
+        StartError::Journal(error) => {
+            !matches!(error, WalError::TooNew { .. } | WalError::Full { .. })
+        }
+        StartError::DataDir(_, error) => error.kind() == io::ErrorKind::InvalidData,
+        StartError::Occupied(..) | StartError::OtherName { .. } => true,
+        _ => false,
+    }
+}
+
+fn mark(disk: &StdDisk) -> io::Result<()> {
+    disk.create(REBUILT).and_then(|_| disk.sync_dir())
+}
+
+fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
+    let dir = &config.data_dir;
+    let keys = KeyFile::load(dir)?.unwrap_or_default();
+    if !keys.ring.is_demanded || keys.addresses.is_empty() {
+        return Err(io::Error::other("it knows no other member of a cluster in format 2"));
+    } else if old_data::count_within(dir)? >= MAX_OLD_COPIES {
+        let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
+        return Err(io::Error::other(reason));
+    }
+    let disk = StdDisk::open(dir)?;
+    await_consent(config, &disk, RebuildReason::Damaged)?;
+    log::warn!("{}: repairing this node from the others, because of this: {damage}", config.name);
+    // The files move within the directory, so that the mark is there at every moment.
+    mark(&disk)?;
+    let old = old_data::move_aside(dir)?;
+    old_data::announce(&old);
+    File::open(dir)?.sync_all()
+}
+
+/// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
+fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
+    let keys = KeyFile::load(&config.data_dir).ok().flatten().unwrap_or_default();
+    let remembered = keys.addresses.clone();
+    let access = Access::new(config, disk.clone(), keys, Rc::default());
+    let own = Peer {
+        node: NodeId(os::random_u128()),
+        cluster: None,
+        name: config.name.clone(),
+        client_address: config.advertise.clone(),
+        rebuild: true,
+        member: false,
+        program: Program::current(),
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let asking = keep_asking(&config.join, &remembered, &own, reason, &access);
+    let outcome = LocalSet::new().block_on(&runtime, asking);
+    // This doesn't wait for a lookup of a host name that is still running.
+    runtime.shutdown_background();
+    outcome.map_err(io::Error::other)
+}
+
+/// Asks while the node takes part with what it has. Once a leader agrees, the node starts over.
+pub async fn ask_while_running(named: Vec<String>, remembered: Vec<String>, peers: Rc<Peers>) {
+    let own = peers.own();
+    let reason = RebuildReason::Unwanted(own.node.0);
+    if keep_asking(&named, &remembered, &own, reason, &peers.access).await.is_ok() {
+        peers.founding.starts_over.set(true);
+        peers.inbox.request_turn();
+    }
+}
+
+async fn keep_asking(
+    named: &[String],
+    remembered: &[String],
+    own: &Peer,
+    reason: RebuildReason,
+    access: &Access,
+) -> Result<(), String> {
+    let (give_up_at, mut logged) = (Instant::now() + REPAIR_PATIENCE, String::new());
+    while let Err(failure) = consent::ask(named, remembered, own, reason, access).await {
+        if reason == RebuildReason::Damaged && Instant::now() >= give_up_at {
+            return Err(format!("no leader has agreed ({failure})"));
+        } else if failure != logged {
+            log::warn!(
+                "{}: keeping the data until a leader agrees to a rebuild: {failure}",
+                own.name
+            );
+        }
+        logged = failure;
+        sleep(ASK_AGAIN).await;
+    }
+    Ok(())
+}

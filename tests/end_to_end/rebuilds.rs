@@ -1,0 +1,96 @@
+//! A node sets its data aside only when the cluster can spare it, and only once for each request.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+use std::fs;
+
+use crate::cluster::{Cluster, Node, contents, eventually};
+
+const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
+
+fn wait_log(node: &Node, text: &str) {
+    eventually(text, || if node.log().contains(text) { Ok(()) } else { Err(node.log()) });
+}
+
+/// Three nodes with one key, of which each has stored the addresses of the others.
+fn three() -> Cluster {
+    let cluster = Cluster::of(3, &SMALL);
+    cluster.user().set("k", "v").unwrap();
+    for node in &cluster.nodes {
+        eventually("the addresses are stored", || {
+            let keys = raftcache::server::key_file::KeyFile::load(&node.data_dir).unwrap().unwrap();
+            (keys.addresses.len() == 2).then_some(()).ok_or(format!("{keys:?}"))
+        });
+    }
+    cluster
+}
+
+fn assert_has_key(cluster: &Cluster) {
+    for number in 0..3 {
+        cluster.wait_serving(number);
+        assert_eq!(cluster.nodes[number].user().get("k").unwrap().unwrap(), "v");
+    }
+}
+
+#[test]
+fn a_flag_that_is_left_in_all_service_files_survives_power_cuts() {
+    let mut cluster = three();
+    let addresses = cluster.addresses();
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    for node in &mut cluster.nodes {
+        node.join.clone_from(&addresses);
+        node.flags.push("--rebuild".to_owned());
+    }
+    cluster.nodes[0].start();
+    wait_log(&cluster.nodes[0], "keeping the data until a leader agrees");
+    cluster.nodes[1].start();
+    // The two have a leader only because they take part with what they have.
+    cluster.wait_serving(0);
+    assert!(cluster.nodes.iter().all(|node| node.count_set_aside() == 0));
+    cluster.nodes[2].start();
+    (0..3).for_each(|number| cluster.wait_rebuilt(number, 0));
+
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    assert_has_key(&cluster);
+    for node in &cluster.nodes {
+        assert!(node.log().contains("--rebuild is ignored") && node.count_set_aside() == 1);
+    }
+    // After a start without the flag, it works again.
+    cluster.nodes[1].flags.pop();
+    cluster.nodes[1].restart();
+    cluster.wait_serving(1);
+    cluster.nodes[1].kill9();
+    cluster.rebuild(1);
+    assert_has_key(&cluster);
+}
+
+#[test]
+fn a_damaged_node_repairs_itself_once_all_other_voters_are_there() {
+    let mut cluster = three();
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+    // The first node has no `--join`, so with an empty directory it would found a cluster.
+    let node = &mut cluster.nodes[0];
+    fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
+    let damaged = contents(&node.data_dir);
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    assert!(node.log().contains("can't repair itself") && contents(&node.data_dir) == damaged);
+
+    cluster.nodes[1].start();
+    cluster.wait_serving(1);
+    cluster.nodes[0].start();
+    cluster.wait_rebuilt(0, 0);
+    assert_has_key(&cluster);
+
+    // A kill just after the files were moved leaves only the old data and the mark.
+    let node = &mut cluster.nodes[0];
+    node.kill9();
+    for (path, _) in contents(&node.data_dir) {
+        if path.parent() == Some(&node.data_dir) && !path.ends_with("rebuilt") {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    node.start();
+    assert_has_key(&cluster);
+}
