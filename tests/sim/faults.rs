@@ -111,6 +111,12 @@ impl World {
                 let by_ms = self.rng.random_range(-5 * 3_600_000..5 * 3_600_000);
                 self.machines[victim].clock.jump(by_ms);
             }
+            Fault::CrashWithWrongClocks => {
+                self.trace.count("crashes of all nodes with wrong clocks");
+                self.go_wrong(Fault::CrashAll, victim);
+                let by_ms = self.rng.random_range(-5 * 3_600_000..5 * 3_600_000);
+                self.machines.iter_mut().for_each(|machine| machine.clock.jump(by_ms));
+            }
             Fault::WallStuck => {
                 self.trace.count("stuck wall clocks");
                 self.machines[victim].clock.stick(self.now);

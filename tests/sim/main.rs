@@ -65,7 +65,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 63] = [
+const EVENT_KINDS: [&str; 64] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -75,6 +75,7 @@ const EVENT_KINDS: [&str; 63] = [
     "crashes after a stall",
     "crashes after sending",
     "crashes of all nodes",
+    "crashes of all nodes with wrong clocks",
     "crashes of new leaders",
     "crashes while recovering",
     "crashes",
@@ -161,6 +162,23 @@ impl World {
         self.operator.is_at_rest(self.now)
             && raft.applied().index == raft.commit()
             && self.machines.iter().all(is_healthy)
+    }
+
+    /// Whether the cluster's time is near that of the wall clocks, if those agree and have a say.
+    fn has_right_time(&self) -> bool {
+        let mut errors_ms = Vec::new();
+        for machine in &self.machines {
+            let Some(process) = &machine.process else { continue };
+            let now = machine.clock.read(self.now);
+            let Some(note) = process.router.group().clock_note(now) else { return false };
+            if machine.clock_note.is_some_and(|(_, earlier)| now.wall_ms < earlier.wall_ms) {
+                return true;
+            }
+            errors_ms.push(now.wall_ms as i64 - note.log_ms as i64 - note.offset_ms);
+        }
+        errors_ms.sort_unstable();
+        let (least, most) = (errors_ms[0], errors_ms[errors_ms.len() - 1]);
+        most - least > 5000 || least.abs() < 70_000
     }
 
     /// Checks the replies to all clients.
@@ -261,6 +279,7 @@ impl World {
         self.wait_for("one more voter", TIMEOUT_US, |world| {
             world.is_healthy() && world.trace.count_of("membership changes") > before
         });
+        self.wait_for("the time that the wall clocks agree on", TIMEOUT_US, Self::has_right_time);
         self.corrupt_a_state();
         self.check();
     }

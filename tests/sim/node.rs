@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{self, Group, Input, Now, Peer, SnapshotJob};
+use raftcache::group::{self, ClockNote, Group, Input, Now, Peer, SnapshotJob};
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
 use raftcache::router::Router;
 use raftcache::storage::{
@@ -32,6 +32,9 @@ pub struct Machine {
     pub program: Program,
     pub disk: FaultyDisk,
     pub clock: Clock,
+    /// The number of the machine's boot, and the last note of a node about its clocks.
+    pub boot: u128,
+    pub clock_note: Option<(NodeId, ClockNote)>,
     pub process: Option<Process>,
     /// The number of processes that were started on this machine.
     pub epoch: u64,
@@ -69,6 +72,8 @@ impl Machine {
             program: Program::current(),
             disk: FaultyDisk::default(),
             clock,
+            boot: 1,
+            clock_note: None,
             process: None,
             epoch: 0,
             moves: 0,
@@ -231,6 +236,8 @@ pub fn boot(
     let mut config = group::Config {
         cluster: identity.cluster,
         program: machine.program.clone(),
+        boot: machine.boot,
+        clock_note: machine.clock_note.filter(|it| it.0 == identity.node).map(|(_, note)| note),
         snapshot_log_bytes: plan.snapshot_log_bytes,
         snapshot_piece_keys: plan.snapshot_piece_keys,
         snapshot_pieces_under_way: plan.snapshot_pieces_under_way,

@@ -59,6 +59,8 @@ pub enum Fault {
     Damage,
     /// A wall clock jumps.
     WallJump,
+    /// All nodes crash, and start with wall clocks that are wrong by the same time.
+    CrashWithWrongClocks,
     /// A wall clock stops, or runs again.
     WallStuck,
     /// A process is suspended.
@@ -104,7 +106,7 @@ const NO_RESTARTS: [Fault; 12] = [
     Fault::Transfer,
 ];
 
-const FAULTS: [Fault; 32] = [
+const FAULTS: [Fault; 33] = [
     Fault::Crash,
     Fault::CrashAfterSending,
     Fault::CrashVoters,
@@ -125,6 +127,7 @@ const FAULTS: [Fault; 32] = [
     Fault::Damage,
     Fault::WallJump,
     Fault::WallStuck,
+    Fault::CrashWithWrongClocks,
     Fault::Pause,
     Fault::DelayedAnswers,
     Fault::TwoLearners,
@@ -194,7 +197,9 @@ impl Plan {
     /// it can be late by the delay of that message.
     pub fn deadlines_within_us(&self) -> Option<u64> {
         let has = |fault| self.faults.contains(&fault);
-        let blurs = [Fault::WallJump, Fault::WallStuck, Fault::Pause].into_iter().any(has);
+        let blurs = [Fault::WallJump, Fault::WallStuck, Fault::CrashWithWrongClocks, Fault::Pause]
+            .into_iter()
+            .any(has);
         // When all nodes have restarted, they only know the time from their wall clocks.
         let has_no_restarts = self.faults.iter().all(|fault| NO_RESTARTS.contains(fault));
         let walls = self.wall_off_ms < 100 || has_no_restarts;

@@ -421,6 +421,9 @@ impl World {
     pub fn crash(&mut self, number: usize, crash: Crash) -> bool {
         let machine = &mut self.machines[number];
         let Some(process) = machine.process.take() else { return false };
+        let note = process.router.group().clock_note(machine.clock.read(self.now));
+        machine.clock_note = note.map(|note| (process.node(), note)).or(machine.clock_note);
+        machine.boot += u128::from(crash != Crash::Killed);
         let operations = machine.disk.operations();
         let heard = process.reported_operations.min(operations);
         let mut at = self.rng.random_range(heard..=operations);
