@@ -105,8 +105,8 @@ pub struct Flags {
           value_parser = ["auto", "never"])]
     pub repair: String,
 
-    /// Whether a node with an empty data directory may found a cluster: alone if it has
-    /// no --join, or together with the other nodes of --join.
+    /// Whether a node with an empty data directory may found a cluster: alone if it
+    /// has no --join, or together with the other nodes of its list.
     #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
     pub bootstrap: BootstrapFlag,
 
@@ -255,7 +255,7 @@ pub enum ReadModeFlag {
 pub enum BootstrapFlag {
     /// The node founds a cluster, or takes part in a founding.
     Auto,
-    /// The node only joins a cluster. Without --join, it refuses to start.
+    /// The node only joins a cluster, and refuses to start if it is to join none.
     Never,
 }
 

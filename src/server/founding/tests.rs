@@ -8,6 +8,9 @@ use rand::{RngExt, SeedableRng};
 use super::decision::*;
 use crate::protocol::peer::{Stage, Standing};
 
+/// The nodes behind each address of a list.
+type Nodes<'a> = &'a [&'a [&'a Standing]];
+
 fn own(node: u128) -> Own {
     Own { node, is_willing: true, is_closed: false }
 }
@@ -40,7 +43,7 @@ fn answer(place: usize, nodes: Vec<Standing>) -> Answer {
 }
 
 /// The answers of `a:1`, `b:1` and so on. An address without nodes is silent.
-fn list(nodes: &[&[&Standing]]) -> Vec<Answer> {
+fn list(nodes: Nodes) -> Vec<Answer> {
     let owned = nodes.iter().map(|nodes| nodes.iter().map(|&node| node.clone()).collect());
     owned.enumerate().map(|(place, nodes)| answer(place, nodes)).collect()
 }
@@ -58,7 +61,7 @@ fn an_empty_node_decides_by_the_answers() {
     let (twin, never) =
         (&Standing { name: "n2".into(), ..three.clone() }, &standing(3, Stage::Unwilling));
     let (led, unled, foreign) = (&member(2, 7, true), &member(2, 7, false), &member(3, 8, true));
-    let table: [(u128, &[&[&Standing]], &str); 18] = [
+    let table: [(u128, Nodes, &str); 18] = [
         (1, &[&[one], &[two], &[three]], "Found … \"a:2\" … \"b:1\" … \"c:2\""),
         (1, &[&[three], &[one], &[two]], "Found"),
         (2, &[&[one], &[two], &[three]], "Agree(\"a:1 is to found it"),
@@ -109,7 +112,7 @@ fn a_founding_needs_the_will_and_the_password_of_all() {
 fn only_a_silent_minority_is_left_out() {
     let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
     let forced = &standing(2, Stage::Waiting { voters: vec![1, 2], is_forced: true });
-    let table: [(&[&[&Standing]], &[usize], &str); 6] = [
+    let table: [(Nodes, &[usize], &str); 6] = [
         (&[&[one], &[two], &[]], &[2], "Found … is_forced: true"),
         (&[&[one], &[forced], &[]], &[], "Found … is_forced: false"),
         (&[&[one], &[two], &[]], &[1], "Wait"),
@@ -130,7 +133,7 @@ fn only_a_silent_minority_is_left_out() {
 fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     let bare = &standing(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
     let (empty, ours, foreign) = (&waiting(2, &[]), &member(2, 7, false), &member(2, 8, true));
-    let table: [(Holdings, &[&[&Standing]], &str); 9] = [
+    let table: [(Holdings, Nodes, &str); 9] = [
         (Holdings::UnusedCluster, &[&[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[bare], &[empty]], "Stay"),
         (Holdings::Data, &[&[ours], &[foreign]], "Warn(\"b:1 belongs to another … --rebuild"),
