@@ -74,7 +74,10 @@ impl Fsm {
                 Reply::Done
             }
             Action::SetWallOffset(offset_ms) => {
-                self.advance_log_time(proposal.stamp_ms);
+                // A log time of 0 shows that no client has ever written.
+                if self.log_time_ms > 0 {
+                    self.advance_log_time(proposal.stamp_ms);
+                }
                 self.wall_offset_ms = *offset_ms;
                 Reply::Done
             }

@@ -30,7 +30,8 @@ impl ClockNote {
         // If the wall clock was wrong, it may be as wrong as before or may have been set right. The
         // earlier result counts, because a key that has expired too early can't be brought back.
         let if_unchanged = self.log_ms.saturating_add(now.wall_ms.saturating_sub(self.wall_ms));
-        let if_right = now.wall_ms.saturating_sub_signed(self.offset_ms);
+        // A negative offset may come from clocks that were all behind, and are right now.
+        let if_right = now.wall_ms.saturating_sub_signed(self.offset_ms.max(0));
         if_unchanged.min(if_right).max(self.log_ms)
     }
 }
@@ -51,6 +52,8 @@ mod tests {
         assert_eq!(guess(ClockNote { boot: 0, ..note }, 0, 5400), 5300);
         assert_eq!(guess(note, 2, 0), 5000, "a machine without a battery starts in 1970");
         assert_eq!(guess(ClockNote { wall_ms: 0, ..note }, 2, 5400), 5300, "it was set right");
+        let behind = ClockNote { wall_ms: 1000, offset_ms: -4000, ..note };
+        assert_eq!(guess(behind, 2, 5300), 5300, "all clocks were behind, and were set right");
         assert_eq!(guess(ClockNote { wall_ms: 9100, ..note }, 2, 9400), 5300, "it is still ahead");
     }
 }

@@ -41,7 +41,8 @@ pub fn lead(core: &mut Core, now: Now) {
     let of_term = core.clock.readings.values().filter(|&&(term, ..)| term == core.raft.term());
     let aged = of_term.map(|&(_, at, ClockReading { estimate_ms, wall_ms })| {
         // A guess that has waited for a third one is older than that.
-        ClockReading { estimate_ms, wall_ms: wall_ms + now.time.since(at).as_millis() as u64 }
+        let age_ms = now.time.since(at).as_millis() as u64;
+        ClockReading { estimate_ms, wall_ms: wall_ms.saturating_add(age_ms) }
     });
     let readings: Vec<ClockReading> = aged.chain([core.clock_reading(now)]).collect();
     // Of two guesses that differ, either can be the wrong one.

@@ -136,10 +136,12 @@ impl Group {
     pub fn clock_note(&self, now: Now) -> Option<ClockNote> {
         let core = &self.core;
         let is_known = core.is_current() && core.fsm.format() >= Format::V2;
+        // A clock that went back has to be doubted after the next start, too.
+        let doubted = core.config.clock_note.filter(|_| core.clock.ignores_wall);
         Some(ClockNote {
             log_ms: core.clock.estimate_ms(now).filter(|_| is_known)?,
             offset_ms: core.fsm.wall_offset_ms(),
-            wall_ms: now.wall_ms,
+            wall_ms: now.wall_ms.max(doubted.map_or(0, |note| note.wall_ms)),
             boot: core.config.boot,
             boot_ms: now.time.micros() / 1000,
         })

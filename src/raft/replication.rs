@@ -75,7 +75,7 @@ impl Leader {
                 log::error!(
                     "{name} has lost acknowledged entries: its disk had them up to {matched}, and \
                      now only up to {durable}. It no longer counts for commits; restart it \
-                     with --rebuild and --join",
+                     with an empty data directory, --rebuild and --join",
                     name = core.name_of(from),
                     matched = progress.matched,
                 );

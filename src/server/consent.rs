@@ -6,15 +6,19 @@
 use std::io;
 use std::time::Duration;
 
+use tokio::net::lookup_host;
+
 use super::access::Access;
 use super::admission::{check_caller, log_in};
 use super::conversation::{Conversation, denied, out_of_turn, within};
 use super::dial::{Opened, explain_failure, open};
 use super::join::{PROBE_TIMEOUT, find_peer_address};
+use super::old_members;
 use crate::client::Client;
 use crate::format::Format;
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::raft::{ClusterId, Member};
 use crate::request::{ErrorKind, RebuildReason, Reply, Request};
 
 /// Maximum time to wait for one step. The leader may need its request timeout.
@@ -34,7 +38,7 @@ pub async fn ask(
         // An open cluster can prove nothing, so only the word of an operator makes it count.
         let trusts_open =
             named.contains(address) && reason != RebuildReason::Damaged && !access.ring().is_closed;
-        match ask_at(address, own, reason, access, trusts_open).await {
+        match ask_at(address, remembered, own, reason, access, trusts_open).await {
             Ok(()) => return Ok(()),
             Err(error) => failures.push(explain_failure(address, &error)),
         }
@@ -44,6 +48,7 @@ pub async fn ask(
 
 async fn ask_at(
     address: &str,
+    remembered: &[String],
     own: &Peer,
     reason: RebuildReason,
     access: &Access,
@@ -66,12 +71,34 @@ async fn ask_at(
         open(&member, &hello, Intent::Rebuild, access, PATIENCE).await?;
     if !is_proved && reason == RebuildReason::Damaged {
         return Err(denied("it hasn't proved the node key"));
+    } else if !is_proved && has_left(address, &member, remembered, access).await {
+        return Err(denied(
+            "it was a member of this node's cluster, and has another one now: if it has lost its \
+             disk, rebuild it instead; to move this node anyway, give it an empty data directory",
+        ));
     } else if !is_proved && log_in(&mut talk, access, trusts_open).await?.0 != Step::Done {
         return Err(out_of_turn());
     }
     talk.send(Step::Rebuild(reason)).await?;
     let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
     Ok(())
+}
+
+/// Whether another cluster answers in the place of a member. That member may have lost its disk and
+/// founded an empty cluster, whose leader would gladly agree to the loss of all other copies.
+async fn has_left(address: &str, peer_address: &str, members: &[String], access: &Access) -> bool {
+    let resolve = async |address: &str| {
+        let found = within(PROBE_TIMEOUT, lookup_host(address)).await;
+        found.into_iter().flatten().collect::<Vec<_>>()
+    };
+    let (asked, mut was_member) = (resolve(address).await, false);
+    for member in members {
+        was_member |=
+            member == address || resolve(member).await.iter().any(|it| asked.contains(it));
+    }
+    let (client_address, peer_address) = (address.to_owned(), peer_address.to_owned());
+    let member = Member { name: String::new(), peer_address, client_address, voter: true };
+    was_member && old_members::ask(ClusterId(access.ring().cluster), member).await.is_none()
 }
 
 /// Answers a node that has the node key or could be admitted.

@@ -7,7 +7,7 @@ use std::process::Command;
 use super::founding::decision::Holdings;
 use super::founding::holdings;
 use super::peers::ForeignClaim;
-use super::{EventLoop, StartError, old_data, start};
+use super::{EventLoop, StartError, old_data, rebuild, start};
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
@@ -41,11 +41,17 @@ impl EventLoop {
     /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
     /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
     pub(super) fn start_over(&self) -> StartError {
-        // A write or an entry may have arrived while the node was stopping.
-        if (self.asks_for_rebuild || holdings(self.router.borrow().group()) != Holdings::Data)
-            && let Err(error) = old_data::put_aside(&self.config.data_dir)
-        {
-            return StartError::DataDir(self.config.data_dir.clone(), error);
+        let dir = &self.config.data_dir;
+        let moved = match holdings(self.router.borrow().group()) {
+            _ if self.asks_for_rebuild => {
+                old_data::put_aside(dir).and_then(|()| rebuild::mark(&self.config))
+            }
+            // A write or an entry has arrived while the node was stopping.
+            Holdings::Data => Ok(()),
+            _ => old_data::put_aside(dir),
+        };
+        if let Err(error) = moved {
+            return StartError::DataDir(dir.clone(), error);
         }
         let mut arguments = std::env::args_os();
         let name = arguments.next().unwrap_or_default();

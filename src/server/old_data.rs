@@ -75,14 +75,16 @@ fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
     Ok(old)
 }
 
-/// Moves the identity last. If this is interrupted, the next start finds the directory damaged,
-/// and doesn't take it for a new one.
+/// Moves the key file and the identity last. If this is interrupted, the next start finds the
+/// directory damaged, doesn't take it for a new one, and can still ask the members.
 pub fn move_aside(dir: &Path) -> io::Result<PathBuf> {
     let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
     std::fs::create_dir(&old)?;
     let mut names = names_in(dir)?;
     names.retain(|name| !may_remain(name));
-    names.sort_by_key(|name| name == Identity::NAME);
+    names.sort_by_key(|name| {
+        (name == Identity::NAME, name.starts_with(Identity::NAME), name == key_file::NAME)
+    });
     for name in names {
         std::fs::rename(dir.join(&name), old.join(&name))?;
     }

@@ -55,7 +55,8 @@ pub fn find(cluster: ClusterId, members: &Membership) -> std::io::Result<Vec<Sur
     Ok(survivors)
 }
 
-async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
+/// Asks one member whether it still belongs to the cluster.
+pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
     let sender = Peer {
         node: NodeId(os::random_u128()),
         cluster: Some(cluster),

@@ -1,12 +1,14 @@
 //! Decides when a node sets its data aside to copy that of the others: for `--rebuild`, or as a
 //! *repair* after it has found damage. Both need the [consent](super::consent) of a leader.
 //!
-//! The empty file `rebuilt` marks a directory that began in this way. Until the node has joined, it
-//! keeps the node from founding a cluster. Afterwards it makes the node ignore `--rebuild`, which
-//! may have been left in a service file, until a start without that flag deletes the mark.
+//! The file `rebuilt` marks a directory that began in this way. Until the node has joined, it keeps
+//! the node from founding a cluster, and holds its name. Afterwards it makes the node ignore
+//! `--rebuild`, which may have been left in a service file, until a start without that flag deletes
+//! the mark.
 
-use std::fs::File;
-use std::io;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,7 +26,7 @@ use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
 use crate::request::RebuildReason;
-use crate::wal::{Disk, StdDisk, WalError};
+use crate::wal::{StdDisk, WalError};
 
 /// The pause between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
@@ -42,8 +44,10 @@ pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
     let dir = config.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
     let is_marked = dir.join(REBUILT).exists();
-    let is_asked = config.rebuild && !is_marked;
-    match is_marked && start::stored_identity(&dir).is_some_and(|it| it.cluster.is_some()) {
+    let identity = start::stored_identity(&dir);
+    // Without an identity, the node can't start to have its mark deleted.
+    let is_asked = config.rebuild && !(is_marked && identity.is_some());
+    match is_marked && identity.is_some_and(|it| it.cluster.is_some()) {
         true if config.rebuild => log::warn!(
             "{}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
              CACHED_REBUILD out, so that it works again after the next start",
@@ -58,7 +62,7 @@ pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
             log::warn!("{}: {error}", config.name);
             let disk = StdDisk::open(&dir).map_err(unusable)?;
             await_consent(config, &disk, RebuildReason::Unusable).map_err(unusable)?;
-            old_data::put_aside(&dir).map_err(unusable)?;
+            old_data::put_aside(&dir).and_then(|()| mark(config)).map_err(unusable)?;
             drop(disk);
             start::open(config)?
         }
@@ -72,8 +76,8 @@ pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
         }
         other => other?,
     };
-    if is_asked {
-        mark(&started.disk).map_err(unusable)?;
+    if is_asked && !dir.join(REBUILT).exists() {
+        mark(config).map_err(unusable)?;
     }
     Ok((started, false))
 }
@@ -91,8 +95,16 @@ fn needs_rebuild(error: &StartError) -> bool {
     }
 }
 
-fn mark(disk: &StdDisk) -> io::Result<()> {
-    disk.create(REBUILT).and_then(|_| disk.sync_dir())
+/// Marks the data directory as rebuilt, and creates it if it has just been renamed.
+pub fn mark(config: &ServerConfig) -> io::Result<()> {
+    let dir = &config.data_dir;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut options = File::options();
+    let mut file =
+        options.write(true).create(true).truncate(true).mode(0o600).open(dir.join(REBUILT))?;
+    file.write_all(config.name.as_bytes())?;
+    file.sync_all()?;
+    File::open(dir)?.sync_all()
 }
 
 fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
@@ -108,7 +120,7 @@ fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
     await_consent(config, &disk, RebuildReason::Damaged)?;
     log::warn!("{}: repairing this node from the others, because of this: {damage}", config.name);
     // The files move within the directory, so that the mark is there at every moment.
-    mark(&disk)?;
+    mark(config)?;
     let old = old_data::move_aside(dir)?;
     old_data::announce(&old);
     File::open(dir)?.sync_all()

@@ -301,7 +301,7 @@ mod tests {
             let disk = FaultyDisk::default();
             let planted =
                 open(&bytes[..], "f").and_then(|mut it| plant(&disk, &mut it, true, true));
-            let error = explain(&planted.err().expect("the damage is noticed"));
+            let error = explain(&planted.expect_err("the damage is noticed"));
             assert!(error.starts_with("f is damaged at byte"), "{error}");
             assert_eq!(disk.list().unwrap(), [""; 0]);
         }

@@ -94,3 +94,47 @@ fn a_damaged_node_repairs_itself_once_all_other_voters_are_there() {
     node.start();
     assert_has_key(&cluster);
 }
+
+/// Under the default name, it would take the place of the first node.
+#[test]
+fn a_rebuilt_node_keeps_a_name_that_only_its_directory_knew() {
+    let mut cluster = three();
+    let first = cluster.nodes[0].address.clone();
+    let node = &mut cluster.nodes[1];
+    node.kill9();
+    // This leaves out `--id`.
+    node.name.clone_from(&node.address);
+    node.join = vec![first];
+    node.flags.push("--rebuild".to_owned());
+    node.start();
+    cluster.wait_rebuilt(1, 0);
+    assert_eq!(cluster.nodes[1].user().status().unwrap().name, "node2");
+
+    // The mark must not keep the flag from working if the node can't start.
+    let node = &mut cluster.nodes[1];
+    node.kill9();
+    fs::remove_file(node.data_dir.join("identity")).unwrap();
+    node.start();
+    cluster.wait_rebuilt(1, 1);
+    assert_eq!(cluster.nodes[1].user().status().unwrap().name, "node2");
+    assert_has_key(&cluster);
+}
+
+#[test]
+fn a_member_that_has_lost_its_disk_cannot_agree_for_the_old_cluster() {
+    let mut cluster = three();
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    // The first node has no `--join`, so it founds an empty cluster.
+    fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    cluster.nodes[0].user().set("other", "v").unwrap();
+    for node in &mut cluster.nodes[1..] {
+        node.flags.push("--rebuild".to_owned());
+        node.start();
+        wait_log(node, "has another one now");
+    }
+    cluster.wait_serving(1);
+    assert_eq!(cluster.nodes[1].user().get("k").unwrap().unwrap(), "v");
+    assert!(cluster.nodes.iter().all(|node| node.count_set_aside() == 0));
+}

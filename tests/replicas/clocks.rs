@@ -3,6 +3,7 @@
 use raftcache::group::Input;
 use raftcache::raft::NodeId;
 use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request, Ttl, Value};
+use raftcache::server::start::is_pristine;
 
 use crate::cluster::{Cluster, id};
 use crate::{is_stored, set, set_for};
@@ -131,8 +132,16 @@ fn absolute_deadlines_follow_the_clocks_of_a_majority() {
 
 #[test]
 fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
-    let doubts: [(fn(&mut Cluster), i64); 3] = [
-        (|cluster| restart_all(cluster, true, [-DAY_MS; 3]), -1),
+    type Doubt = fn(&mut Cluster);
+    let doubts: [(Doubt, i64); 3] = [
+        (
+            |cluster| {
+                restart_all(cluster, true, [-DAY_MS; 3]);
+                cluster.run_ms(2000);
+                restart_all(cluster, false, [-DAY_MS; 3]);
+            },
+            -1,
+        ),
         (|cluster| restart_all(cluster, true, [-1000 * DAY_MS; 3]), 0),
         (
             |cluster| {
@@ -151,4 +160,25 @@ fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
         assert_eq!(offset_days(&cluster), days);
         assert_ends(&mut cluster, id(1), "k", end_ms);
     }
+}
+
+#[test]
+fn a_reboot_that_sets_all_clocks_right_expires_no_key() {
+    for error_ms in [DAY_MS, -DAY_MS] {
+        let (mut cluster, end_ms) = three();
+        set_clocks(&mut cluster, [error_ms; 3]);
+        cluster.run_ms(3000);
+        restart_all(&mut cluster, true, [0; 3]);
+        assert_ends(&mut cluster, id(1), "k", end_ms);
+    }
+}
+
+#[test]
+fn a_new_offset_is_no_write() {
+    let mut cluster = Cluster::with(1, |_| ());
+    cluster.call(id(1), 1, Request::Upgrade { check: false });
+    set_clocks(&mut cluster, [DAY_MS; 3]);
+    cluster.run_ms(3000);
+    assert_eq!(offset_days(&cluster), 1);
+    assert!(is_pristine(cluster.nodes[&id(1)].router.group()));
 }

@@ -189,8 +189,8 @@ fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
 }
 
 /// Names the addresses that don't answer, unless an operator has told this node or another listed
-/// one to leave them out. Most of the list has to remain, so that two parts of it can never found
-/// a cluster each.
+/// one to leave them out. Most of the list has to remain, so that two separate parts of it can't
+/// found a cluster each.
 fn silence(answers: &[Answer], without: &[String]) -> Option<String> {
     let (mut silent, mut reasons) = (Vec::new(), Vec::new());
     for answer in answers {
@@ -263,6 +263,20 @@ pub enum Review {
 /// Returns the next step of a node that belongs to `cluster`. It must have asked for the answers
 /// after it was bound, because earlier ones may show its founder without a log.
 pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -> Review {
+    // The founder may have lost its disk before any other voter had the first entry.
+    let has_log = |node: &Standing| match node.stage {
+        Stage::Joined { cluster: theirs, has_log, .. } => has_log && theirs == cluster,
+        _ => false,
+    };
+    let is_abandoned = answers.len() > 1
+        && answers.iter().all(|answer| answer.nodes.is_ok())
+        && nodes(answers).any(|(_, node)| node.node == own.node)
+        && !nodes(answers).any(|(_, node)| has_log(node));
+    if holdings == Holdings::Nothing && own.is_willing && is_abandoned {
+        return Review::StartOver(
+            "no node of --join has the first entry of its cluster".to_owned(),
+        );
+    }
     let foreign = nodes(answers).find_map(|(answer, node)| match node.stage {
         Stage::Joined { cluster: theirs, .. } if theirs != cluster => Some((answer, theirs)),
         _ => None,
@@ -273,23 +287,12 @@ pub fn review(own: Own, cluster: u128, holdings: Holdings, answers: &[Answer]) -
             return Review::StartOver(format!("{found}, and this one was never written to"));
         }
         return Review::Warn(format!(
-            "{found}, but this node stays in its own: correct --join, or start the node once with \
-             --rebuild to set its data aside and move it there"
+            "{found}, but this node stays in its own: correct --join, or, if this node's \
+             data isn't needed, start it once with --rebuild to move it there"
         ));
     }
     if let Some(reason) = refusal(answers).filter(|_| holdings == Holdings::UnusedCluster) {
         return Review::Warn(format!("this node stays alone in its own cluster: {reason}"));
-    }
-    // The founder may have lost its disk before any other voter had the first entry.
-    let has_log = |node: &Standing| matches!(node.stage, Stage::Joined { has_log: true, .. });
-    let is_abandoned = answers.len() > 1
-        && answers.iter().all(|answer| answer.nodes.is_ok())
-        && nodes(answers).any(|(_, node)| node.node == own.node)
-        && !nodes(answers).any(|(_, node)| has_log(node));
-    if holdings == Holdings::Nothing && own.is_willing && is_abandoned {
-        return Review::StartOver(
-            "no node of --join has the first entry of its cluster".to_owned(),
-        );
     }
     Review::Stay
 }

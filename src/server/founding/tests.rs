@@ -133,7 +133,8 @@ fn only_a_silent_minority_is_left_out() {
 fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     let bare = &standing(1, Stage::Joined { cluster: 7, has_log: false, has_leader: false });
     let (empty, ours, foreign) = (&waiting(2, &[]), &member(2, 7, false), &member(2, 8, true));
-    let table: [(Holdings, Nodes, &str); 9] = [
+    let table: [(Holdings, Nodes, &str); 10] = [
+        (Holdings::Nothing, &[&[bare], &[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[foreign]], "StartOver"),
         (Holdings::UnusedCluster, &[&[bare], &[empty]], "Stay"),
         (Holdings::Data, &[&[ours], &[foreign]], "Warn(\"b:1 belongs to another … --rebuild"),
