@@ -145,7 +145,7 @@ fn a_doubted_clock_counts_after_ten_minutes_and_one_before_the_build_never() {
         (|cluster| restart_all(cluster, true, [-1000 * DAY_MS; 3]), 0),
         (
             |cluster| {
-                (1..=2).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(false)));
+                (1..=3).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(false)));
                 set_clocks(cluster, [DAY_MS; 3]);
             },
             1,
