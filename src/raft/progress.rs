@@ -147,6 +147,9 @@ impl Progress {
         }
         match &self.state {
             State::Probe { is_waiting } => !is_waiting,
+            // A full disk may drop an append and then reject the next, which starts a new probe at
+            // once. That would repeat at the speed of the network.
+            State::Replicate(window) if !self.has_room => window.in_flight.is_empty(),
             State::Replicate(window) => window.bytes < window_bytes,
             State::Snapshot { .. } => false,
         }
@@ -266,6 +269,17 @@ mod tests {
     use super::*;
 
     const NOW: Time = Time::ZERO;
+
+    #[test]
+    fn a_full_disk_gets_one_append_at_a_time() {
+        let mut progress = Progress { has_room: false, ..Progress::new(Index(1), NOW) };
+        progress.on_accepted(Index(0), Index(0), 1, NOW);
+        progress.on_sent(Index(5), 10, NOW);
+        progress.on_accepted(Index(0), Index(0), 1, NOW);
+        assert!(!progress.can_send(100), "the follower has dropped the entries");
+        progress.on_accepted(Index(5), Index(5), 1, NOW);
+        assert!(progress.can_send(100));
+    }
 
     #[test]
     fn sending_stops_while_the_window_is_full() {
