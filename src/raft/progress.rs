@@ -50,6 +50,10 @@ pub struct Progress {
     /// Number of times that sending was restarted since the follower last stored something new.
     /// Each time the leader waits twice as long, so that it doesn't fill a slow link with copies.
     pub retries: u32,
+    /// Whether it has missed an append, and has stored nothing new since. Then it gets one at a
+    /// time. A follower without space drops the first of a window and rejects the second, which
+    /// would start the next window at once.
+    drops_entries: bool,
     /// Whether the journal is reading entries for it.
     pub is_fetching: bool,
     /// Whether its disk has room for clients' writes, as it last said.
@@ -119,6 +123,7 @@ impl Progress {
             matched_round: 0,
             advanced_at: now,
             retries: 0,
+            drops_entries: false,
             is_fetching: false,
             has_room: true,
             is_serving: true,
@@ -147,9 +152,7 @@ impl Progress {
         }
         match &self.state {
             State::Probe { is_waiting } => !is_waiting,
-            // A full disk may drop an append and then reject the next, which starts a new probe at
-            // once. That would repeat at the speed of the network.
-            State::Replicate(window) if !self.has_room => window.in_flight.is_empty(),
+            State::Replicate(window) if self.drops_entries => window.in_flight.is_empty(),
             State::Replicate(window) => window.bytes < window_bytes,
             State::Snapshot { .. } => false,
         }
@@ -218,6 +221,7 @@ impl Progress {
             self.matched_round = round;
             self.advanced_at = now;
             self.retries = 0;
+            self.drops_entries = false;
         }
         match &mut self.state {
             State::Replicate(window) => {
@@ -244,6 +248,7 @@ impl Progress {
             State::Snapshot { .. } => true,
         };
         if !is_stale {
+            self.drops_entries |= matches!(self.state, State::Replicate(_));
             self.probe_from(next.min(at));
         }
     }
@@ -271,13 +276,18 @@ mod tests {
     const NOW: Time = Time::ZERO;
 
     #[test]
-    fn a_full_disk_gets_one_append_at_a_time() {
-        let mut progress = Progress { has_room: false, ..Progress::new(Index(1), NOW) };
+    fn a_follower_that_drops_entries_gets_one_append_at_a_time() {
+        let mut progress = Progress::new(Index(1), NOW);
+        progress.on_accepted(Index(0), Index(0), 1, NOW);
+        progress.on_sent(Index(5), 10, NOW);
+        progress.on_sent(Index(9), 10, NOW);
+        progress.on_rejected(Index(5), Index(1));
         progress.on_accepted(Index(0), Index(0), 1, NOW);
         progress.on_sent(Index(5), 10, NOW);
         progress.on_accepted(Index(0), Index(0), 1, NOW);
         assert!(!progress.can_send(100), "the follower has dropped the entries");
         progress.on_accepted(Index(5), Index(5), 1, NOW);
+        progress.on_sent(Index(9), 10, NOW);
         assert!(progress.can_send(100));
     }
 

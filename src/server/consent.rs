@@ -55,7 +55,7 @@ async fn ask_at(
     trusts_open: bool,
 ) -> io::Result<()> {
     let Some(member) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
-        if !trusts_open {
+        if !trusts_open || has_left(address, "", remembered, access).await {
             return Err(denied("it has proved neither the key nor the password of the node"));
         }
         let mut client = Client::new([address]).with_timeout(PATIENCE);
@@ -86,7 +86,16 @@ async fn ask_at(
 
 /// Whether another cluster answers in the place of a member. That member may have lost its disk and
 /// founded an empty cluster, whose leader would gladly agree to the loss of all other copies.
-async fn has_left(address: &str, peer_address: &str, members: &[String], access: &Access) -> bool {
+/// An open cluster can be asked without a `peer_address`.
+pub async fn has_left(
+    address: &str,
+    peer_address: &str,
+    members: &[String],
+    access: &Access,
+) -> bool {
+    if members.is_empty() {
+        return false;
+    }
     let resolve = async |address: &str| {
         let found = within(PROBE_TIMEOUT, lookup_host(address)).await;
         found.into_iter().flatten().collect::<Vec<_>>()

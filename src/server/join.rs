@@ -29,6 +29,7 @@ use tokio::time::{sleep, timeout};
 
 use super::access::Access;
 use super::admission;
+use super::consent::has_left;
 use super::conversation::{denied, out_of_turn, within};
 use super::dial::{Opened, explain_failure, open};
 use super::reception::NOT_A_MEMBER;
@@ -196,6 +197,7 @@ impl Joiner {
         let trusts_open = match access.cluster() {
             // The named node may have lost its volume, and founded another cluster.
             None if access.ring().is_closed => false,
+            None if has_left(address, "", &self.remembered, access).await => false,
             None => self.join_addresses.iter().any(|named| named == address),
             Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
         };

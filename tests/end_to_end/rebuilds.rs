@@ -16,13 +16,19 @@ fn wait_log(node: &Node, text: &str) {
 fn three() -> Cluster {
     let cluster = Cluster::of(3, &SMALL);
     cluster.user().set("k", "v").unwrap();
+    wait_for_addresses(&cluster);
+    cluster
+}
+
+fn wait_for_addresses(cluster: &Cluster) {
     for node in &cluster.nodes {
         eventually("the addresses are stored", || {
             let keys = raftcache::server::key_file::KeyFile::load(&node.data_dir).unwrap().unwrap();
-            (keys.addresses.len() == 2).then_some(()).ok_or(format!("{keys:?}"))
+            (keys.addresses.len() + 1 == cluster.nodes.len())
+                .then_some(())
+                .ok_or(format!("{keys:?}"))
         });
     }
-    cluster
 }
 
 fn assert_has_key(cluster: &Cluster) {
@@ -137,4 +143,23 @@ fn a_member_that_has_lost_its_disk_cannot_agree_for_the_old_cluster() {
     cluster.wait_serving(1);
     assert_eq!(cluster.nodes[1].user().get("k").unwrap().unwrap(), "v");
     assert!(cluster.nodes.iter().all(|node| node.count_set_aside() == 0));
+}
+
+#[test]
+fn a_rebuilt_node_returns_to_its_cluster_and_not_to_a_member_that_has_lost_its_disk() {
+    let mut cluster = Cluster::of(5, &SMALL);
+    cluster.user().set("k", "v").unwrap();
+    wait_for_addresses(&cluster);
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+    fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
+    // With a write of its own, the first node stays although the others expect it.
+    cluster.nodes[2..].iter().for_each(Node::pause);
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    cluster.nodes[0].user().set("other", "v").unwrap();
+    cluster.nodes[2..].iter().for_each(Node::resume);
+    cluster.nodes[1].flags.push("--rebuild".to_owned());
+    cluster.nodes[1].start();
+    cluster.wait_rebuilt(1, 0);
+    assert_eq!(cluster.nodes[1].user().get("k").unwrap().unwrap(), "v");
 }
