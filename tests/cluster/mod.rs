@@ -217,7 +217,7 @@ impl Node {
 
     /// How often the node has set its data aside.
     pub fn count_set_aside(&self) -> usize {
-        self.log().matches("the old data directory is now").count()
+        self.log().matches("the old data directory is ").count()
     }
 
     /// The maximum resident memory of the process so far, in bytes. 0 if the system doesn't tell.
