@@ -1,5 +1,5 @@
 //! Decides when a node sets its data aside to copy that of the others: for `--rebuild`, or as a
-//! *repair* after it has found damage. Both need the [consent](super::consent) of a leader.
+//! *repair* after it has found damage. Both need the [consent] of a leader.
 //!
 //! The file `rebuilt` marks a directory that began in this way. Until the node has joined, it keeps
 //! the node from founding a cluster, and holds its name. Afterwards it makes the node ignore
