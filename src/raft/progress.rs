@@ -50,10 +50,10 @@ pub struct Progress {
     /// Number of times that sending was restarted since the follower last stored something new.
     /// Each time the leader waits twice as long, so that it doesn't fill a slow link with copies.
     pub retries: u32,
-    /// Whether it has missed an append, and has stored nothing new since. Then it gets one at a
-    /// time. A follower without space drops the first of a window and rejects the second, which
-    /// would start the next window at once.
-    drops_entries: bool,
+    /// Number of windows that it has rejected since it last stored something new. One may be due to
+    /// a lost message. After more, it gets one append at a time: a follower without space drops the
+    /// first of a window and rejects the second, which would start the next window at once.
+    rejected_windows: u8,
     /// Whether the journal is reading entries for it.
     pub is_fetching: bool,
     /// Whether its disk has room for clients' writes, as it last said.
@@ -123,7 +123,7 @@ impl Progress {
             matched_round: 0,
             advanced_at: now,
             retries: 0,
-            drops_entries: false,
+            rejected_windows: 0,
             is_fetching: false,
             has_room: true,
             is_serving: true,
@@ -152,7 +152,7 @@ impl Progress {
         }
         match &self.state {
             State::Probe { is_waiting } => !is_waiting,
-            State::Replicate(window) if self.drops_entries => window.in_flight.is_empty(),
+            State::Replicate(window) if self.rejected_windows > 1 => window.in_flight.is_empty(),
             State::Replicate(window) => window.bytes < window_bytes,
             State::Snapshot { .. } => false,
         }
@@ -221,7 +221,7 @@ impl Progress {
             self.matched_round = round;
             self.advanced_at = now;
             self.retries = 0;
-            self.drops_entries = false;
+            self.rejected_windows = 0;
         }
         match &mut self.state {
             State::Replicate(window) => {
@@ -248,7 +248,8 @@ impl Progress {
             State::Snapshot { .. } => true,
         };
         if !is_stale {
-            self.drops_entries |= matches!(self.state, State::Replicate(_));
+            let is_window = matches!(self.state, State::Replicate(_));
+            self.rejected_windows = self.rejected_windows.saturating_add(is_window.into());
             self.probe_from(next.min(at));
         }
     }
@@ -279,10 +280,13 @@ mod tests {
     fn a_follower_that_drops_entries_gets_one_append_at_a_time() {
         let mut progress = Progress::new(Index(1), NOW);
         progress.on_accepted(Index(0), Index(0), 1, NOW);
-        progress.on_sent(Index(5), 10, NOW);
-        progress.on_sent(Index(9), 10, NOW);
-        progress.on_rejected(Index(5), Index(1));
-        progress.on_accepted(Index(0), Index(0), 1, NOW);
+        for _ in 0..2 {
+            progress.on_sent(Index(5), 10, NOW);
+            assert!(progress.can_send(100), "one lost message doesn't slow it down");
+            progress.on_sent(Index(9), 10, NOW);
+            progress.on_rejected(Index(5), Index(1));
+            progress.on_accepted(Index(0), Index(0), 1, NOW);
+        }
         progress.on_sent(Index(5), 10, NOW);
         progress.on_accepted(Index(0), Index(0), 1, NOW);
         assert!(!progress.can_send(100), "the follower has dropped the entries");
