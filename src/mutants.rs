@@ -73,6 +73,14 @@ mutants! {
     /// A node that has lost a part of its log still counts with the entries that it had
     /// acknowledged.
     RolledBackDiskCounts,
+    /// A node takes part although an earlier run has acknowledged entries that its disk lacks.
+    LostDiskUnnoticed,
+    /// A node votes after its start before a majority has told what it had acknowledged.
+    VoteBeforeEvidence,
+    /// A disk counts as lost because a later leader has replaced its uncommitted entries.
+    ReplacedTailIsLoss,
+    /// A second process with the identity of a member is admitted although the first one answers.
+    SecondRunAdmitted,
 
     // Consensus: elections.
     /// A restarted voter votes at once, although it may have promised a leader not to.

@@ -185,6 +185,7 @@ fn peer(id: NodeId, cluster: Option<ClusterId>) -> Peer {
         rebuild: false,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     }
 }
 

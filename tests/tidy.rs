@@ -67,9 +67,9 @@ const LAYERS: [(&str, &str); 13] = [
 const FOLDERS: [(&str, &str); 5] = [
     (
         "group",
-        "key_ring key_holders \
+        "key_ring key_holders evidence \
          clock clock_note config pending snapshot_jobs messages turn usage eviction reads writes \
-         early_users core node_keys \
+         early_users core node_keys runs disk_check \
          wall_clocks passwords stopping await_durable removal replacement joining rebuild upgrade \
          admin agreement own_snapshots \
          backups snapshots admission streams log_time apply group status lease_reads requests",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::clock_note::ClockNote;
+use super::evidence::{Evidence, Run};
 use crate::format::Program;
 use crate::raft::ClusterId;
 use crate::request::MemoryLimit;
@@ -51,6 +52,10 @@ pub struct Config {
     pub has_certificate: bool,
     /// The last note that an earlier run of the node has written about its clocks.
     pub clock_note: Option<ClockNote>,
+    /// Identifies this process among all that have had the node's identity.
+    pub run: Run,
+    /// The evidence that was on the disk at the start.
+    pub evidence: Evidence,
     /// Identifies the present boot of the machine; 0 if the system doesn't tell.
     pub boot: u128,
     /// A wall clock that shows less than this is wrong, because the program didn't exist yet.
@@ -67,6 +72,8 @@ impl Config {
             credentials: None,
             has_certificate: false,
             clock_note: None,
+            run: Run::default(),
+            evidence: Evidence::default(),
             boot: 0,
             built_ms: 0,
             request_timeout: Duration::from_secs(3),

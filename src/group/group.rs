@@ -6,16 +6,19 @@ use super::apply::Applier;
 use super::clock::Now;
 use super::config::Config;
 use super::core::Core;
+use super::disk_check::DiskCheck;
 use super::messages::PeerMessage;
 use super::passwords::Passwords;
 use super::replacement::Replacements;
+use super::runs::Runs;
 use super::snapshot_jobs::SnapshotInfo;
 use super::snapshots::Snapshots;
 use super::stopping::Stopping;
 use super::streams::Streams;
-use super::turn::{Effects, Input, Output};
+use super::turn::{Effects, Input, Output, RunEvent};
 use super::wall_clocks::WallClocks;
 use super::{admission, log_time, node_keys, removal, upgrade};
+use crate::format::Format;
 use crate::fsm::Fsm;
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::{ErrorKind, Reply};
@@ -31,6 +34,8 @@ pub struct Group {
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
     pub(super) passwords: Passwords,
+    pub(super) disk_check: DiskCheck,
+    pub(super) runs: Runs,
     wall_clocks: WallClocks,
     agreement: Agreement,
     applier: Applier,
@@ -50,9 +55,12 @@ impl Group {
     pub fn new(config: Config, raft: Raft, fsm: Fsm, newest: Option<SnapshotInfo>) -> Self {
         let mut snapshots = Snapshots::default();
         snapshots.own.newest = newest;
+        let mut core = Core::new(config, raft, fsm);
         Self {
-            agreement: Agreement::of(raft.applied_membership()),
-            core: Core::new(config, raft, fsm),
+            agreement: Agreement::of(core.raft.applied_membership()),
+            runs: Runs::new(core.raft.seed()),
+            disk_check: DiskCheck::new(&mut core),
+            core,
             streams: Streams::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
@@ -79,9 +87,20 @@ impl Group {
             Input::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
+                // Version 0.1 has no evidence to wait for.
+                if program.reads < Format::V2 {
+                    self.disk_check.add_witness(core, node, &[]);
+                }
                 upgrade::note_program(core, node, Some(program));
             }
+            Input::Run(node, event) => {
+                if matches!(event, RunEvent::Connected(run) if self.runs.of(node) != Some(run)) {
+                    self.disk_check.on_new_run(node);
+                }
+                self.runs.on_event(core, now.time, node, event);
+            }
             Input::PeerDisconnected(node) => {
+                self.runs.forget(node);
                 self.passwords.tags.remove(&node);
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
@@ -131,8 +150,12 @@ impl Group {
                 let (sender, claimed) = (core.raft.name_of(from), core.raft.name_of(envelope.from));
                 log::warn!("dropped a message of {sender} that claims to be from {claimed}");
             }
+            PeerMessage::Raft { .. } | PeerMessage::Snapshot(_)
+                if !self.disk_check.accepts_from(from) => {}
             PeerMessage::Raft { envelope, clock } => {
                 let term = envelope.term;
+                self.disk_check.restrain_raft(core, &self.runs, now.time);
+                self.disk_check.on_raft_message(core, &self.runs, &envelope);
                 if matches!(envelope.message, Message::HeartbeatResponse(_) | Message::PreVote(_)) {
                     removal::tell_if_removed(core, from);
                 }
@@ -152,6 +175,15 @@ impl Group {
                 self.passwords.tags.insert(from, tag);
             }
             PeerMessage::WallClock(it) => self.wall_clocks.on_reading(core, now.time, from, it),
+            PeerMessage::Report(report) => {
+                removal::tell_if_removed(core, from);
+                self.runs.on_report(core, from, &report);
+                self.disk_check.on_report(core, &self.runs, from, &report);
+            }
+            // A run whose disk is lost leaves its place to one whose disk may be intact.
+            PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
+            PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
+            PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
             PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
@@ -199,6 +231,8 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
+        self.runs.advance(core, now.time);
+        self.disk_check.restrain_raft(core, &self.runs, now.time);
         node_keys::begin_turn(core);
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
         self.replacements.advance(core, now.time);
@@ -254,6 +288,7 @@ impl Group {
             self.streams.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
         }
+        self.disk_check.send_reports(core, &self.runs, now.time, &ready.messages);
         ready.messages.into_iter().for_each(|envelope| log_time::send(core, now, envelope));
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
@@ -277,6 +312,8 @@ impl Group {
             self.tasks.deadlines().min(),
             self.snapshots.wake_at(),
             self.agreement.wake_at(),
+            self.disk_check.wake_at(&self.core),
+            self.runs.wake_at(),
         ];
         times.into_iter().flatten().min()
     }

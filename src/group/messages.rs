@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::clock::{ClockReading, WallReading};
+use super::evidence::{Report, Run};
 use super::snapshot_jobs::SnapshotMessage;
 use crate::acl::Claim;
 use crate::format::Program;
@@ -31,6 +32,12 @@ pub enum PeerMessage {
     KeyProofs(Vec<[u8; 32]>),
     /// A committed entry has removed the receiver from the cluster. This needs format 2.
     Removed,
+    /// What the sender knows about the disks and the runs of the members. This needs format 2.
+    Report(Box<Report>),
+    /// Asks whether the receiving process lives, with a random number. This needs format 2.
+    RunQuestion(u64),
+    /// The answer to that question, with its number.
+    RunAnswer(u64),
     /// A client's request that a follower forwards to the leader. The receiver never forwards it
     /// again.
     Forward(Forward),
@@ -88,6 +95,8 @@ pub struct Peer {
     pub member: bool,
     /// The program that it runs.
     pub program: Program,
+    /// Its present process; unknown for version 0.1.
+    pub run: Run,
 }
 
 /// A question to the node at an address: which node is it?

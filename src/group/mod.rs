@@ -25,6 +25,7 @@
 //! | `joining`, `replacement`, `removal` | the rules for adding, replacing and removing a member |
 //! | `rebuild` | whether a node may set its data aside |
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
+//! | `disk_check`, `runs` | noticing a disk that has lost entries; choosing between two processes with one identity |
 //! | `wall_clocks` | the offset between log time and the wall clocks |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
 //! | `node_keys` | when the leader draws, hands out and drops a node key |
@@ -32,6 +33,7 @@
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
 //! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, `clock_note`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
+//! | `evidence` | what the members have acknowledged |
 //! | `key_holders`, `key_ring` | which nodes have which node keys; why members always share one |
 //!
 #![doc = include_str!("../docs/design.md")]
@@ -46,8 +48,10 @@ pub mod clock;
 mod clock_note;
 mod config;
 mod core;
+mod disk_check;
 mod early_users;
 pub mod eviction;
+mod evidence;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
 mod joining;
@@ -65,6 +69,7 @@ mod rebuild;
 mod removal;
 mod replacement;
 mod requests;
+mod runs;
 mod snapshot_jobs;
 mod snapshots;
 mod status;
@@ -80,6 +85,7 @@ pub use self::core::Counts;
 pub use clock::Now;
 pub use clock_note::ClockNote;
 pub use config::Config;
+pub use evidence::{Acknowledged, Evidence, Report, Run};
 pub use group::Group;
 pub use key_holders::{KeyReport, Recipient, Visit};
 pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
@@ -87,6 +93,7 @@ pub use lease_reads::ReadPermit;
 pub use messages::{Forward, LeaderReply, Peer, PeerMessage, Probe, StateMessage};
 pub use node_keys::KeyWork;
 pub use pending::Ticket;
+pub use runs::RunVerdict;
 pub use snapshot_jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
-pub use turn::{Effects, Input};
+pub use turn::{Effects, Input, RunEvent};
 pub(crate) use turn::{Outcome, Output};

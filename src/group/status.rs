@@ -6,13 +6,15 @@ use super::clock::Now;
 use super::clock_note::ClockNote;
 use super::config::Config;
 use super::core::Counts;
+use super::evidence::{Evidence, Run};
 use super::group::Group;
 use super::node_keys::{self, KeyWork};
+use super::runs::RunVerdict;
 use super::upgrade::explain_too_old;
 use crate::acl::Users;
 use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
-use crate::raft::{EntryId, Raft, Role};
+use crate::raft::{EntryId, NodeId, Raft, Role};
 use crate::request::{Answer, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version};
 
 /// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
@@ -51,6 +53,16 @@ impl Group {
     /// Whether this member has a leader, and has applied the entries of all earlier ones.
     pub fn is_current(&self) -> bool {
         self.core.is_current()
+    }
+
+    /// What this node has to keep on its disk about the members' acknowledgements.
+    pub fn evidence(&self) -> &Evidence {
+        self.disk_check.evidence()
+    }
+
+    /// Whether this node exchanges messages with this run of another node.
+    pub fn run_verdict(&self, node: NodeId, run: Run) -> RunVerdict {
+        self.runs.verdict(&self.core, node, run)
     }
 
     /// The work on node keys that is due. Only a leader has any.
@@ -170,6 +182,8 @@ impl Group {
         }
         let (members, format) = (self.core.raft.membership().iter(), self.core.latest_format());
         warnings.extend(members.filter_map(|(node, _)| explain_too_old(&self.core, node, format)));
+        warnings.extend(self.disk_check.warnings(&self.core, now.time));
+        warnings.extend(self.runs.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(node_keys::warning(&self.core));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::evidence::Run;
 use super::key_holders::KeyReport;
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pending::{PendingRequest, Ticket};
@@ -46,6 +47,8 @@ pub enum Input {
     PeerConnected(NodeId, Program),
     /// The last connection from a node is closed. The node may come back with another program.
     PeerDisconnected(NodeId),
+    /// A handshake has shown something about the runs of a node.
+    Run(NodeId, RunEvent),
     /// Messages to this node were lost, because it can't be reached or takes too long.
     LinkLost(NodeId),
     /// A write is durable, and so are all writes before it.
@@ -94,6 +97,17 @@ pub enum Input {
     Stop,
 }
 
+/// What a handshake with another node has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunEvent {
+    /// This run has connected. The node's further messages come from it alone.
+    Connected(Run),
+    /// This run waits for a verdict. The caller repeats the event while it does.
+    Appeared(Run),
+    /// The node refuses this process, because another run with its identity counts there.
+    Refuses,
+}
+
 /// What the caller has to do after a turn. The results of writes, fetches, jobs and probes come
 /// back as inputs.
 #[derive(Debug, Default)]
@@ -105,6 +119,8 @@ pub struct Effects {
     pub messages: Vec<(NodeId, PeerMessage)>,
     /// The addresses of all nodes that this one may have to reach; `None` if they haven't changed.
     pub peer_addresses: Option<Vec<(NodeId, String)>>,
+    /// The runs whose connections have to be closed, before any more of their messages arrive.
+    pub closed_runs: Vec<(NodeId, Run)>,
     /// Addresses of nodes to ask for their identity.
     pub probes: Vec<Probe>,
     /// A write to the journal. Writes are done in order.

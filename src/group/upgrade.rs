@@ -70,7 +70,11 @@ pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
     use Message::{Append, Heartbeat, PreVote, RequestVote};
     let claims_leadership = matches!(message, PeerMessage::Raft { envelope, .. }
         if matches!(envelope.message, PreVote(_) | RequestVote(_) | Heartbeat(_) | Append(_)));
-    let needed = if claims_leadership { core.latest_format() } else { core.fsm.format() };
+    let needed = match message {
+        PeerMessage::Report(_) => Format::V2,
+        _ if claims_leadership => core.latest_format(),
+        _ => core.fsm.format(),
+    };
     !cannot_read(core, to, needed)
 }
 

@@ -17,9 +17,10 @@
 //!             class: 0 urgent  1 entries  2 snapshot
 //!  welcome    0 | options u8 | cluster u128 | node u128 | name | client address
 //!             in version 2, both end with: highest format it reads u8 | version of the program
+//!             | run u64
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
-//!                                               5 the hello names no cluster
+//!             7 another run counts              5 the hello names no cluster
 //!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
@@ -62,6 +63,10 @@
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
+//!        41 report (format 2)   term u64, wants reply u8, evidence, count u32, voter u128 …,
+//!                               count u32, (node u128, run u64) …
+//!        42 question to a run   number u64 (format 2)
+//!        43 answer to 42        number u64
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -70,6 +75,7 @@
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
 //!  calls  0 implied | 1, name | 2, count u32, (name, commands u32) … | 3 exempt
+//!  evidence  is lost u8, count u32, (node u128, id, run u64) …
 //!  clock  0 | 1, wall ms u64 | 2, estimate ms u64, wall ms u64
 //!  id     term u64 | index u64
 //! ```
@@ -137,6 +143,9 @@ impl LinkClass {
             PeerMessage::State(_)
             | PeerMessage::PasswordTag(_)
             | PeerMessage::KeyProofs(_)
+            | PeerMessage::Report(_)
+            | PeerMessage::RunQuestion(_)
+            | PeerMessage::RunAnswer(_)
             | PeerMessage::Removed => Self::Urgent,
         }
     }

@@ -52,6 +52,8 @@ pub struct Raft {
     pub(super) role: Role,
     /// The error after which this node has stopped taking part. From then on it is a follower.
     pub(super) fault: Option<Fault>,
+    /// Whether this node neither votes nor starts elections, because its caller says so.
+    pub(super) abstains: bool,
     /// Number of elections that this node has started since the process started.
     pub(super) elections: u64,
     invariants: Invariants,
@@ -62,7 +64,8 @@ impl Raft {
     pub fn new(config: Config, recovered: Recovered, now: Time) -> Self {
         let core = Core::new(config, recovered, now);
         let role = Role::Follower(Follower::default());
-        Self { core, role, fault: None, elections: 0, invariants: Invariants::default() }
+        let invariants = Invariants::default();
+        Self { core, role, fault: None, abstains: false, elections: 0, invariants }
     }
 
     /// Handles a message from another node.
@@ -232,6 +235,14 @@ impl Raft {
     /// Notes that a committed entry has removed this node, although its log may lack that entry.
     pub fn note_removed(&mut self) {
         self.core.is_removed = true;
+    }
+
+    /// Notes that the disk lacks entries which this node had acknowledged. From now on the node
+    /// ignores all messages and sends none.
+    pub fn note_lost_entries(&mut self, now: Time) {
+        if self.fault.is_none() {
+            self.fail(now, Fault::LostEntries);
+        }
     }
 
     /// Notes that a write and all earlier ones are durable.

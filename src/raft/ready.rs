@@ -47,6 +47,12 @@ pub enum Fault {
         /// The leader's entry at the same index.
         theirs: EntryId,
     },
+    /// The caller has found that the disk lacks entries which this node had acknowledged.
+    #[error(
+        "this node's disk has lost entries that it had acknowledged, so it is an old copy or a \
+         clone: restart the node with --rebuild and --join"
+    )]
+    LostEntries,
 }
 
 /// Why a proposal was refused. It has no effect.

@@ -76,6 +76,12 @@ impl Raft {
         Some(progress.matched).filter(|&matched| matched > Index(0) && !progress.rolled_back)
     }
 
+    /// Whether this node leads, and a member has less on its disk than it had acknowledged to it.
+    pub fn has_rolled_back(&self, node: NodeId) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        leader.progress.get(&node).is_some_and(|progress| progress.rolled_back)
+    }
+
     /// Number of bytes of the log that are in memory.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {

@@ -216,6 +216,7 @@ mod tests {
             rebuild: false,
             member: true,
             program: Program::current(),
+            run: Default::default(),
         };
         let reports = tokio::sync::mpsc::unbounded_channel().0;
         let journal = Rc::new(Journal::new(None, reports, Metrics::default().sync));

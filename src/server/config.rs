@@ -17,6 +17,7 @@ use super::os;
 pub use super::peer_limits::PeerLimits;
 use crate::client::without_scheme;
 use crate::format::LONG_VERSION;
+use crate::group::Run;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::request::{EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
@@ -266,6 +267,8 @@ pub struct ServerConfig {
     pub name: String,
     /// Whether `--id` gave the name. If not, the start may choose another one.
     pub is_named: bool,
+    /// Identifies this process among all that have had the node's identity.
+    pub run: Run,
     /// The addresses on which the node accepts clients.
     pub listen: Vec<String>,
     /// The address at which clients reach the node.
@@ -340,6 +343,7 @@ impl TryFrom<Flags> for ServerConfig {
         }
         Ok(Self {
             is_named: flags.id.is_some(),
+            run: Run((super::os::random_u128() as u64).max(1)),
             name: flags.id.unwrap_or_else(|| "node1".to_owned()),
             advertise,
             listen,

@@ -36,16 +36,31 @@ pub struct Opened {
     welcome: Welcome,
 }
 
-/// Connects a link or a probe. The error is a sentence for the operator.
+/// Why a link or a probe has failed.
+pub enum DialError {
+    /// A node that has proved the key refuses this process, because another one has its identity.
+    OtherRun(String),
+    /// Any other reason.
+    Failed(String),
+}
+
+/// The sentence for the operator.
+impl From<DialError> for String {
+    fn from((DialError::OtherRun(reason) | DialError::Failed(reason)): DialError) -> Self {
+        reason
+    }
+}
+
+/// Connects a link or a probe.
 pub async fn dial(
     address: &str,
     hello: &Hello,
     access: &Access,
     patience: Duration,
-) -> Result<(Opened, Peer), String> {
+) -> Result<(Opened, Peer), DialError> {
     let negotiated = negotiate(address, hello, access, patience).await;
-    let opened = negotiated.map_err(|error| explain_failure(address, &error))?;
-    match opened.welcome.clone() {
+    let opened = negotiated.map_err(|error| DialError::Failed(explain_failure(address, &error)))?;
+    let reason = match opened.welcome.clone() {
         Welcome::Accepted(peer) => {
             let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
             if opened.is_proved || is_newcomer || !access.ring().is_demanded {
@@ -53,11 +68,13 @@ pub async fn dial(
             }
             let name = format!("the node at {address}");
             let too_old = peer.program.explain_too_old(&name, Format::V2);
-            Err(too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}")))
+            too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}"))
         }
-        Welcome::Refused(refusal) => Err(format!("{address} refuses this node: {refusal}")),
-        Welcome::Challenge(_) => Err(explain_failure(address, &out_of_turn())),
-    }
+        Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),
+        Welcome::Challenge(_) => explain_failure(address, &out_of_turn()),
+    };
+    let is_other_run = opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
+    Err(if is_other_run { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
 }
 
 /// Sends the hello, and sends it again in the form of version 0.1 if the node knows no other.

@@ -164,7 +164,10 @@ async fn welcome(
 ) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
     let permit = Arc::clone(&places.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
     let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
-    let checked = peers.check_hello(hello).and_then(with_permit);
+    let mut checked = peers.check_hello(hello).and_then(with_permit);
+    if matches!(checked, Ok(Some(_))) && !peers.admits(&hello.sender).await {
+        checked = Err(Refusal::OtherRun);
+    }
     let mut own = peers.own();
     if hello.sender.program.reads == Format::V1 {
         // Version 0.1 understands only a welcome in its own form.

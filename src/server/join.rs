@@ -315,6 +315,7 @@ mod tests {
             rebuild: false,
             member: true,
             program: Program::current(),
+            run: Default::default(),
         }
     }
 

@@ -27,7 +27,7 @@ use tokio_rustls::TlsStream;
 
 use super::conversation::{Conversation, Stream};
 use super::peers::Peers;
-use crate::group::{Input, LeaderReply, PeerMessage};
+use crate::group::{Input, LeaderReply, PeerMessage, Run};
 use crate::protocol::peer::{Endpoints, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
@@ -57,8 +57,9 @@ pub struct Link {
 
 struct State {
     stream: Option<Rc<TcpStream>>,
-    /// The address that the link last connected to.
+    /// The address that the link last connected to, and the run that it found there.
     address: String,
+    run: Run,
     output: Vec<u8>,
     /// Number of bytes of `output` that are written.
     written: usize,
@@ -80,6 +81,7 @@ impl State {
         Self {
             stream: None,
             address: String::new(),
+            run: Run::default(),
             output: Vec::new(),
             written: 0,
             tls: None,
@@ -197,6 +199,15 @@ impl Link {
         }
     }
 
+    /// Reconnects if the link is connected to this run of the node.
+    pub fn leave_run(&self, run: Run) {
+        let mut state = self.state.borrow_mut();
+        if state.stream.is_some() && state.run == run {
+            state.broken = Some("another process has taken its place".to_owned());
+            self.wake.notify_one();
+        }
+    }
+
     /// Accepts no more frames, and ends the link when the waiting ones are written or lost.
     pub fn close(&self) {
         self.state.borrow_mut().closing = true;
@@ -220,7 +231,7 @@ impl Link {
         while self.wait_for_frames().await {
             let started_at = Instant::now();
             let reason = match peers.dial(&self).await {
-                Ok((talk, address)) => self.use_connection(talk, address).await,
+                Ok((talk, address, run)) => self.use_connection(talk, address, run).await,
                 Err(reason) => reason,
             };
             if self.reset() {
@@ -248,7 +259,7 @@ impl Link {
     }
 
     /// Uses a connection until it breaks, and returns the reason.
-    async fn use_connection(&self, talk: Conversation, address: String) -> String {
+    async fn use_connection(&self, talk: Conversation, address: String, run: Run) -> String {
         let (access, binding, has_tls) = (&self.peers.access, talk.binding(), talk.has_tls());
         let (mut changes, mut keys) = (access.changes(), Vec::new());
         // The keys may have changed during the handshake.
@@ -265,7 +276,7 @@ impl Link {
             };
             log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
             (state.stream, state.tls) = (Some(Rc::clone(&stream)), tls);
-            (state.address, state.stalled_since) = (address, Instant::now());
+            (state.address, state.run, state.stalled_since) = (address, run, Instant::now());
             self.flush(&mut state);
         }
         loop {

@@ -68,7 +68,7 @@
 //! | `host` | lets the front end read from the replica |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`] | runs the thread for deleted files |
-//! | [`clock_file`] | writes log time down for the next start |
+//! | [`clock_file`], [`evidence_file`] | write down log time, and what the members have acknowledged |
 //! | [`turn_timer`] | warns about long turns |
 //! | [`memory`] | returns unused memory to the system |
 //! | [`os`] | contains every call that differs between systems |
@@ -87,6 +87,7 @@ pub mod dial;
 pub mod discard;
 pub mod disk;
 mod error;
+pub mod evidence_file;
 pub mod founding;
 mod host;
 pub mod inbox;
@@ -136,12 +137,13 @@ pub use error::StartError;
 use crate::address;
 use crate::frontend::{ClientLimits, Frontend, Output, TcpSockets};
 use crate::group::{Effects, Input};
-use crate::raft::{Index, Membership};
+use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
 use access::Access;
 use config::PeerLimits;
 use disk::Report;
+use evidence_file::EvidenceFile;
 use founding::Founder;
 use inbox::Inbox;
 use join::{Joiner, MembershipStatus};
@@ -212,6 +214,7 @@ struct EventLoop {
     inbox: Rc<Inbox>,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
+    evidence_file: Arc<EvidenceFile>,
     reports: UnboundedReceiver<Report>,
     frontend: Frontend,
     /// The descriptor that becomes readable when a socket of the front end is ready.
@@ -266,9 +269,11 @@ impl EventLoop {
         let router = Rc::new(RefCell::new(Router::new(started.group)));
         let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
         spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
+        let evidence_file = EvidenceFile::new(&config.data_dir, started.disk.clone());
+        spawn_local(Arc::clone(&evidence_file).run(Rc::clone(&router)));
         let remembered = started.keys.addresses.clone();
         let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
-        let peers = Rc::new(Peers::new(
+        let mut peers = Peers::new(
             started.own,
             config.peer_advertise.clone(),
             PeerLimits::default(),
@@ -278,7 +283,11 @@ impl EventLoop {
             move |node| {
                 Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
             },
-        ));
+        );
+        let judge = Rc::clone(&router);
+        peers.run_verdict =
+            Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
+        let peers = Rc::new(peers);
         for listener in nodes {
             spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
         }
@@ -317,6 +326,7 @@ impl EventLoop {
             inbox,
             peers,
             journal,
+            evidence_file,
             reports,
             frontend,
             client_events: watched.map_err(io::Error::from)?,
@@ -395,6 +405,7 @@ impl EventLoop {
         }
         self.peers.close(CLOSE_TIMEOUT).await;
         self.journal.close();
+        self.evidence_file.save(self.router.borrow().group().evidence().clone());
         if self.peers.founding.starts_over.get() && !stop.is_finished() {
             return Err(self.start_over());
         }
@@ -451,6 +462,7 @@ impl EventLoop {
         if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
             self.journal.submit(JournalJob::Pin(effects.pinned));
         }
+        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
         self.peers.dispatch(
             effects.peer_addresses.take(),
             std::mem::take(&mut effects.messages),
@@ -469,21 +481,5 @@ impl EventLoop {
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.frontend.deliver(self.outputs.drain(..), &mut *router);
         Ok(effects)
-    }
-
-    fn stop_if_removed(&mut self, removed: bool) {
-        if removed && self.asks_for_rebuild {
-            self.peers.founding.starts_over.set(true);
-        } else if removed && !std::mem::replace(&mut self.removed, true) {
-            log::warn!(
-                "{}: this node was removed from its cluster and stops; its data directory can be \
-                 deleted; {}",
-                self.config.name,
-                Membership::WAY_BACK
-            );
-            if self.stop_by.is_none() {
-                self.stop();
-            }
-        }
     }
 }

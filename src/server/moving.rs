@@ -8,6 +8,7 @@ use super::founding::decision::Holdings;
 use super::founding::holdings;
 use super::peers::ForeignClaim;
 use super::{EventLoop, StartError, old_data, rebuild, start};
+use crate::raft::Membership;
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
@@ -36,6 +37,23 @@ impl EventLoop {
         let node = format!("node {by:?} of cluster {cluster}");
         self.peers.log_rate_limited(node, log::Level::Warn, problem);
         Ok(())
+    }
+
+    /// Stops a removed node, or lets it start over if it has asked for a rebuild.
+    pub(super) fn stop_if_removed(&mut self, removed: bool) {
+        if removed && self.asks_for_rebuild {
+            self.peers.founding.starts_over.set(true);
+        } else if removed && !std::mem::replace(&mut self.removed, true) {
+            log::warn!(
+                "{}: this node was removed from its cluster and stops; its data directory can be \
+                 deleted; {}",
+                self.config.name,
+                Membership::WAY_BACK
+            );
+            if self.stop_by.is_none() {
+                self.stop();
+            }
+        }
     }
 
     /// Sets the data directory of a stopped node aside, and replaces the process by a new one with

@@ -65,6 +65,7 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
         rebuild: false,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     };
     let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
     let access = Access::default();

@@ -26,19 +26,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::access::Access;
 use super::config::PeerLimits;
 use super::conversation::Conversation;
-use super::dial::dial;
+use super::dial::{DialError, dial};
 use super::founding;
 use super::inbox::Inbox;
 use super::journal::Journal;
 use super::links::Link;
 use crate::address;
 use crate::format::Program;
-use crate::group::{Input, Peer, PeerMessage, Probe};
+use crate::group::{Input, Peer, PeerMessage, Probe, Run, RunEvent, RunVerdict};
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
 use crate::raft::{ClusterId, NodeId};
 
@@ -54,6 +54,12 @@ const MAX_PROBES: usize = 32;
 /// Number of nodes whose announced address is kept.
 const MAX_ANNOUNCED: usize = 64;
 
+/// A handshake waits this long for the verdict on a run, which is longer than an election timeout.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two looks at that verdict.
+const VERDICT_INTERVAL: Duration = Duration::from_millis(20);
+
 /// A node of another cluster that expects this node to be a member there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForeignClaim {
@@ -68,6 +74,7 @@ struct Announcement {
     name: String,
     address: String,
     program: Program,
+    run: Run,
 }
 
 /// What this node knows about the others. Only the event loop's thread uses it.
@@ -80,6 +87,8 @@ pub struct Peers {
     pub access: Rc<Access>,
     /// What this node knows about its `--join` list.
     pub founding: founding::Shared,
+    /// Returns the replica's verdict on a run of a node.
+    pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
     /// Describes this node to the others.
     own: RefCell<Peer>,
     own_peer_address: String,
@@ -121,6 +130,7 @@ impl Peers {
             access,
             inbox,
             founding: founding::Shared::default(),
+            run_verdict: Box::new(|_, _| RunVerdict::Admitted),
             own: RefCell::new(own),
             own_peer_address,
             journal,
@@ -237,12 +247,42 @@ impl Peers {
         self.update_links();
     }
 
-    /// Connects a link. Returns the connection and its address.
-    pub async fn dial(&self, link: &Link) -> Result<(Conversation, String), String> {
+    /// Waits until the replica has decided whether it exchanges messages with this run of a node.
+    pub async fn admits(&self, peer: &Peer) -> bool {
+        let give_up_at = Instant::now() + VERDICT_TIMEOUT;
+        loop {
+            match (self.run_verdict)(peer.node, peer.run) {
+                RunVerdict::Pending if Instant::now() < give_up_at => {}
+                verdict => return verdict == RunVerdict::Admitted,
+            }
+            self.inbox.submit(Input::Run(peer.node, RunEvent::Appeared(peer.run)));
+            sleep(VERDICT_INTERVAL).await;
+        }
+    }
+
+    /// Closes all connections with a run of a node.
+    pub fn close_run(&self, node: NodeId, run: Run) {
+        if self.announced.borrow().get(&node).is_some_and(|known| known.run == run) {
+            let incoming = self.incoming.borrow();
+            incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.notify_one());
+        }
+        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.leave_run(run));
+    }
+
+    /// Connects a link. Returns the connection, its address, and the run at its other end.
+    pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
         match dial(&address, &hello, &self.access, self.limits.dial_timeout).await {
-            Ok((opened, found)) if self.is_peer(&found, link.to) => Ok((opened.talk, address)),
+            Ok((opened, found)) if self.is_peer(&found, link.to) => match self.admits(&found).await
+            {
+                true => Ok((opened.talk, address, found.run)),
+                false => Err(explain_second_run(&address, &found)),
+            },
+            Err(DialError::OtherRun(reason)) => {
+                self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
+                Err(reason)
+            }
             outcome => {
                 // The node may have moved since a probe found it there.
                 self.probed_addresses
@@ -291,6 +331,9 @@ impl Peers {
         let is_member = (self.member_name)(peer.node).is_some();
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));
+        }
+        if self.is_peer(&peer, peer.node) && !self.admits(&peer).await {
+            return Err(explain_second_run(address, &peer));
         }
         // If the probe has found a member, its links use this address from now on.
         if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer, peer.node) {
@@ -357,7 +400,9 @@ impl Peers {
     pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<Notify> {
         let close_requested = Rc::new(Notify::new());
         let from = hello.sender.node;
-        let program = hello.sender.program.clone();
+        let (program, run) = (hello.sender.program.clone(), hello.sender.run);
+        let earlier = self.announced.borrow().get(&from).map(|known| known.run);
+        earlier.filter(|&it| it != run).into_iter().for_each(|it| self.close_run(from, it));
         // The replica knows one program per node, so connections that have named another one end.
         let mut announced = self.announced.borrow_mut();
         let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
@@ -369,11 +414,12 @@ impl Peers {
         self.incoming.borrow_mut().insert((from, hello.class), Rc::clone(&close_requested));
         if announced.len() < MAX_ANNOUNCED || announced.contains_key(&from) {
             let address = address::with_host(&hello.peer_address, source);
-            announced
-                .insert(from, Announcement { name: hello.sender.name.clone(), address, program });
+            let name = hello.sender.name.clone();
+            announced.insert(from, Announcement { name, address, program, run });
         }
         drop(announced);
         self.inbox.submit(Input::PeerConnected(from, hello.sender.program.clone()));
+        self.inbox.submit(Input::Run(from, RunEvent::Connected(run)));
         self.update_links();
         close_requested
     }
@@ -426,4 +472,9 @@ impl Peers {
             );
         }
     }
+}
+
+fn explain_second_run(address: &str, peer: &Peer) -> String {
+    let name = peer.name.escape_debug();
+    format!("the process at {address} has the identity of {name}, but another one with it runs")
 }

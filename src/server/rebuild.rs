@@ -139,6 +139,7 @@ fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -
         rebuild: true,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asking = keep_asking(&config.join, &remembered, &own, reason, &access);

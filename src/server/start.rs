@@ -8,7 +8,7 @@ use super::credentials::Credentials;
 use super::journal::{Unjoined, wal_config};
 use super::key_file::KeyFile;
 use super::old_data::{self, keys_set_aside, names_in, unexpected_file};
-use super::{StartError, clock_file, modes, os, seed};
+use super::{StartError, clock_file, evidence_file, modes, os, seed};
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
@@ -72,6 +72,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         rebuild: config.rebuild,
         member: false,
         program: Program::current(),
+        run: config.run,
     };
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
@@ -126,6 +127,8 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         credentials: config.credentials.as_ref().map(hashed),
         has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: clock_file::load(&config.data_dir),
+        run: config.run,
+        evidence: evidence_file::load(&config.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         ..group::Config::new(config.name.clone(), config.memory.bytes)

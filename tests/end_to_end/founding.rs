@@ -205,6 +205,7 @@ async fn offer(address: &str, to: u128) -> std::io::Result<()> {
         rebuild: false,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     };
     let hello = Hello {
         class: LinkClass::Urgent,

@@ -102,6 +102,7 @@ fn hello(cluster: u128, to: Option<u128>) -> Hello {
         rebuild: false,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     };
     let peer_address = sender.client_address.clone();
     Hello { class: LinkClass::Urgent, sender, peer_address, to: to.map(NodeId) }

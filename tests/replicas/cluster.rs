@@ -8,7 +8,8 @@ use crate::old_program::needs_format_2;
 use raftcache::format::Program;
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
-    ClockNote, Config, Effects, Group, Input, Now, Peer, PeerMessage, Probe, Ticket,
+    ClockNote, Config, Effects, Evidence, Group, Input, Now, Peer, PeerMessage, Probe, Run,
+    RunEvent, Ticket,
 };
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
@@ -26,7 +27,8 @@ pub struct Node {
     pub router: Router,
     inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
-    journal: Recovered,
+    pub journal: Recovered,
+    pub run: Run,
     pub files: Files,
     wake_at: Option<Time>,
     pub drained: bool,
@@ -73,6 +75,12 @@ pub struct Cluster {
     /// Identifies the present boot of all machines, and what the nodes find at their next start.
     pub boot: u128,
     clock_notes: BTreeMap<NodeId, ClockNote>,
+    /// The evidence that each node had when it was last killed.
+    pub evidence: BTreeMap<NodeId, Evidence>,
+    /// The run of the next node that starts, instead of a new one.
+    pub next_run: Option<Run>,
+    /// The runs whose connections were closed: by which node, and of which.
+    pub closed_runs: Vec<(NodeId, NodeId, Run)>,
     /// The nodes that run version 0.1 from their next start on.
     pub old: BTreeSet<NodeId>,
     last_number: u64,
@@ -136,6 +144,9 @@ impl Cluster {
             wall_ahead_ms: BTreeMap::new(),
             boot: 1,
             clock_notes: BTreeMap::new(),
+            evidence: BTreeMap::new(),
+            next_run: None,
+            closed_runs: Vec::new(),
             old: BTreeSet::new(),
             last_number: 0,
         };
@@ -161,7 +172,10 @@ impl Cluster {
             ..defaults
         };
         let raft = Raft::new(config, journal.clone(), self.now().time);
+        let run = self.next_run.take().unwrap_or(Run(seed));
         let config = Config {
+            run,
+            evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             memory: self.memory,
@@ -181,6 +195,7 @@ impl Cluster {
             inbox: Vec::new(),
             disk: Vec::new(),
             journal,
+            run,
             files,
             wake_at: Some(Time::ZERO),
             drained: false,
@@ -192,6 +207,8 @@ impl Cluster {
         for other in others {
             self.input(other, Input::PeerConnected(id(number), self.program_of(id(number))));
             self.input(id(number), Input::PeerConnected(other, self.program_of(other)));
+            self.input(other, Input::Run(id(number), RunEvent::Connected(run)));
+            self.input(id(number), Input::Run(other, RunEvent::Connected(self.nodes[&other].run)));
         }
     }
 
@@ -212,6 +229,7 @@ impl Cluster {
             rebuild,
             member,
             program: self.program_of(id(number)),
+            run: self.nodes[&id(number)].run,
         };
         self.nodes_by_address.insert(peer_address, peer);
     }
@@ -223,7 +241,8 @@ impl Cluster {
 
     /// Like [`Cluster::restart`], with a changed journal.
     pub fn restart_with(&mut self, node: NodeId, change: impl FnOnce(&mut Recovered)) {
-        let Node { mut journal, files, .. } = self.nodes.remove(&node).expect("the node runs");
+        let files = self.take_snapshot_files(node);
+        let mut journal = self.kill(node);
         change(&mut journal);
         self.start_with(node.0, journal, files);
     }
@@ -243,7 +262,9 @@ impl Cluster {
 
     /// Kills a node. Returns its journal, without the writes that were not durable.
     pub fn kill(&mut self, node: NodeId) -> Recovered {
-        self.nodes.remove(&node).expect("the node runs").journal
+        let Node { router, journal, .. } = self.nodes.remove(&node).expect("the node runs");
+        self.evidence.insert(node, router.group().evidence().clone());
+        journal
     }
 
     /// Like [`Cluster::kill`], but the disk completes all writes first, and no node learns that.
@@ -379,6 +400,7 @@ impl Cluster {
         for (to, message) in effects.messages {
             self.network.push_back((id, to, message));
         }
+        self.closed_runs.extend(effects.closed_runs.into_iter().map(|(node, run)| (id, node, run)));
         for Probe { id: probe, address } in effects.probes {
             let found = self.nodes_by_address.get(&address).cloned();
             let found = found.ok_or_else(|| format!("cannot reach {address}"));

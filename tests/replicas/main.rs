@@ -28,6 +28,7 @@ mod slow_links;
 mod turns;
 mod upgrade;
 mod users;
+mod wrong_disks;
 
 use bytes::Bytes;
 use cluster::{CLUSTER, Cluster, id};
@@ -516,6 +517,7 @@ fn a_join_is_refused_if_no_node_or_the_wrong_one_is_at_the_address() {
         rebuild,
         member: false,
         program: Program::current(),
+        run: Default::default(),
     };
     cluster.nodes_by_address.insert("other".into(), peer(8, "node8", Some(1234), false));
     let reply = cluster.call(leader, 1, join("node8", "other"));

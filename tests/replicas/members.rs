@@ -266,6 +266,7 @@ fn a_leader_keeps_its_address_if_it_finds_itself_at_a_loopback_address() {
         client_address: "127.0.0.1:3001".to_owned(),
         rebuild: false,
         member: true,
+        run: cluster.nodes[&leader].run,
     };
     cluster.nodes_by_address.insert(here.clone(), known);
     let address = |cluster: &Cluster| {

@@ -137,6 +137,9 @@ impl World {
             Fault::Membership => self.change_members(),
             Fault::SameName => self.add_namesake(victim),
             Fault::RemovalWithHungDisk => self.remove_while_disk_hangs(victim),
+            Fault::RestoredDisk | Fault::ClonedMachine | Fault::UnmountedVolume => {
+                self.use_wrong_disk(fault, victim);
+            }
             Fault::ChangeAddress => self.move_machine(victim),
         }
     }

@@ -69,7 +69,9 @@ impl Invariants {
     pub fn started(&mut self, number: usize, machine: &Machine) {
         let Some(process) = &machine.process else { return };
         let raft = process.raft();
-        self.logs.started(raft.id(), &process.recovered);
+        if !machine.is_copy {
+            self.logs.started(raft.id(), &process.recovered);
+        }
         self.seen.insert(
             number,
             Seen {
@@ -107,7 +109,8 @@ impl Invariants {
 
     /// Fails the test if a replica stops serving without a reason.
     pub fn fault(&mut self, number: usize, machine: &Machine, fault: Option<String>) {
-        if let Some(fault) = fault.filter(|_| machine.state_fault == StateFault::None) {
+        let has_reason = machine.state_fault != StateFault::None || machine.is_copy;
+        if let Some(fault) = fault.filter(|_| !has_reason) {
             panic!("n{} (damaged: {}): {fault}", number + 1, machine.damaged);
         }
     }

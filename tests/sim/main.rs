@@ -15,7 +15,8 @@
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
 //!  versions   old and new programs, upgrades  old_program what version 0.1 can't decode
-//!  mistakes   what operators get wrong
+//!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
+//!  handshakes which processes are connected
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -31,6 +32,7 @@ mod faults;
 #[expect(dead_code, reason = "the tests of the journal use the rest")]
 #[path = "../faulty_disk/mod.rs"]
 mod faulty_disk;
+mod handshakes;
 mod invariants;
 mod logs;
 mod mistakes;
@@ -44,6 +46,7 @@ mod scenarios;
 mod trace;
 mod versions;
 mod world;
+mod wrong_disks;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -65,10 +68,11 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 64] = [
+const EVENT_KINDS: [&str; 69] = [
     "address changes",
     "answered retries",
     "bridges",
+    "clones",
     "commits before the own disk",
     "conditional operations",
     "conflicting changes",
@@ -91,11 +95,13 @@ const EVENT_KINDS: [&str; 64] = [
     "leaders left with learners",
     "leaders without a majority",
     "lease reads",
+    "lost disks noticed",
     "lost transfers",
     "membership changes",
     "messages damaged",
     "messages lost",
     "members replaced by a namesake",
+    "members replaced without their volume",
     "namesakes",
     "namesakes removed again",
     "nodes added",
@@ -115,6 +121,7 @@ const EVENT_KINDS: [&str; 64] = [
     "requested transfers",
     "restarts of voters",
     "returning leaders",
+    "second runs refused",
     "series of leader crashes",
     "slow disks",
     "slow peers",
@@ -127,6 +134,7 @@ const EVENT_KINDS: [&str; 64] = [
     "torn writes",
     "truncations",
     "unknown outcomes",
+    "unmounted volumes",
     "upgrades during faults",
     "wall clock jumps",
     "wrong states",
@@ -235,7 +243,12 @@ impl World {
 
     /// Runs one seed from the start of the cluster to the last check.
     fn run(&mut self) {
-        self.wait_for("a cluster", TIMEOUT_US, Self::is_formed);
+        if !self.run_until(TIMEOUT_US, Self::is_formed) {
+            // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
+            self.rest_all(true);
+            self.wait_for("a cluster", TIMEOUT_US, Self::is_formed);
+            self.rest_all(false);
+        }
         self.has_faults = true;
         self.after(1, Event::Fault);
         self.after(1, Event::Heal);
@@ -276,9 +289,10 @@ impl World {
         }
         let before = self.trace.count_of("membership changes");
         self.add_machine();
-        self.wait_for("one more voter", TIMEOUT_US, |world| {
-            world.is_healthy() && world.trace.count_of("membership changes") > before
+        self.wait_for("one more member", TIMEOUT_US, |world| {
+            world.trace.count_of("membership changes") > before
         });
+        self.wait_until_healthy();
         self.wait_for("the time that the wall clocks agree on", TIMEOUT_US, Self::has_right_time);
         self.corrupt_a_state();
         self.check();

@@ -34,7 +34,7 @@ pub struct HungDisk {
 
 impl World {
     /// The node of a machine, if it is an intact voter, and the operator has nothing else to do.
-    fn voter_at_rest(&self, machine: usize) -> Option<NodeId> {
+    pub fn voter_at_rest(&self, machine: usize) -> Option<NodeId> {
         let raft = self.machines[self.leader()?].process.as_ref()?.raft();
         let node = self.machines[machine].process.as_ref()?.node();
         let is_at_rest = self.operator.is_at_rest(self.now)

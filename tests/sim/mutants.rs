@@ -17,6 +17,8 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::VoteBeforeDurable, 3, 200),
     (Mutant::CampaignBeforeDurable, 1, 200),
     (Mutant::LateCompletionVouches, 72, 400),
+    (Mutant::LostDiskUnnoticed, 1, 400),
+    (Mutant::VoteBeforeEvidence, 1, 800),
     (Mutant::NoPromiseAtStart, 820, 1500),
     (Mutant::VoteAgainstPromise, 975, 1500),
     (Mutant::VoteForShorterLog, 5, 200),
@@ -87,6 +89,8 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
 const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::SnapshotAckBeforeBase, "raft", "stories"),
     (Mutant::RolledBackDiskCounts, "raft", "stories"),
+    (Mutant::ReplacedTailIsLoss, "replicas", "wrong_disks"),
+    (Mutant::SecondRunAdmitted, "replicas", "wrong_disks"),
     (Mutant::PreVoteAgainstPromise, "raft", "stories"),
     (Mutant::VoteByLengthAlone, "raft", "stories"),
     (Mutant::OldLeaderObeyed, "raft", "forged"),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{self, ClockNote, Group, Input, Now, Peer, SnapshotJob};
+use raftcache::group::{self, ClockNote, Evidence, Group, Input, Now, Peer, Run, SnapshotJob};
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
 use raftcache::router::Router;
 use raftcache::storage::{
@@ -15,6 +15,7 @@ use raftcache::wal::{self, Identity, Wal, WalError};
 
 use super::clock::Clock;
 use super::faulty_disk::FaultyDisk;
+use super::handshakes::run_of;
 use super::plan::Plan;
 
 /// Whether the state of a node was replaced by a wrong one.
@@ -35,8 +36,12 @@ pub struct Machine {
     /// The number of the machine's boot, and the last note of a node about its clocks.
     pub boot: u128,
     pub clock_note: Option<(NodeId, ClockNote)>,
+    /// The evidence that a node has last stored here.
+    pub evidence: Option<(NodeId, Evidence)>,
+    /// Whether its disk is an old copy of a member's.
+    pub is_copy: bool,
     pub process: Option<Process>,
-    /// The number of processes that were started on this machine.
+    /// The number of its last process. The processes of all machines are counted together.
     pub epoch: u64,
     /// How often the machine has changed its addresses.
     pub moves: u64,
@@ -74,6 +79,8 @@ impl Machine {
             clock,
             boot: 1,
             clock_note: None,
+            evidence: None,
+            is_copy: false,
             process: None,
             epoch: 0,
             moves: 0,
@@ -139,6 +146,9 @@ pub enum CrashPoint {
 /// The process of a node.
 pub struct Process {
     pub epoch: u64,
+    pub run: Run,
+    /// The time at which it stores its evidence next.
+    pub evidence_due: u64,
     pub identity: Identity,
     /// What was on the disk when the process started.
     pub recovered: Recovered,
@@ -233,7 +243,11 @@ pub fn boot(
     };
     let raft_config = raft_config(plan, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
+    let run = run_of(machine.epoch, machine.program.reads);
+    let evidence = machine.evidence.clone().filter(|it| it.0 == identity.node);
     let mut config = group::Config {
+        run,
+        evidence: evidence.map(|(_, evidence)| evidence).unwrap_or_default(),
         cluster: identity.cluster,
         program: machine.program.clone(),
         boot: machine.boot,
@@ -250,9 +264,10 @@ pub fn boot(
         config.applied_bytes_per_turn = 32;
     }
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
-    machine.epoch += 1;
     let mut process = Process {
         epoch: machine.epoch,
+        run,
+        evidence_due: now_us,
         identity,
         recovered,
         router,
@@ -346,6 +361,7 @@ impl Process {
             client_address: machine.client_address(),
             rebuild: machine.rebuild,
             program: machine.program.clone(),
+            run: self.run,
             member: self.raft().applied_membership().contains(self.node()),
         }
     }

@@ -14,7 +14,10 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
             Payload::Membership(membership) => membership.has_records(),
             payload => payload.format().is_some(),
         }),
-        PeerMessage::Removed => true,
+        PeerMessage::Removed
+        | PeerMessage::Report(_)
+        | PeerMessage::RunQuestion(_)
+        | PeerMessage::RunAnswer(_) => true,
         PeerMessage::Forward(forward) => {
             forward.claim.is_some() || matches!(forward.request, Request::Upgrade { .. })
         }

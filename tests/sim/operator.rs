@@ -9,6 +9,7 @@ use super::faulty_disk::Crash;
 use super::mistakes::{HungDisk, Namesakes};
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
+use super::wrong_disks::WrongDisk;
 
 /// The number of the operator's connection. New nodes and clients use others.
 pub const OPERATOR: u64 = 1;
@@ -25,6 +26,8 @@ pub struct Operator {
     busy_until: u64,
     /// Two machines that have the same name.
     pub namesakes: Option<Namesakes>,
+    /// A machine that has another disk than it should.
+    pub wrong_disk: Option<WrongDisk>,
     /// A disk that hangs during the current removal.
     pub hung_disk: Option<HungDisk>,
 }
@@ -35,7 +38,8 @@ const REQUEST_TIME_US: u64 = 4 * SECOND;
 impl Operator {
     /// Whether no node is being removed, and no request to remove one can still take effect.
     pub fn is_at_rest(&self, now: u64) -> bool {
-        self.leaving.is_none() && self.namesakes.is_none() && now >= self.busy_until
+        let has_mistake = self.namesakes.is_some() || self.wrong_disk.is_some();
+        self.leaving.is_none() && !has_mistake && now >= self.busy_until
     }
 
     /// Delays removals, because a disk was lost. The other nodes must first learn which members are
@@ -103,7 +107,8 @@ impl World {
         let victim = if self.rng.random_bool(0.4) { leader } else { anyone };
         match self.rng.random_range(0..3) {
             0 if voters < VOTERS.1 => _ = self.add_node(),
-            1 if voters > VOTERS.0 => self.remove(victim),
+            // A machine that has lost its disk runs another node than the member with its name.
+            1 if voters > VOTERS.0 && self.voter_at_rest(victim).is_some() => self.remove(victim),
             2 if self.can_lose(victim) => {
                 self.crash(victim, Crash::Lost);
                 self.rebuild(victim);

@@ -88,6 +88,12 @@ pub enum Fault {
     SameName,
     /// One of three voters is to be removed while the disk of another one hangs.
     RemovalWithHungDisk,
+    /// A node restarts with an old copy of its disk.
+    RestoredDisk,
+    /// A second machine is started with an old copy of a member's disk.
+    ClonedMachine,
+    /// A node restarts without its volume, and later with it.
+    UnmountedVolume,
 }
 
 /// Faults after which all processes keep running, with everything in memory.
@@ -106,7 +112,7 @@ const NO_RESTARTS: [Fault; 12] = [
     Fault::Transfer,
 ];
 
-const FAULTS: [Fault; 33] = [
+const FAULTS: [Fault; 36] = [
     Fault::Crash,
     Fault::CrashAfterSending,
     Fault::CrashVoters,
@@ -140,6 +146,9 @@ const FAULTS: [Fault; 33] = [
     Fault::EmptyDisk,
     Fault::SameName,
     Fault::RemovalWithHungDisk,
+    Fault::RestoredDisk,
+    Fault::ClonedMachine,
+    Fault::UnmountedVolume,
 ];
 
 /// From this seed on, nodes apply entries slowly: a command per turn, with time in between. So

@@ -5,37 +5,23 @@
 //! finds anything on its disk that the real one couldn't read; `tests/upgrade.rs` runs that one.
 
 use raftcache::format::{Format, Program};
-use raftcache::group::{Effects, Input, SnapshotJob, Ticket};
-use raftcache::raft::{NodeId, Payload};
+use raftcache::group::{Effects, SnapshotJob, Ticket};
+use raftcache::raft::Payload;
 use raftcache::request::Request;
 use raftcache::wal::Identity;
 use rand::RngExt;
 
 use super::TIMEOUT_US;
 use super::faulty_disk::Crash;
-use super::node::Process;
 use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
-
-/// How long a real node needs to notice that the other end of an idle connection is gone.
-const KEEPALIVE_US: u64 = 8 * SECOND;
 
 /// The progress of an upgrade.
 #[derive(Default)]
 pub struct Rollout {
     /// Whether a leader has written the entry that raises the format.
     is_proposed: bool,
-}
-
-impl Process {
-    /// Tells the replica about the program of a process when its first message arrives.
-    pub fn note_connection(&mut self, node: NodeId, epoch: u64, reads: Format) {
-        if self.connected.get(&node).is_none_or(|&(known, _)| known < epoch) {
-            self.connected.insert(node, (epoch, reads));
-            self.inbox.push(Input::PeerConnected(node, Program { reads, ..Program::current() }));
-        }
-    }
 }
 
 impl World {
@@ -104,25 +90,6 @@ impl World {
         while !self.run_until(self.now + SECOND / 4, is_upgraded) {
             assert!(self.now < until, "the upgrade doesn't succeed:\n{}", self.states());
             self.ask_for_upgrade();
-        }
-    }
-
-    /// Ends the connections of a process that has crashed. If its machine went down without a word,
-    /// the other nodes notice that only by TCP keep-alive.
-    pub fn close_connections(&mut self, machine: usize, node: NodeId) {
-        let epoch = self.machines[machine].epoch;
-        if self.machines[machine].silent_up_to < epoch {
-            self.disconnect(node, epoch);
-        }
-        self.after(KEEPALIVE_US, Event::KeepAliveFailed { node, epoch });
-    }
-
-    /// Tells the nodes to which this process was connected that it no longer is.
-    pub fn disconnect(&mut self, node: NodeId, epoch: u64) {
-        for process in self.machines.iter_mut().filter_map(|it| it.process.as_mut()) {
-            if process.connected.get(&node).is_some_and(|&(known, _)| known == epoch) {
-                process.inbox.push(Input::PeerDisconnected(node));
-            }
         }
     }
 

@@ -36,6 +36,9 @@ const NEVER_US: u64 = 1 << 50;
 /// The largest number of events in a run. More mean that it is stuck in a loop.
 const EVENTS: u64 = 3_000_000;
 
+/// The time between two writes of a node's evidence.
+const EVIDENCE_US: u64 = 500 * MS;
+
 /// The largest frame between nodes.
 const FRAME_BYTES: usize = 16 << 20;
 
@@ -127,6 +130,8 @@ pub enum Event {
     Operate,
     /// The operator looks after two machines with the same name.
     SettleNames,
+    /// The operator goes on with a mistake about a disk, or corrects it.
+    SettleDisks,
     /// The operator replaces a program, or asks for an upgrade.
     RollOut,
     /// The other nodes notice that this process is gone.
@@ -351,6 +356,7 @@ impl World {
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
             Event::SettleNames => self.settle_names(),
+            Event::SettleDisks => self.settle_disks(),
             Event::RollOut => self.roll_out(),
             Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
         }
@@ -371,6 +377,7 @@ impl World {
             return;
         }
         self.replace_refused_program(number);
+        self.machines[number].epoch = self.next_number();
         let machine = &mut self.machines[number];
         let before = machine.disk.operations();
         match boot(machine, &self.plan, (node, cluster, seed), self.now) {
@@ -414,6 +421,7 @@ impl World {
         let machine = &mut self.machines[number];
         machine.disk = Default::default();
         (machine.rebuild, machine.damaged, machine.founder) = (true, false, false);
+        machine.is_copy = false;
         self.trace.count("rebuilds");
     }
 
@@ -541,6 +549,10 @@ impl World {
             clock::read_by_node(&mut process.last_reading, now)
         };
         let mut effects = process.router.turn(arrived, read_clock);
+        if now >= process.evidence_due.max(machine.disk_stalled_until) {
+            process.evidence_due = now + EVIDENCE_US;
+            machine.evidence = Some((process.node(), process.router.group().evidence().clone()));
+        }
         let points = crash_points_in(&effects, before, process);
         let crash_point = process.crash_point.filter(|point| points.contains(point));
         if crash_point == Some(CrashPoint::Elected) {
@@ -576,6 +588,7 @@ impl World {
         };
         self.invariants.fault(number, &self.machines[number], fault);
         let Some(process) = self.process(number, epoch) else { return };
+        effects.closed_runs.into_iter().for_each(|(node, run)| process.close_run(node, run));
         if let Some(addresses) = effects.peer_addresses {
             let addresses = BTreeMap::from_iter(addresses);
             let old = std::mem::replace(&mut process.log_addresses, addresses);
@@ -592,8 +605,12 @@ impl World {
             self.invariants.writes(number, node, write);
         }
         let applied = self.invariants.applied(number);
-        let Some(process) = self.machines[number].process.as_mut() else { return };
-        self.invariants.logs.check_turn(process.raft());
+        let Machine { process: Some(process), is_copy, .. } = &mut self.machines[number] else {
+            return;
+        };
+        if !*is_copy {
+            self.invariants.logs.check_turn(process.raft());
+        }
         let mut jobs: VecDeque<JournalJob> =
             effects.write.map(JournalJob::Write).into_iter().collect();
         jobs.extend(effects.fetch.into_iter().map(JournalJob::Fetch));
@@ -614,6 +631,7 @@ impl World {
             if mutants::on(Mutant::StateHashIgnored) && matches!(message, PeerMessage::State(_)) {
                 continue;
             }
+            self.check_copy(number, &message);
             self.invariants.check_vote(&message);
             self.send(number, epoch, to, &message);
             asks_for_transfer |= Invariants::is_transfer_request(&message);
@@ -843,6 +861,14 @@ impl World {
                 }
             }
         }
+        let is_live = self.process(from, epoch).is_some();
+        if is_live && !(self.admits(to, from) && self.admits(from, to)) {
+            return self.lose(from, epoch, addressee);
+        }
+        let process = self.machines[to].process.as_mut().expect("the receiver still runs");
+        if !is_live && !process.hears_ended(sender, epoch, reads) {
+            return;
+        }
         let endpoints = Endpoints::new(cluster, sender, addressee);
         let mut bytes = BytesMut::from(&bytes[..]);
         match decode_frame(&endpoints, FRAME_BYTES, &mut bytes) {
@@ -851,7 +877,7 @@ impl World {
                 self.lose(from, epoch, addressee);
             }
             Ok(Some(message)) => {
-                process.note_connection(sender, epoch, reads);
+                process.note_connection(sender, epoch, reads, is_live);
                 process.heard_addresses.insert(sender, address);
                 self.input(to, Input::Peer { from: sender, message });
             }
@@ -868,7 +894,7 @@ impl World {
         let there = self.machine_at(&address).filter(|&there| {
             !self.blocked.contains(&(number, there)) && !self.blocked.contains(&(there, number))
         });
-        let found = there.and_then(|there| {
+        let found = there.filter(|&there| self.admits(number, there)).and_then(|there| {
             let machine = &self.machines[there];
             let process = machine.process.as_ref()?;
             Some(process.peer(machine))

@@ -8,7 +8,10 @@ use super::PeerError;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::clock::{ClockReading, WallReading};
-use crate::group::{Forward, LeaderReply, PeerMessage, SnapshotMessage, StateMessage};
+use crate::group::{
+    Acknowledged, Evidence, Forward, LeaderReply, PeerMessage, Report, Run, SnapshotMessage,
+    StateMessage,
+};
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -36,6 +39,9 @@ const PASSWORD_TAG: u8 = 35;
 const KEY_PROOFS: u8 = 36;
 const REMOVED: u8 = 37;
 const WALL_CLOCK: u8 = 40;
+const REPORT: u8 = 41;
+const RUN_QUESTION: u8 = 42;
+const RUN_ANSWER: u8 = 43;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -139,6 +145,12 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
         PeerMessage::Removed => buffer.put_u8(REMOVED),
+        PeerMessage::Report(report) => {
+            buffer.put_u8(REPORT);
+            report.encode(buffer);
+        }
+        PeerMessage::RunQuestion(number) => (RUN_QUESTION, *number).encode(buffer),
+        PeerMessage::RunAnswer(number) => (RUN_ANSWER, *number).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -231,6 +243,9 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         REMOVED => PeerMessage::Removed,
+        REPORT => PeerMessage::Report(Box::new(Wire::decode(reader)?)),
+        RUN_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
+        RUN_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
@@ -278,6 +293,47 @@ wire_enum! { Option<ClockReading>, "unknown kind of clock reading";
 wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
+    Acknowledged { entry, run }
+    Report { term, wants_reply, evidence, voters = decode_nodes, runs = decode_nodes }
+}
+
+impl Wire for Evidence {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.is_lost, Vec::from_iter(self.acknowledged.clone())).encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let is_lost = reader.bool()?;
+        Ok(Self { is_lost, acknowledged: decode_nodes(reader)?.into_iter().collect() })
+    }
+}
+
+/// Reads a list with one item for each node.
+fn decode_nodes<T: Wire>(reader: &mut Reader) -> Result<Vec<T>, Malformed> {
+    match reader.u32()? as usize {
+        count @ 0..=Evidence::LIMIT => (0..count).map(|_| T::decode(reader)).collect(),
+        _ => Err(Malformed("a report names too many nodes")),
+    }
+}
+
+impl Wire for NodeId {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.0.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        reader.u128().map(Self)
+    }
+}
+
+impl Wire for Run {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.0.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        reader.u64().map(Self)
+    }
 }
 
 impl Wire for Append {

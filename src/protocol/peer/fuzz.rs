@@ -21,6 +21,7 @@ mod tests {
     }
 
     fn hello(rng: &mut SmallRng) -> Hello {
+        let is_new = rng.random();
         let sender = Peer {
             node: NodeId(rng.random()),
             cluster: rng.random_bool(0.8).then(|| ClusterId(rng.random_range(0..10))),
@@ -28,7 +29,8 @@ mod tests {
             client_address: "a:1".to_owned(),
             rebuild: rng.random(),
             member: rng.random(),
-            program: if rng.random() { Program::current() } else { Program::first() },
+            program: if is_new { Program::current() } else { Program::first() },
+            run: crate::group::Run(if is_new { rng.random() } else { 0 }),
         };
         let to = rng.random_bool(0.8).then(|| NodeId(rng.random()));
         Hello { class: LinkClass::Urgent, sender, peer_address: "a:2".to_owned(), to }

@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{LinkClass, PeerError, VERSION};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::{Format, Program};
-use crate::group::Peer;
+use crate::group::{Peer, Run};
 use crate::raft::{ClusterId, Membership, NodeId};
 
 const HELLO: &[u8; 8] = b"RAFTPEER";
@@ -16,7 +16,7 @@ const WELCOME: &[u8; 8] = b"RAFTHERE";
 /// Size of magic, version, length and checksum.
 const HEAD_BYTES: usize = 8 + 2 + 2 + 4;
 
-/// The largest body of a hello or a welcome. A hello has four texts and six numbers.
+/// The largest body of a hello or a welcome. A hello has four texts and seven numbers.
 const BODY_LIMIT_BYTES: usize = 1024;
 
 const HAS_CLUSTER: u8 = 1;
@@ -57,7 +57,7 @@ impl Hello {
         put_bytes(&mut body, self.sender.name.as_bytes());
         put_bytes(&mut body, self.sender.client_address.as_bytes());
         put_bytes(&mut body, self.peer_address.as_bytes());
-        let version = put_program(&mut body, &self.sender.program);
+        let version = put_process(&mut body, &self.sender);
         with_header(HELLO, version, &body)
     }
 
@@ -77,10 +77,10 @@ impl Hello {
         let to = options.if_set(HAS_ADDRESSEE, NodeId(reader.u128()?));
         let (name, client_address) = (text(&mut reader)?, text(&mut reader)?);
         let peer_address = text(&mut reader)?;
-        let program = decode_program(version, &mut reader)?;
+        let (program, run) = decode_process(version, &mut reader)?;
         reader.finish()?;
         let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-        let sender = Peer { node, cluster, name, client_address, rebuild, member, program };
+        let sender = Peer { node, cluster, name, client_address, rebuild, member, program, run };
         Ok(Some(Self { class, sender, peer_address, to }))
     }
 }
@@ -109,6 +109,8 @@ pub enum Refusal {
     TooMany,
     /// A hello with an addressee must name a cluster.
     NoCluster,
+    /// Another process with the sender's identity counts there.
+    OtherRun,
 }
 
 impl fmt::Display for Refusal {
@@ -121,6 +123,7 @@ impl fmt::Display for Refusal {
             }
             Self::TooMany => f.write_str("it has as many connections as its limit allows"),
             Self::NoCluster => f.write_str("it needs to know to which cluster this node belongs"),
+            Self::OtherRun => f.write_str("another process with the same identity runs"),
         }
     }
 }
@@ -136,7 +139,7 @@ impl Welcome {
                 body.put_u128_le(peer.node.0);
                 put_bytes(&mut body, peer.name.as_bytes());
                 put_bytes(&mut body, peer.client_address.as_bytes());
-                version = put_program(&mut body, &peer.program);
+                version = put_process(&mut body, peer);
             }
             Self::Refused(Refusal::ForeignCluster(theirs)) => {
                 body.put_u8(1);
@@ -149,6 +152,7 @@ impl Welcome {
             Self::Refused(Refusal::UnknownVersion) => body.put_u8(3),
             Self::Refused(Refusal::TooMany) => body.put_u8(4),
             Self::Refused(Refusal::NoCluster) => body.put_u8(5),
+            Self::Refused(Refusal::OtherRun) => body.put_u8(7),
             Self::Challenge(key) => (6_u8, *key).encode(&mut body),
         }
         with_header(WELCOME, version, &body)
@@ -166,6 +170,7 @@ impl Welcome {
             4 => Self::Refused(Refusal::TooMany),
             5 => Self::Refused(Refusal::NoCluster),
             6 => Self::Challenge(Wire::decode(&mut reader)?),
+            7 => Self::Refused(Refusal::OtherRun),
             _ => return Err(Malformed("unknown answer to a hello").into()),
         };
         reader.finish()?;
@@ -173,17 +178,22 @@ impl Welcome {
     }
 }
 
-/// Appends the program, unless it is the first release. Returns the version of the handshake.
-fn put_program(body: &mut Vec<u8>, program: &Program) -> u16 {
-    if program.reads == Format::V1 {
+/// Appends the program and the run, except for the first release. Returns the version of the
+/// handshake.
+fn put_process(body: &mut Vec<u8>, peer: &Peer) -> u16 {
+    if peer.program.reads == Format::V1 {
         return 1;
     }
-    program.encode(body);
+    peer.program.encode(body);
+    peer.run.encode(body);
     VERSION
 }
 
-fn decode_program(version: u16, reader: &mut Reader) -> Result<Program, Malformed> {
-    if version == 1 { Ok(Program::first()) } else { Program::decode(reader) }
+fn decode_process(version: u16, reader: &mut Reader) -> Result<(Program, Run), Malformed> {
+    if version == 1 {
+        return Ok((Program::first(), Run::default()));
+    }
+    Ok((Program::decode(reader)?, Run::decode(reader)?))
 }
 
 fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
@@ -192,8 +202,8 @@ fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
     let node = NodeId(reader.u128()?);
     let (name, client_address) = (text(reader)?, text(reader)?);
     let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-    let program = decode_program(version, reader)?;
-    Ok(Peer { node, cluster, name, client_address, rebuild, member, program })
+    let (program, run) = decode_process(version, reader)?;
+    Ok(Peer { node, cluster, name, client_address, rebuild, member, program, run })
 }
 
 fn options(peer: &Peer) -> u8 {

@@ -38,6 +38,7 @@ fn peer(cluster: Option<u128>) -> Peer {
         rebuild: cluster.is_none(),
         member: false,
         program: Program::first(),
+        run: Default::default(),
     }
 }
 

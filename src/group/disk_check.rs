@@ -1,0 +1,257 @@
+//! Notices a disk that is not the one that a node had: an old copy that was put back, or a clone.
+//!
+//! Raft relies on a node never forgetting what it has acknowledged. A node can't notice by itself
+//! that it has, so the others remember it:
+//!
+//! 1. The leader notes the last entry that each member has acknowledged, and from which run. It
+//!    sends this [`Evidence`] with its heartbeats, and every node keeps it on its disk.
+//! 2. A node that starts asks all members for their evidence. It doesn't vote until voters that are
+//!    a majority together with it have answered. Otherwise it could help to elect a leader that
+//!    lacks the lost entries.
+//! 3. If another run has acknowledged an entry that the disk lacked when this run began, the disk is
+//!    *lost*. The node records that, and takes no part in Raft until it is rebuilt.
+//!
+//! All of this needs cluster format 2.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::core::Core;
+use super::evidence::{Acknowledged, Evidence, Report, Run};
+use super::messages::PeerMessage;
+use super::runs::Runs;
+use crate::format::Format;
+use crate::mutants::{self, Mutant};
+use crate::raft::message::AppendResponse;
+use crate::raft::{EntryId, Envelope, Index, Message, NodeId, Role, Term, Time};
+
+/// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
+const LEADER_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The time between two reports of a node that has no leader, or waits for evidence.
+const ASKING_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two reports of a node whose disk is lost.
+const LOST_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this time without enough evidence, the status has a warning.
+const WAIT_WARNING_AFTER: Duration = Duration::from_secs(3);
+
+const NO_MAJORITY: &str = "so many disks have lost entries that no majority is left: stop all \
+                           nodes, and run `cached recover` on the one with the latest entry";
+
+/// The check of this node's disk, and what it knows about the disks of the others.
+#[derive(Debug)]
+pub struct DiskCheck {
+    /// The term and the last entry on the disk when this run began.
+    at_start: (Term, EntryId),
+    evidence: Evidence,
+    /// The nodes that have told this run what they know; `None` once they are enough.
+    witnesses: Option<BTreeSet<NodeId>>,
+    /// The other nodes that have said that their disks are lost.
+    lost: BTreeSet<NodeId>,
+    /// The times of the first and of the last report to all members.
+    reported_at: Option<(Time, Time)>,
+}
+
+impl DiskCheck {
+    /// Starts with the evidence that was on the disk.
+    pub fn new(core: &mut Core) -> Self {
+        let waits = core.latest_format() >= Format::V2 && !mutants::on(Mutant::VoteBeforeEvidence);
+        let mut check = Self {
+            at_start: (core.raft.term(), core.raft.last()),
+            evidence: std::mem::take(&mut core.config.evidence),
+            witnesses: waits.then(BTreeSet::new),
+            lost: BTreeSet::new(),
+            reported_at: None,
+        };
+        // The journal may have been put back without the file that holds the evidence.
+        let own = check.evidence.acknowledged.get(&core.raft.id());
+        check.evidence.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
+        check.add_witness(core, core.raft.id(), &[]);
+        check
+    }
+
+    pub fn evidence(&self) -> &Evidence {
+        &self.evidence
+    }
+
+    /// Whether this node knows that it may vote, as far as its disk is concerned.
+    pub fn is_passed(&self) -> bool {
+        self.witnesses.is_none() && !self.evidence.is_lost
+    }
+
+    /// Whether Raft may get the messages of a node. A leader has to report first. Otherwise this run
+    /// could acknowledge new entries, which would replace the evidence against its disk.
+    pub fn accepts_from(&self, node: NodeId) -> bool {
+        !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|it| it.contains(&node))
+    }
+
+    fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
+        let (term, last) = self.at_start;
+        let term = if mutants::on(Mutant::ReplacedTailIsLoss) { Term(0) } else { term };
+        own.run != core.config.run
+            && own.is_missing_from(term, last)
+            && !mutants::on(Mutant::LostDiskUnnoticed)
+    }
+
+    /// Notes that a node has told what it knows. The `voters` of its configuration count too,
+    /// because this node's own may be so old that most of its voters are gone.
+    pub fn add_witness(&mut self, core: &Core, node: NodeId, voters: &[NodeId]) {
+        let Some(witnesses) = &mut self.witnesses else { return };
+        witnesses.insert(node);
+        let is_majority = |voters: &[NodeId]| {
+            2 * witnesses.iter().filter(|node| voters.contains(node)).count() > voters.len()
+        };
+        if is_majority(voters) || is_majority(&core.raft.membership().voters().collect::<Vec<_>>())
+        {
+            self.witnesses = None;
+        }
+    }
+
+    /// Notes the acknowledgement in a message to this leader, if it has one.
+    pub fn on_raft_message(&mut self, core: &Core, runs: &Runs, envelope: &Envelope) {
+        let matched = match envelope.message {
+            Message::AppendResponse(AppendResponse::Accepted { matched, .. }) => matched,
+            Message::HeartbeatResponse(response) => response.matched,
+            _ => return,
+        };
+        if let Some(run) = runs.of(envelope.from).filter(|_| envelope.term == core.raft.term()) {
+            self.note_as_leader(core, envelope.from, run, matched);
+        }
+    }
+
+    fn note_as_leader(&mut self, core: &Core, node: NodeId, run: Run, index: Index) {
+        if let Role::Leader(leader) = core.raft.role()
+            && (leader.noop()..=core.raft.last().index).contains(&index)
+            && core.latest_format() >= Format::V2
+        {
+            let entry = EntryId { term: core.raft.term(), index };
+            self.evidence.note(node, Acknowledged { entry, run }, core.raft.membership());
+        }
+    }
+
+    pub fn on_report(&mut self, core: &mut Core, runs: &Runs, from: NodeId, report: &Report) {
+        let knew_of_majority = self.has_majority(core);
+        for (&node, acknowledged) in &report.evidence.acknowledged {
+            self.evidence.is_lost |= node == core.raft.id() && self.proves_loss(core, acknowledged);
+            self.evidence.note(node, *acknowledged, core.raft.membership());
+        }
+        if !report.evidence.is_lost {
+            self.lost.remove(&from);
+            self.add_witness(core, from, &report.voters);
+        } else if core.raft.membership().contains(from) && self.lost.insert(from) {
+            self.lost.retain(|&node| core.raft.membership().contains(node));
+            log::error!("{}", explain_loss(core, from));
+        }
+        if knew_of_majority && !self.has_majority(core) {
+            log::error!("{}: {NO_MAJORITY}", core.config.name);
+        }
+        if report.wants_reply {
+            let reply = self.report(core, runs, false);
+            core.send(from, PeerMessage::Report(Box::new(reply)));
+        }
+    }
+
+    /// Notes that another run of a node has connected. If its disk is lost too, it will say so.
+    pub fn on_new_run(&mut self, node: NodeId) {
+        self.lost.remove(&node);
+    }
+
+    /// Takes a node with a lost disk out of Raft, and lets one that waits for evidence abstain.
+    pub fn restrain_raft(&mut self, core: &mut Core, runs: &Runs, now: Time) {
+        if self.evidence.is_lost {
+            core.raft.note_lost_entries(now);
+        }
+        // The entry that raises the format may have been replaced.
+        self.witnesses.take_if(|_| core.latest_format() < Format::V2);
+        core.raft.set_abstaining(now, !self.is_passed() || runs.is_refused());
+    }
+
+    /// Sends the reports that are due. They go before the `messages` of Raft in this turn.
+    pub fn send_reports(&mut self, core: &mut Core, runs: &Runs, now: Time, messages: &[Envelope]) {
+        let is_due = if core.leads {
+            self.note_as_leader(core, core.raft.id(), core.config.run, core.raft.durable_index());
+            messages.iter().any(|envelope| matches!(envelope.message, Message::Heartbeat(_)))
+                && core.latest_format() >= Format::V2
+                && self.reported_at.is_none_or(|(_, last)| now >= last + LEADER_INTERVAL)
+        } else {
+            self.wake_at(core).is_some_and(|at| now >= at)
+        };
+        if !is_due {
+            return;
+        }
+        self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
+        let report = self.report(core, runs, !core.leads);
+        let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
+        for node in members {
+            if node != core.raft.id() {
+                core.send(node, PeerMessage::Report(Box::new(report.clone())));
+            }
+        }
+    }
+
+    fn report(&self, core: &Core, runs: &Runs, wants_reply: bool) -> Report {
+        let mut evidence = self.evidence.clone();
+        evidence.acknowledged.retain(|&node, acknowledged| {
+            // A machine that was restored with its memory continues a run that it has forgotten.
+            if core.raft.has_rolled_back(node) {
+                acknowledged.run = Run::default();
+            }
+            !core.raft.has_removed(node)
+        });
+        Report {
+            term: core.raft.term(),
+            wants_reply,
+            evidence,
+            voters: core.raft.membership().voters().collect(),
+            runs: if core.leads { runs.of_members(core) } else { Vec::new() },
+        }
+    }
+
+    /// When a node that doesn't lead has to report next. Without a leader it does so even if it has
+    /// passed the check: a member that it needs for an election may not know whom to ask.
+    pub fn wake_at(&self, core: &Core) -> Option<Time> {
+        let is_settled = core.raft.leader().is_some() && self.witnesses.is_none();
+        if is_settled || core.latest_format() < Format::V2 {
+            return None;
+        }
+        let interval = if self.evidence.is_lost { LOST_INTERVAL } else { ASKING_INTERVAL };
+        Some(self.reported_at.map_or(Time::ZERO, |(_, last)| last + interval))
+    }
+
+    fn is_lost(&self, core: &Core, node: NodeId) -> bool {
+        let is_own = node == core.raft.id() && self.evidence.is_lost;
+        is_own || self.lost.contains(&node) || core.raft.has_rolled_back(node)
+    }
+
+    /// Whether the voters whose disks aren't known to be lost are a majority.
+    fn has_majority(&self, core: &Core) -> bool {
+        let voters = core.raft.membership().voters();
+        let lost = voters.clone().filter(|&voter| self.is_lost(core, voter)).count();
+        lost == 0 || 2 * lost < voters.count()
+    }
+
+    pub fn warnings(&self, core: &Core, now: Time) -> Vec<String> {
+        let others = core.raft.membership().iter().filter(|&(node, _)| node != core.raft.id());
+        let lost = others.filter(|&(node, _)| self.is_lost(core, node));
+        let mut warnings: Vec<_> = lost.map(|(node, _)| explain_loss(core, node)).collect();
+        let has_waited = self.reported_at.is_some_and(|(at, _)| now >= at + WAIT_WARNING_AFTER);
+        if !self.has_majority(core) {
+            warnings.push(NO_MAJORITY.to_owned());
+        } else if self.witnesses.is_some() && has_waited && !self.evidence.is_lost {
+            let warning = "this node doesn't vote until a majority has confirmed that its disk \
+                           has lost nothing: start the members that are down";
+            warnings.push(warning.to_owned());
+        }
+        warnings
+    }
+}
+
+fn explain_loss(core: &Core, node: NodeId) -> String {
+    format!(
+        "{} doesn't count, because its disk has lost entries that it had acknowledged: restart it \
+         with --rebuild and --join",
+        core.raft.name_of(node)
+    )
+}

@@ -1,0 +1,101 @@
+//! What a node remembers of the members' acknowledgements, and what it tells the others about them.
+
+use std::collections::BTreeMap;
+
+use crate::raft::{EntryId, Membership, NodeId, Term};
+
+/// Identifies one process of a node. Each start draws a new number; 0 stands for an unknown run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Run(pub u64);
+
+/// The last entry that a member has acknowledged as durable.
+///
+/// Only entries of the leader's own term are noted, because only those count for a commit. So the
+/// term of the entry is that of the leader who heard the acknowledgement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Acknowledged {
+    /// The entry.
+    pub entry: EntryId,
+    /// The run that has acknowledged it.
+    pub run: Run,
+}
+
+impl Acknowledged {
+    /// Whether a disk with this term and this last entry has lost the entry. With a higher term it
+    /// may lack the entry for a good reason: a later leader has replaced it.
+    pub fn is_missing_from(&self, term: Term, last: EntryId) -> bool {
+        term <= self.entry.term && last < self.entry
+    }
+}
+
+/// What a node keeps on its disk, to notice disks that have lost entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Evidence {
+    /// The highest acknowledgement of each member that this node has heard of.
+    pub acknowledged: BTreeMap<NodeId, Acknowledged>,
+    /// Whether this node's own disk has lost entries.
+    pub is_lost: bool,
+}
+
+impl Evidence {
+    /// The largest number of nodes in it. A node that lags hears of members that it doesn't know.
+    pub const LIMIT: usize = 2 * Membership::LIMIT;
+
+    /// Keeps an acknowledgement if it is the highest of that node.
+    pub fn note(&mut self, node: NodeId, new: Acknowledged, members: &Membership) {
+        let known = self.acknowledged.entry(node).or_insert(new);
+        if known.entry < new.entry {
+            *known = new;
+        }
+        if self.acknowledged.len() > Self::LIMIT {
+            self.acknowledged.retain(|&node, _| members.contains(node));
+        }
+    }
+}
+
+/// What a node knows about the disks and the runs of the members.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The sender's term.
+    pub term: Term,
+    /// Whether the sender wants a report in return.
+    pub wants_reply: bool,
+    /// The sender's evidence.
+    pub evidence: Evidence,
+    /// The voters of the sender's configuration.
+    pub voters: Vec<NodeId>,
+    /// From a leader: the run that counts, for each node that is connected to it.
+    pub runs: Vec<(NodeId, Run)>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn acknowledged(term: u64, index: u64, run: u64) -> Acknowledged {
+        Acknowledged { entry: EntryId::new(term, index), run: Run(run) }
+    }
+
+    #[test]
+    fn a_tail_that_a_later_leader_has_replaced_is_no_loss() {
+        let is_lost = |term, last: (u64, u64)| {
+            acknowledged(3, 10, 1).is_missing_from(Term(term), EntryId::new(last.0, last.1))
+        };
+        assert!(is_lost(3, (3, 9)) && is_lost(3, (2, 15)) && is_lost(2, (2, 15)));
+        assert!(!is_lost(3, (3, 10)) && !is_lost(3, (3, 11)));
+        assert!(!is_lost(4, (3, 7)) && !is_lost(4, (4, 8)));
+    }
+
+    #[test]
+    fn the_highest_acknowledgement_stays_with_the_run_that_made_it_first() {
+        let (mut evidence, members) = (Evidence::default(), Membership::default());
+        for (term, index, run) in [(2, 20, 1), (3, 10, 2), (3, 10, 3), (2, 30, 4)] {
+            evidence.note(NodeId(1), acknowledged(term, index, run), &members);
+        }
+        assert_eq!(evidence.acknowledged[&NodeId(1)], acknowledged(3, 10, 2));
+        for node in 0..200 {
+            evidence.note(NodeId(node), acknowledged(1, 1, 1), &members);
+            assert!(evidence.acknowledged.len() <= Evidence::LIMIT);
+        }
+    }
+}

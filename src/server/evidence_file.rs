@@ -1,0 +1,124 @@
+//! Keeps the [`Evidence`] of the replica on the disk: what each member has acknowledged.
+//!
+//! The file has two slots of 4 KiB, which are overwritten in turn. So a write needs no space on a
+//! full disk, and one that a power cut interrupts leaves the other slot. The intact slot with the
+//! higher number counts:
+//!
+//! ```text
+//! CRC-32 of the rest u32 | number u64 | evidence, as between nodes | zeros
+//! ```
+
+use std::cell::RefCell;
+use std::io::{self, Read};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::encoding::{Reader, Wire};
+use crate::group::Evidence;
+use crate::router::Router;
+use crate::wal::{Disk, DiskFile, StdDisk};
+
+const NAME: &str = "acknowledged";
+
+const SLOT_BYTES: usize = 4096;
+
+/// The pause between two writes. Evidence that hasn't changed isn't written.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Reads the evidence in a data directory, and the number of its slot. Without an intact slot there
+/// is none, and the node learns it from the others again.
+pub fn load(dir: &Path) -> (u64, Evidence) {
+    let mut bytes = Vec::new();
+    if let Ok(file) = std::fs::File::open(dir.join(NAME)) {
+        // After an error, the bytes before it may still hold a slot.
+        file.take(2 * SLOT_BYTES as u64).read_to_end(&mut bytes).ok();
+    }
+    let slots = bytes.chunks_exact(SLOT_BYTES).filter_map(|slot| {
+        let (crc, body) = slot.split_at(4);
+        let is_intact = crc == crc32fast::hash(body).to_le_bytes();
+        is_intact.then(|| Wire::decode(&mut Reader::new(body.to_vec().into())).ok())?
+    });
+    slots.max_by_key(|&(number, _)| number).unwrap_or_default()
+}
+
+/// The file of a running node.
+pub struct EvidenceFile {
+    disk: StdDisk,
+    /// The content of the newer slot. The lock is held during a write.
+    saved: Mutex<(u64, Evidence)>,
+}
+
+impl EvidenceFile {
+    /// Continues the file in `dir`, which is the directory of `disk`.
+    pub fn new(dir: &Path, disk: StdDisk) -> Arc<Self> {
+        Arc::new(Self { disk, saved: Mutex::new(load(dir)) })
+    }
+
+    /// Makes the evidence durable. This blocks. After a failure, the next call tries again.
+    pub fn save(&self, evidence: Evidence) {
+        let mut saved = self.saved.lock().expect("no write panics");
+        let next = (saved.0.wrapping_add(1), evidence);
+        if next.1 != saved.1 {
+            match self.write(&next, saved.0 == 0) {
+                Ok(()) => *saved = next,
+                Err(error) => log::debug!("cannot write {NAME}: {error}"),
+            }
+        }
+    }
+
+    fn write(&self, content: &(u64, Evidence), is_first: bool) -> io::Result<()> {
+        let mut body = content.encoded();
+        body.resize(SLOT_BYTES - 4, 0);
+        let slot = [&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat();
+        let file = self.disk.open(NAME).or_else(|_| self.disk.create(NAME))?;
+        if is_first {
+            file.write_at(0, &slot.repeat(2))?;
+            return file.sync_data().and_then(|()| self.disk.sync_dir());
+        }
+        file.write_at(content.0 % 2 * SLOT_BYTES as u64, &slot)?;
+        file.sync_data()
+    }
+
+    /// Runs for as long as the node does.
+    pub async fn run(self: Arc<Self>, router: Rc<RefCell<Router>>) {
+        loop {
+            sleep(INTERVAL).await;
+            let (file, evidence) = (Arc::clone(&self), router.borrow().group().evidence().clone());
+            spawn_blocking(move || file.save(evidence)).await.ok();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::group::{Acknowledged, Run};
+    use crate::raft::{EntryId, NodeId};
+
+    fn largest(index: u64) -> Evidence {
+        let acknowledged = Acknowledged { entry: EntryId::new(2, index), run: Run(3) };
+        let nodes = (0..Evidence::LIMIT as u128).map(|node| (NodeId(node), acknowledged));
+        Evidence { acknowledged: nodes.collect(), is_lost: index > 1 }
+    }
+
+    #[test]
+    fn an_interrupted_write_leaves_the_evidence_before_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open(&dir).unwrap();
+        EvidenceFile::new(dir.path(), disk.clone()).save(Evidence::default());
+        assert!(!dir.path().join(NAME).exists(), "format 1 has no evidence, and gets no file");
+        for index in 1..=4 {
+            EvidenceFile::new(dir.path(), disk.clone()).save(largest(index));
+            assert_eq!(load(dir.path()), (index, largest(index)));
+        }
+        for (at, left) in [(100, (3, largest(3))), (SLOT_BYTES + 100, Default::default())] {
+            disk.open(NAME).unwrap().write_at(at as u64, b"?").unwrap();
+            assert_eq!(load(dir.path()), left);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Connections between processes. A simulated frame needs none, so each frame is checked as the
+//! handshake of its connection would be. The number of a process is its run.
+
+use raftcache::format::{Format, Program};
+use raftcache::group::{Input, Run, RunEvent, RunVerdict};
+use raftcache::raft::NodeId;
+
+use super::node::Process;
+use super::plan::SECOND;
+use super::world::{Event, World};
+
+/// How long a real node needs to notice that the other end of an idle connection is gone.
+const KEEPALIVE_US: u64 = 8 * SECOND;
+
+/// The run that a process names. Version 0.1 names none.
+pub fn run_of(epoch: u64, reads: Format) -> Run {
+    Run(if reads == Format::V1 { 0 } else { epoch })
+}
+
+impl Process {
+    /// Tells the replica about a process when its first message arrives. The messages of one that
+    /// has ended may arrive after those of its successor.
+    pub fn note_connection(&mut self, node: NodeId, epoch: u64, reads: Format, is_live: bool) {
+        let is_new = |&(known, _): &(u64, _)| known < epoch || (known > epoch && is_live);
+        if self.connected.get(&node).is_none_or(is_new) {
+            self.connected.insert(node, (epoch, reads));
+            self.inbox.push(Input::PeerConnected(node, Program { reads, ..Program::current() }));
+            self.inbox.push(Input::Run(node, RunEvent::Connected(run_of(epoch, reads))));
+        }
+    }
+
+    /// Closes the connections of a run. Its next frame that is admitted opens a new one.
+    pub fn close_run(&mut self, node: NodeId, run: Run) {
+        if let Some((known, _)) = self.connected.get_mut(&node).filter(|it| it.0 == run.0) {
+            *known = 0;
+            self.inbox.push(Input::PeerDisconnected(node));
+        }
+    }
+
+    /// Whether a frame of a process that has ended can still arrive.
+    pub fn hears_ended(&self, node: NodeId, epoch: u64, reads: Format) -> bool {
+        let is_replaced = self.connected.get(&node).is_some_and(|it| it.0 > epoch || it.0 == 0);
+        let verdict = self.router.group().run_verdict(node, run_of(epoch, reads));
+        reads == Format::V1 || (!is_replaced && verdict == RunVerdict::Admitted)
+    }
+}
+
+impl World {
+    /// Whether the process of one machine admits that of another. If it hasn't decided yet, it is
+    /// asked to.
+    pub fn admits(&mut self, own: usize, other: usize) -> bool {
+        let (Some(process), Some(there)) =
+            (&self.machines[own].process, &self.machines[other].process)
+        else {
+            return true;
+        };
+        let (own_node, node, run) = (process.node(), there.node(), there.run);
+        match process.router.group().run_verdict(node, run) {
+            RunVerdict::Admitted => return true,
+            RunVerdict::Pending => self.input(own, Input::Run(node, RunEvent::Appeared(run))),
+            RunVerdict::Refused => {
+                self.trace.count("second runs refused");
+                self.input(other, Input::Run(own_node, RunEvent::Refuses));
+            }
+        }
+        false
+    }
+
+    /// Ends the connections of a process that has crashed. If its machine went down without a word,
+    /// the other nodes notice that only by TCP keep-alive.
+    pub fn close_connections(&mut self, machine: usize, node: NodeId) {
+        let epoch = self.machines[machine].epoch;
+        if self.machines[machine].silent_up_to < epoch {
+            self.disconnect(node, epoch);
+        }
+        self.after(KEEPALIVE_US, Event::KeepAliveFailed { node, epoch });
+    }
+
+    /// Tells the nodes to which this process was connected that it no longer is.
+    pub fn disconnect(&mut self, node: NodeId, epoch: u64) {
+        for number in 0..self.machines.len() {
+            let known =
+                self.machines[number].process.as_ref().and_then(|it| it.connected.get(&node));
+            if known.is_some_and(|&(known, _)| known == epoch) {
+                self.input(number, Input::PeerDisconnected(node));
+            }
+        }
+    }
+}
