@@ -67,6 +67,7 @@
 //! | How is a backup made and restored? | `group/backups.rs`; `server/restore.rs`, `storage/backup.rs` |
 //! | How do nodes with the same list found one cluster? | [`server::founding`] |
 //! | How does a node join, move or leave? | `group/joining.rs`, `group/replacement.rs`, `group/removal.rs`, `raft/membership_change.rs`, `server/join.rs` |
+//! | How is an old copy of a disk noticed, or a clone? | `group/disk_check.rs`, `group/runs.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/reception.rs`; `group/key_ring.rs` says how the node key changes |
 //! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
@@ -81,12 +82,14 @@
 //! |---|---|
 //! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
 //! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
+//! | evidence | The last entry that each member has acknowledged. Every node keeps it, to notice a disk that has lost entries. |
 //! | journal, mark | The journal is the write-ahead log. Its mark records up to where it was synced, so that recovery can tell damage from a write that a power cut interrupted. |
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
+//! | run | One process of a node, known by a random number. A copy of a data directory has the same incarnation, but another run. |
 //! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |

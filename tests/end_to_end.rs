@@ -43,3 +43,5 @@ mod text_and_http;
 mod tls;
 #[path = "end_to_end/wire.rs"]
 mod wire;
+#[path = "end_to_end/wrong_disks.rs"]
+mod wrong_disks;

@@ -13,7 +13,7 @@
 //!
 //! All of this needs cluster format 2.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::core::Core;
@@ -34,6 +34,10 @@ const ASKING_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two reports of a node whose disk is lost.
 const LOST_INTERVAL: Duration = Duration::from_secs(1);
 
+/// For this long, a node passes the evidence of another one on in that one's name. So nodes that
+/// reach only a candidate can vote for it, as after all of them have moved.
+const WITNESS_LIFETIME: Duration = Duration::from_millis(300);
+
 /// After this time without enough evidence, the status has a warning.
 const WAIT_WARNING_AFTER: Duration = Duration::from_secs(3);
 
@@ -48,8 +52,12 @@ pub struct DiskCheck {
     evidence: Evidence,
     /// The nodes that have told this run what they know; `None` once they are enough.
     witnesses: Option<BTreeSet<NodeId>>,
+    /// The time of the last report of each member whose disk isn't lost.
+    heard_at: BTreeMap<NodeId, Time>,
     /// The other nodes that have said that their disks are lost.
     lost: BTreeSet<NodeId>,
+    /// Whether the log has said that the intact disks are no majority.
+    lacks_majority: bool,
     /// The times of the first and of the last report to all members.
     reported_at: Option<(Time, Time)>,
 }
@@ -62,13 +70,15 @@ impl DiskCheck {
             at_start: (core.raft.term(), core.raft.last()),
             evidence: std::mem::take(&mut core.config.evidence),
             witnesses: waits.then(BTreeSet::new),
+            heard_at: BTreeMap::new(),
             lost: BTreeSet::new(),
+            lacks_majority: false,
             reported_at: None,
         };
         // The journal may have been put back without the file that holds the evidence.
         let own = check.evidence.acknowledged.get(&core.raft.id());
         check.evidence.is_lost |= own.is_some_and(|own| check.proves_loss(core, own));
-        check.add_witness(core, core.raft.id(), &[]);
+        check.add_witness(core, core.raft.id());
         check
     }
 
@@ -76,13 +86,9 @@ impl DiskCheck {
         &self.evidence
     }
 
-    /// Whether this node knows that it may vote, as far as its disk is concerned.
-    pub fn is_passed(&self) -> bool {
-        self.witnesses.is_none() && !self.evidence.is_lost
-    }
-
-    /// Whether Raft may get the messages of a node. A leader has to report first. Otherwise this run
-    /// could acknowledge new entries, which would replace the evidence against its disk.
+    /// Whether Raft may get the messages of a node. Until the check is passed, that node's evidence
+    /// has to come first. Otherwise this run could acknowledge new entries, which would replace the
+    /// evidence against its disk.
     pub fn accepts_from(&self, node: NodeId) -> bool {
         !self.evidence.is_lost && self.witnesses.as_ref().is_none_or(|it| it.contains(&node))
     }
@@ -95,18 +101,16 @@ impl DiskCheck {
             && !mutants::on(Mutant::LostDiskUnnoticed)
     }
 
-    /// Notes that a node has told what it knows. The `voters` of its configuration count too,
-    /// because this node's own may be so old that most of its voters are gone.
-    pub fn add_witness(&mut self, core: &Core, node: NodeId, voters: &[NodeId]) {
-        let Some(witnesses) = &mut self.witnesses else { return };
-        witnesses.insert(node);
-        let is_majority = |voters: &[NodeId]| {
-            2 * witnesses.iter().filter(|node| voters.contains(node)).count() > voters.len()
-        };
-        if is_majority(voters) || is_majority(&core.raft.membership().voters().collect::<Vec<_>>())
-        {
-            self.witnesses = None;
-        }
+    /// Notes that a node has nothing to tell.
+    pub fn add_witness(&mut self, core: &Core, node: NodeId) {
+        self.add_witnesses(&[node], &core.raft.membership().voters().collect::<Vec<_>>());
+    }
+
+    fn add_witnesses(&mut self, nodes: &[NodeId], voters: &[NodeId]) {
+        self.witnesses.take_if(|witnesses| {
+            witnesses.extend(nodes);
+            2 * voters.iter().filter(|voter| witnesses.contains(voter)).count() > voters.len()
+        });
     }
 
     /// Notes the acknowledgement in a message to this leader, if it has one.
@@ -131,31 +135,57 @@ impl DiskCheck {
         }
     }
 
-    pub fn on_report(&mut self, core: &mut Core, runs: &Runs, from: NodeId, report: &Report) {
-        let knew_of_majority = self.has_majority(core);
+    pub fn on_report(
+        &mut self,
+        core: &mut Core,
+        runs: &Runs,
+        now: Time,
+        from: NodeId,
+        report: Report,
+    ) {
+        let (id, members) = (core.raft.id(), core.raft.membership());
         for (&node, acknowledged) in &report.evidence.acknowledged {
-            self.evidence.is_lost |= node == core.raft.id() && self.proves_loss(core, acknowledged);
-            self.evidence.note(node, *acknowledged, core.raft.membership());
+            if node == id && !self.evidence.is_lost && self.proves_loss(core, acknowledged) {
+                // The others are told at once.
+                (self.evidence.is_lost, self.reported_at) = (true, None);
+            }
+            self.evidence.note(node, *acknowledged, members);
         }
+        // A report that was made before this run connected may be older than the loss.
+        let knows_this_run = report.runs.contains(&(id, core.config.run));
         if !report.evidence.is_lost {
-            self.lost.remove(&from);
-            self.add_witness(core, from, &report.voters);
-        } else if core.raft.membership().contains(from) && self.lost.insert(from) {
-            self.lost.retain(|&node| core.raft.membership().contains(node));
+            self.heard_at.insert(from, now);
+            self.heard_at.retain(|&node, _| members.contains(node));
+            if knows_this_run && self.witnesses.is_some() {
+                // This node's own configuration may be so old that most of its voters are gone.
+                let is_newer = report.last > core.raft.last();
+                let voters = if is_newer { report.voters } else { members.voters().collect() };
+                self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
+            }
+        } else if members.contains(from) && self.lost.insert(from) {
+            self.lost.retain(|&node| members.contains(node));
             log::error!("{}", explain_loss(core, from));
+            core.raft.set_lost(from, true);
         }
-        if knew_of_majority && !self.has_majority(core) {
-            log::error!("{}: {NO_MAJORITY}", core.config.name);
-        }
-        if report.wants_reply {
-            let reply = self.report(core, runs, false);
+        self.log_lost_majority(core);
+        // A reply also connects this run to a leader that isn't in its configuration.
+        if report.wants_reply || (self.witnesses.is_some() && !knows_this_run) {
+            let reply = self.report(core, runs, now, Some(from));
             core.send(from, PeerMessage::Report(Box::new(reply)));
         }
     }
 
     /// Notes that another run of a node has connected. If its disk is lost too, it will say so.
-    pub fn on_new_run(&mut self, node: NodeId) {
+    pub fn on_new_run(&mut self, core: &mut Core, node: NodeId) {
         self.lost.remove(&node);
+        core.raft.set_lost(node, false);
+    }
+
+    fn log_lost_majority(&mut self, core: &Core) {
+        let lacks_majority = !self.has_majority(core);
+        if !std::mem::replace(&mut self.lacks_majority, lacks_majority) && lacks_majority {
+            log::error!("{}: {NO_MAJORITY}", core.config.name);
+        }
     }
 
     /// Takes a node with a lost disk out of Raft, and lets one that waits for evidence abstain.
@@ -163,9 +193,9 @@ impl DiskCheck {
         if self.evidence.is_lost {
             core.raft.note_lost_entries(now);
         }
-        // The entry that raises the format may have been replaced.
+        // If a leader has replaced the entry that raised the format, no node has any evidence.
         self.witnesses.take_if(|_| core.latest_format() < Format::V2);
-        core.raft.set_abstaining(now, !self.is_passed() || runs.is_refused());
+        core.raft.set_abstaining(now, self.witnesses.is_some() || runs.is_refused());
     }
 
     /// Sends the reports that are due. They go before the `messages` of Raft in this turn.
@@ -182,7 +212,8 @@ impl DiskCheck {
             return;
         }
         self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
-        let report = self.report(core, runs, !core.leads);
+        self.log_lost_majority(core);
+        let report = self.report(core, runs, now, None);
         let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
         for node in members {
             if node != core.raft.id() {
@@ -191,7 +222,11 @@ impl DiskCheck {
         }
     }
 
-    fn report(&self, core: &Core, runs: &Runs, wants_reply: bool) -> Report {
+    /// The report for a node that has asked for it, or for all members.
+    fn report(&self, core: &Core, runs: &Runs, now: Time, asked_by: Option<NodeId>) -> Report {
+        let members = core.raft.membership();
+        let stranger = asked_by.filter(|&node| !members.contains(node));
+        let nodes = members.iter().map(|(node, _)| node).chain(stranger);
         let mut evidence = self.evidence.clone();
         evidence.acknowledged.retain(|&node, acknowledged| {
             // A machine that was restored with its memory continues a run that it has forgotten.
@@ -200,12 +235,15 @@ impl DiskCheck {
             }
             !core.raft.has_removed(node)
         });
+        let witnesses = self.heard_at.iter().filter(|&(_, &at)| now < at + WITNESS_LIFETIME);
         Report {
+            witnesses: witnesses.map(|(&node, _)| node).collect(),
+            last: core.raft.last(),
             term: core.raft.term(),
-            wants_reply,
+            wants_reply: asked_by.is_none() && !core.leads,
             evidence,
-            voters: core.raft.membership().voters().collect(),
-            runs: if core.leads { runs.of_members(core) } else { Vec::new() },
+            voters: members.voters().collect(),
+            runs: nodes.filter_map(|node| Some((node, runs.of(node)?))).collect(),
         }
     }
 
@@ -213,7 +251,7 @@ impl DiskCheck {
     /// passed the check: a member that it needs for an election may not know whom to ask.
     pub fn wake_at(&self, core: &Core) -> Option<Time> {
         let is_settled = core.raft.leader().is_some() && self.witnesses.is_none();
-        if is_settled || core.latest_format() < Format::V2 {
+        if !self.evidence.is_lost && (is_settled || core.latest_format() < Format::V2) {
             return None;
         }
         let interval = if self.evidence.is_lost { LOST_INTERVAL } else { ASKING_INTERVAL };
@@ -249,9 +287,11 @@ impl DiskCheck {
 }
 
 fn explain_loss(core: &Core, node: NodeId) -> String {
+    // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
+    let directory = if core.fsm.format() < Format::V2 { "an empty data directory, " } else { "" };
     format!(
         "{} doesn't count, because its disk has lost entries that it had acknowledged: restart it \
-         with --rebuild and --join",
+         with {directory}--rebuild and --join",
         core.raft.name_of(node)
     )
 }

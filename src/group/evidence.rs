@@ -62,9 +62,13 @@ pub struct Report {
     pub wants_reply: bool,
     /// The sender's evidence.
     pub evidence: Evidence,
+    /// The other nodes whose evidence the sender has just taken into its own.
+    pub witnesses: Vec<NodeId>,
+    /// The last entry of the sender's log.
+    pub last: EntryId,
     /// The voters of the sender's configuration.
     pub voters: Vec<NodeId>,
-    /// From a leader: the run that counts, for each node that is connected to it.
+    /// The runs that are connected to the sender. Those of a leader count on its followers, too.
     pub runs: Vec<(NodeId, Run)>,
 }
 

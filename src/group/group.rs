@@ -89,13 +89,13 @@ impl Group {
                 core.keys.visits.remove(&node);
                 // Version 0.1 has no evidence to wait for.
                 if program.reads < Format::V2 {
-                    self.disk_check.add_witness(core, node, &[]);
+                    self.disk_check.add_witness(core, node);
                 }
                 upgrade::note_program(core, node, Some(program));
             }
             Input::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(run) if self.runs.of(node) != Some(run)) {
-                    self.disk_check.on_new_run(node);
+                    self.disk_check.on_new_run(core, node);
                 }
                 self.runs.on_event(core, now.time, node, event);
             }
@@ -178,7 +178,7 @@ impl Group {
             PeerMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.runs.on_report(core, from, &report);
-                self.disk_check.on_report(core, &self.runs, from, &report);
+                self.disk_check.on_report(core, &self.runs, now.time, from, *report);
             }
             // A run whose disk is lost leaves its place to one whose disk may be intact.
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}

@@ -6,9 +6,11 @@
 //! - If it answers within [`ANSWER_TIMEOUT`], the newcomer is refused, and tries again.
 //! - Otherwise its connections are closed, which admits the newcomer.
 //!
-//! A follower doesn't ask. It takes the runs from its leader's reports, so that all nodes agree.
-//! Without a leader, two nodes can each admit another run. Both runs are then refused by some node,
-//! and a refused run doesn't vote. Otherwise one identity could vote twice in a term.
+//! A follower takes the runs from its leader's reports, so that all nodes agree. It asks only those
+//! that the leader doesn't name: the leader itself, and nodes that aren't connected to it.
+//!
+//! Without a leader, two nodes can each admit another run, and one identity could vote twice in a
+//! term. So a run doesn't vote while any node that it reaches refuses it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -93,10 +95,14 @@ impl Runs {
         let is_checked = core.latest_format() >= Format::V2
             && run != Run::default()
             && !mutants::on(Mutant::SecondRunAdmitted);
-        let counted = self.named_by_leader(core, node).or(self.of(node));
+        // A probe can find a clone of this node itself.
+        let own = (node == core.raft.id()).then_some(core.config.run);
+        let counted = own.or(self.named_by_leader(core, node)).or(self.of(node));
         if !is_checked || counted.is_none_or(|counted| counted == run) {
             RunVerdict::Admitted
-        } else if self.questions.get(&node).is_some_and(|question| question.is_answered) {
+        } else if own.is_some()
+            || self.questions.get(&node).is_some_and(|question| question.is_answered)
+        {
             RunVerdict::Refused
         } else {
             RunVerdict::Pending
@@ -144,8 +150,9 @@ impl Runs {
 
     /// Takes over the decisions of the leader, if the report is from it.
     pub fn on_report(&mut self, core: &mut Core, from: NodeId, report: &Report) {
-        // The sender has admitted this run, or it would not be connected to it.
-        self.refused_by.remove(&from);
+        if report.runs.contains(&(core.raft.id(), core.config.run)) {
+            self.refused_by.remove(&from);
+        }
         if core.raft.leader() != Some(from) || report.term != core.raft.term() {
             return;
         }
@@ -156,12 +163,6 @@ impl Runs {
                 self.close(core, node);
             }
         }
-    }
-
-    /// The runs for the report of a leader.
-    pub fn of_members(&self, core: &Core) -> Vec<(NodeId, Run)> {
-        let members = core.raft.membership().iter();
-        members.filter_map(|(node, _)| Some((node, self.of(node)?))).collect()
     }
 
     /// Closes the connections of runs that haven't answered in time.

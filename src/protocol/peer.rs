@@ -20,7 +20,8 @@
 //!             | run u64
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
-//!             7 another run counts              5 the hello names no cluster
+//!             7 another run answers             5 the hello names no cluster
+//!             8 no verdict on the run yet
 //!  challenge  6 | X25519 key, 32 bytes
 //!  options    1 has a cluster   2 rebuild   4 has an addressee (ids that are absent are 0)
 //!             8 a committed entry has made the node a member
@@ -63,8 +64,8 @@
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
-//!        41 report (format 2)   term u64, wants reply u8, evidence, count u32, voter u128 …,
-//!                               count u32, (node u128, run u64) …
+//!        41 report (format 2)   term u64, wants reply u8, evidence, count u32, witness u128 …,
+//!                               last id, count u32, voter u128 …, count u32, (node u128, run u64) …
 //!        42 question to a run   number u64 (format 2)
 //!        43 answer to 42        number u64
 //!        48 snapshot offer      last id, size u64

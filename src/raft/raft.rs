@@ -268,6 +268,14 @@ impl Raft {
         self.check_invariants();
     }
 
+    /// Sets whether a follower has said that its disk has lost entries. While it has, what it has
+    /// acknowledged before doesn't count for commits.
+    pub fn set_lost(&mut self, node: NodeId, is_lost: bool) {
+        if let Some(progress) = self.progress_of(node) {
+            progress.is_lost = is_lost;
+        }
+    }
+
     /// Notes that the messages in flight to a node are lost.
     pub fn link_lost(&mut self, node: NodeId) {
         if let Some(progress) = self.progress_of(node) {

@@ -49,8 +49,8 @@ pub enum Fault {
     },
     /// The caller has found that the disk lacks entries which this node had acknowledged.
     #[error(
-        "this node's disk has lost entries that it had acknowledged, so it is an old copy or a \
-         clone: restart the node with --rebuild and --join"
+        "this node's disk has lost entries that it had acknowledged, so it is an old copy: \
+         restart the node with --rebuild and --join, or stop it if it is a clone of a running node"
     )]
     LostEntries,
 }

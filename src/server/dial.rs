@@ -37,17 +37,19 @@ pub struct Opened {
 }
 
 /// Why a link or a probe has failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
     /// A node that has proved the key refuses this process, because another one has its identity.
+    #[error("{0}")]
     OtherRun(String),
-    /// Any other reason.
+    /// Any other reason, as a sentence for the operator.
+    #[error("{0}")]
     Failed(String),
 }
 
-/// The sentence for the operator.
 impl From<DialError> for String {
-    fn from((DialError::OtherRun(reason) | DialError::Failed(reason)): DialError) -> Self {
-        reason
+    fn from(error: DialError) -> Self {
+        error.to_string()
     }
 }
 

@@ -165,8 +165,8 @@ async fn welcome(
     let permit = Arc::clone(&places.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
     let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
     let mut checked = peers.check_hello(hello).and_then(with_permit);
-    if matches!(checked, Ok(Some(_))) && !peers.admits(&hello.sender).await {
-        checked = Err(Refusal::OtherRun);
+    if matches!(checked, Ok(Some(_))) {
+        checked = peers.admit_run(&hello.sender).await.and(checked);
     }
     let mut own = peers.own();
     if hello.sender.program.reads == Format::V1 {

@@ -248,12 +248,14 @@ impl Peers {
     }
 
     /// Waits until the replica has decided whether it exchanges messages with this run of a node.
-    pub async fn admits(&self, peer: &Peer) -> bool {
+    pub async fn admit_run(&self, peer: &Peer) -> Result<(), Refusal> {
         let give_up_at = Instant::now() + VERDICT_TIMEOUT;
         loop {
             match (self.run_verdict)(peer.node, peer.run) {
+                RunVerdict::Admitted => return Ok(()),
+                RunVerdict::Refused => return Err(Refusal::OtherRun),
                 RunVerdict::Pending if Instant::now() < give_up_at => {}
-                verdict => return verdict == RunVerdict::Admitted,
+                RunVerdict::Pending => return Err(Refusal::NoVerdict),
             }
             self.inbox.submit(Input::Run(peer.node, RunEvent::Appeared(peer.run)));
             sleep(VERDICT_INTERVAL).await;
@@ -274,11 +276,10 @@ impl Peers {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
         match dial(&address, &hello, &self.access, self.limits.dial_timeout).await {
-            Ok((opened, found)) if self.is_peer(&found, link.to) => match self.admits(&found).await
-            {
-                true => Ok((opened.talk, address, found.run)),
-                false => Err(explain_second_run(&address, &found)),
-            },
+            Ok((opened, found)) if self.is_peer(&found, link.to) => {
+                self.admit_run(&found).await.map_err(|_| explain_second_run(&address, &found))?;
+                Ok((opened.talk, address, found.run))
+            }
             Err(DialError::OtherRun(reason)) => {
                 self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
                 Err(reason)
@@ -332,7 +333,7 @@ impl Peers {
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));
         }
-        if self.is_peer(&peer, peer.node) && !self.admits(&peer).await {
+        if self.is_peer(&peer, peer.node) && self.admit_run(&peer).await.is_err() {
             return Err(explain_second_run(address, &peer));
         }
         // If the probe has found a member, its links use this address from now on.
@@ -476,5 +477,5 @@ impl Peers {
 
 fn explain_second_run(address: &str, peer: &Peer) -> String {
     let name = peer.name.escape_debug();
-    format!("the process at {address} has the identity of {name}, but another one with it runs")
+    format!("the process at {address} has the identity of {name}, but another one with it counts")
 }

@@ -215,6 +215,20 @@ impl Node {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Waits until the log contains a text.
+    pub fn wait_log(&self, text: &str) {
+        eventually(text, || if self.log().contains(text) { Ok(()) } else { Err(self.log()) });
+    }
+
+    /// Waits for a status with a warning that contains a text.
+    pub fn wait_warning(&self, text: &str) -> Status {
+        eventually(text, || {
+            let status = self.user().status().map_err(|error| error.to_string())?;
+            let has_it = status.warnings.iter().any(|warning| warning.contains(text));
+            if has_it { Ok(status) } else { Err(format!("{status:?}")) }
+        })
+    }
+
     /// How often the node has set its data aside.
     pub fn count_set_aside(&self) -> usize {
         self.log().matches("the old data directory is ").count()

@@ -10,7 +10,7 @@ use std::process::Command;
 use raftcache::request::Consistency;
 
 use crate::cluster::load::Load;
-use crate::cluster::{CACHED, Cluster, Node, contents, eventually};
+use crate::cluster::{CACHED, Cluster, Node, contents};
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
 
@@ -26,10 +26,6 @@ fn shell(cluster: &Cluster, line: &str, exit: i32) -> String {
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert_eq!(output.status.code(), Some(exit), "{line}: {text}");
     text
-}
-
-fn wait_log(node: &Node, text: &str) {
-    eventually(text, || if node.log().contains(text) { Ok(()) } else { Err(node.log()) });
 }
 
 fn lose(node: &mut Node) {
@@ -58,7 +54,7 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
     cluster.nodes[..2].iter_mut().for_each(lose);
     shell(&cluster, "cached restore all.backup --data-dir node1", 0);
     cluster.nodes[..2].iter_mut().for_each(Node::start);
-    wait_log(&cluster.nodes[0], "members of the old cluster still answer: \"node3\"");
+    cluster.nodes[0].wait_log("members of the old cluster still answer: \"node3\"");
     assert!(cluster.nodes[0].user().status().is_err());
     lose(&mut cluster.nodes[2]);
     cluster.nodes[2].start();
@@ -88,7 +84,7 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     fs::write(&password, "sesame").unwrap();
     cluster.nodes[0].flags.push(format!("--password-file={}", password.display()));
     cluster.nodes[0].start();
-    wait_log(&cluster.nodes[0], "the cluster has format");
+    cluster.nodes[0].wait_log("the cluster has format");
     let admin = "cachecli --password-file password";
     shell(&cluster, &format!("{admin} set k v"), 0);
     assert!(shell(&cluster, "cachecli backup f", 4).contains("NOAUTH"));
@@ -97,7 +93,7 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     // The original doesn't need a password to say that it still runs.
     shell(&cluster, &format!("{admin} backup - | cached restore - --data-dir node2"), 0);
     cluster.nodes[1].start();
-    wait_log(&cluster.nodes[1], "still answer: \"node1\"");
+    cluster.nodes[1].wait_log("still answer: \"node1\"");
     // Without its seed, the node must not go on and found an empty cluster.
     shell(&cluster, "mv node2/restored aside", 0);
     assert!(!cluster.nodes[1].wait_for_end().success());
@@ -109,7 +105,7 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     cluster.nodes[2].start();
     cluster.wait_serving(2);
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
-    wait_log(&cluster.nodes[1], "serving on");
+    cluster.nodes[1].wait_log("serving on");
     assert!(shell(&cluster, "cachecli --addr $2 get k", 4).contains("NOAUTH"));
     assert_eq!(shell(&cluster, &format!("{admin} --addr $2 get k"), 0), "v\n");
 

@@ -56,10 +56,6 @@ fn wait_voter(node: &Node) {
     });
 }
 
-fn wait_log(node: &Node, text: &str) {
-    eventually(text, || if node.log().contains(text) { Ok(()) } else { Err(node.log()) });
-}
-
 /// Starts or restarts a node with this password, or with none if it is empty.
 fn start(node: &mut Node, password: &str) {
     let file = node.data_dir.with_extension("password");
@@ -131,7 +127,7 @@ fn only_the_password_of_an_administrator_admits_a_node() {
         let node = &mut cluster.nodes[number];
         node.flags.push(format!("--user={user}"));
         start(node, password);
-        wait_log(node, said);
+        node.wait_log(said);
     }
     assert!(cluster.nodes[1..].iter().all(|node| keys(node).is_empty()));
     secure(&cluster.nodes[0], set_user(Rule::FULL_ACCESS.into()));
@@ -195,7 +191,7 @@ fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
             node.user().ask(async |_| {
                 let access = Access::default();
                 let error = dial(&peer_address, &hello, &access, PATIENCE).await.err().unwrap();
-                assert!(error.contains("a member's address in --join"), "{error}");
+                assert!(error.to_string().contains("a member's address in --join"), "{error}");
                 let opened = open(&peer_address, &hello, Intent::Deliver, &access, PATIENCE).await;
                 let mut talk = opened.unwrap().talk;
                 talk.receive().await.unwrap();
@@ -262,7 +258,7 @@ fn members_move_and_rebuild_without_a_password() {
     let node = &mut cluster.nodes[2];
     (node.join, node.flags) = (vec![node.address.clone()], vec!["--rebuild".to_owned()]);
     node.start();
-    wait_log(node, "keeping the data until a leader agrees");
+    node.wait_log("keeping the data until a leader agrees");
     let error = node.user().status().unwrap_err().to_string();
     assert!(error.contains("Authentication required"), "{error}");
     cluster.nodes[..2].iter_mut().for_each(Node::start);
@@ -328,9 +324,9 @@ fn a_running_cluster_changes_over_to_tls() {
     let node = &mut cluster.nodes[3];
     node.join.truncate(1);
     node.start();
-    wait_log(node, "requires TLS");
+    node.wait_log("requires TLS");
     certify(node, "theirs");
-    wait_log(node, "TLS failed");
+    node.wait_log("TLS failed");
     assert!(keys(node).is_empty());
     certify(node, "ours");
     wait_voter(node);
@@ -340,8 +336,8 @@ fn a_running_cluster_changes_over_to_tls() {
 #[test]
 fn a_node_that_asks_to_join_needs_a_proof_to_get_the_ring_or_replace_a_member() {
     let mut cluster = closed(3);
-    wait_log(&cluster.nodes[0], "admitted the newcomer \"node2\" from 127.");
-    wait_log(&cluster.nodes[0], &format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
+    cluster.nodes[0].wait_log("admitted the newcomer \"node2\" from 127.");
+    cluster.nodes[0].wait_log(&format!("\"node2\" at {:?}", cluster.nodes[1].peer_address));
     cluster.add();
     let [_, member, old, keyless] = &mut cluster.nodes[..] else { panic!("four nodes run") };
     keyless.join = vec![keyless.address.clone()];
@@ -400,14 +396,14 @@ fn a_node_is_rebuilt_during_a_change_and_keeps_out_of_an_open_cluster() {
     let old = keys(&cluster.nodes[2]);
     cluster.nodes[2].kill9();
     secure(&cluster.nodes[0], SecurityChange::NewNodeKey);
-    wait_log(&cluster.nodes[0], "drew a new node key");
+    cluster.nodes[0].wait_log("drew a new node key");
     let node = &mut cluster.nodes[2];
     node.join.insert(0, other.address.clone());
     node.flags = vec!["--rebuild".to_owned()];
     // The node can't take part, so it gets the new key only by its old one.
     fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
     node.start();
-    wait_log(node, "proved neither");
+    node.wait_log("proved neither");
     wait_voter(node);
     wait_new_key(&cluster, &old);
 }
@@ -422,7 +418,7 @@ fn a_cluster_that_has_lost_all_keys_gets_a_new_one_offline() {
     assert!(String::from_utf8_lossy(&draw().stderr).contains("exists already"));
     cluster.nodes.iter().for_each(|it| fs::remove_file(it.data_dir.join("node-key")).unwrap());
     cluster.nodes[0].start();
-    wait_log(&cluster.nodes[0], "cached new-node-key");
+    cluster.nodes[0].wait_log("cached new-node-key");
     cluster.nodes[0].kill9();
     assert!(draw().status.success());
     for node in &cluster.nodes[1..] {

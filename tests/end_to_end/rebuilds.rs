@@ -8,10 +8,6 @@ use crate::cluster::{Cluster, Node, contents, eventually};
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
 
-fn wait_log(node: &Node, text: &str) {
-    eventually(text, || if node.log().contains(text) { Ok(()) } else { Err(node.log()) });
-}
-
 /// Three nodes with one key, of which each has stored the addresses of the others.
 fn three() -> Cluster {
     let cluster = Cluster::of(3, &SMALL);
@@ -48,7 +44,7 @@ fn a_flag_that_is_left_in_all_service_files_survives_power_cuts() {
         node.flags.push("--rebuild".to_owned());
     }
     cluster.nodes[0].start();
-    wait_log(&cluster.nodes[0], "keeping the data until a leader agrees");
+    cluster.nodes[0].wait_log("keeping the data until a leader agrees");
     cluster.nodes[1].start();
     // The two have a leader only because they take part with what they have.
     cluster.wait_serving(0);
@@ -138,7 +134,7 @@ fn a_member_that_has_lost_its_disk_cannot_agree_for_the_old_cluster() {
     for node in &mut cluster.nodes[1..] {
         node.flags.push("--rebuild".to_owned());
         node.start();
-        wait_log(node, "has another one now");
+        node.wait_log("has another one now");
     }
     cluster.wait_serving(1);
     assert_eq!(cluster.nodes[1].user().get("k").unwrap().unwrap(), "v");

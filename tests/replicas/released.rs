@@ -12,7 +12,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use raftcache::format::{Format, Program};
-use raftcache::group::{Config, Group, Input, Now, Ticket};
+use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket};
 use raftcache::raft::{self, NodeId, Raft, Time};
 use raftcache::request::{Answer, Command, Key, Reply, Request, Ttl, Upgrade};
 use raftcache::router::Router;
@@ -34,6 +34,9 @@ const DATABASES: [(u8, usize, &str); 3] = [
 /// The wall clocks at each start: after the data was written, and before its first deadline.
 const WALL_MS: u64 = 1_800_000_000_000;
 
+/// The run of every process. No test here has two of one node.
+const RUN: Run = Run(1);
+
 struct Node {
     router: Router,
     journal: JournalWorker<StdDisk>,
@@ -54,7 +57,7 @@ impl Node {
         // The journal is complete, so the keys alone would not show that the snapshot was skipped.
         assert!(opened.newest_snapshot.is_some(), "the snapshot can't be read");
         let raft = Raft::new(raft::Config::new(id, id.0 as u64), opened.recovered, Time::ZERO);
-        let config = Config { cluster, ..Config::new(identity.name, 1 << 30) };
+        let config = Config { cluster, run: RUN, ..Config::new(identity.name, 1 << 30) };
         let router = Router::new(Group::new(config, raft, opened.fsm, opened.newest_snapshot));
         (id, Self { router, journal: JournalWorker::new(opened.wal), inbox: Vec::new() })
     }
@@ -72,8 +75,10 @@ impl Nodes {
         let mut started = Self { nodes: nodes.into(), now_ms: 0 };
         let ids = started.ids();
         for (id, node) in &mut started.nodes {
-            let peers = ids.iter().filter(|&peer| peer != id);
-            node.inbox.extend(peers.map(|&peer| Input::PeerConnected(peer, Program::current())));
+            for &peer in ids.iter().filter(|&peer| peer != id) {
+                node.inbox.push(Input::PeerConnected(peer, Program::current()));
+                node.inbox.push(Input::Run(peer, RunEvent::Connected(RUN)));
+            }
         }
         started
     }

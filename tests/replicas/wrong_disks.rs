@@ -1,7 +1,7 @@
 //! A node notices a disk that has lost entries, and only one process with an identity counts.
 
 use raftcache::format::Format;
-use raftcache::group::{Input, Run, RunEvent, RunVerdict};
+use raftcache::group::{Input, PeerMessage, Report, Run, RunEvent, RunVerdict};
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{Reply, Request};
 
@@ -61,18 +61,48 @@ fn an_old_copy_does_not_help_to_elect_a_leader_that_lacks_a_write() {
     assert!(cluster.faults.contains_key(&copied));
 }
 
+/// After all nodes have moved, each may know only the address of the one that `--join` names.
 #[test]
-fn a_node_votes_only_after_a_majority_has_told_what_it_knows() {
+fn a_node_votes_once_a_majority_has_told_what_it_knows_even_through_another_node() {
     let mut cluster = with_format(Format::V2, 5);
-    let disks = [1, 2, 3, 4, 5].map(|number| cluster.kill(id(number)));
-    // Nodes 2 and 3 reach only node 1, which would have their votes.
+    let [first, second, third, ..] = [1, 2, 3, 4, 5].map(|number| cluster.kill(id(number)));
     cluster.cut_links.extend([(id(2), id(3)), (id(3), id(2))]);
-    (1..=3).zip(disks).for_each(|(number, disk)| cluster.start(number, disk));
-    cluster.run_ms(5000);
-    assert_eq!(cluster.leader(), None);
+    cluster.start(1, first);
+    cluster.start(2, second);
+    cluster.run_ms(4000);
     assert!(warnings(&mut cluster, id(2)).contains("doesn't vote until"));
-    cluster.cut_links.clear();
+    cluster.start(3, third);
     cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+}
+
+#[test]
+fn a_node_with_a_shorter_log_does_not_lower_the_majority() {
+    let mut cluster = with_format(Format::V2, 5);
+    let [disk, ..] = [1, 2, 3, 4, 5].map(|number| cluster.kill(id(number)));
+    cluster.start(1, disk);
+    let runs = vec![(id(1), cluster.nodes[&id(1)].run)];
+    let report = Box::new(Report { voters: vec![id(1)], runs, ..Report::default() });
+    cluster.input(id(1), Input::Peer { from: id(2), message: PeerMessage::Report(report) });
+    cluster.run_ms(4000);
+    assert!(warnings(&mut cluster, id(1)).contains("doesn't vote until"));
+}
+
+#[test]
+fn what_a_lost_disk_has_acknowledged_no_longer_counts_for_a_commit() {
+    let mut cluster = with_format(Format::V2, 5);
+    let (leader, copied) = (cluster.leader().unwrap(), cluster.follower());
+    let copy = cluster.nodes[&copied].journal.clone();
+    cluster.stuck_disks.extend((1..=5).map(id).filter(|it| ![leader, copied].contains(it)));
+    let asked = cluster.send(leader, 1, set("k", "v"));
+    cluster.run_ms(200);
+    cluster.kill(copied);
+    put_back(&mut cluster, copied, copy);
+    for is_committed in [false, true] {
+        cluster.run_ms(100);
+        cluster.stuck_disks.pop_first();
+        cluster.run_ms(100);
+        assert_eq!(cluster.reply(asked).is_some(), is_committed);
+    }
 }
 
 /// The node can't ask the voters that it knows, because they have all been replaced.
@@ -161,6 +191,7 @@ fn a_second_run_is_refused_as_long_as_the_first_one_answers() {
     cluster.input(leader, Input::Run(node, RunEvent::Appeared(CLONE)));
     cluster.run_ms(10);
     assert_eq!(verdict(&cluster, leader, node, CLONE), RunVerdict::Refused);
+    assert_eq!(verdict(&cluster, leader, leader, CLONE), RunVerdict::Refused);
     assert!(warnings(&mut cluster, leader).contains("a second process has the identity"));
     cluster.run_ms(400);
 

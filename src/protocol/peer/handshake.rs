@@ -109,8 +109,10 @@ pub enum Refusal {
     TooMany,
     /// A hello with an addressee must name a cluster.
     NoCluster,
-    /// Another process with the sender's identity counts there.
+    /// Another process with the sender's identity answers there.
     OtherRun,
+    /// The node's leader still names an earlier process of the sender.
+    NoVerdict,
 }
 
 impl fmt::Display for Refusal {
@@ -124,6 +126,7 @@ impl fmt::Display for Refusal {
             Self::TooMany => f.write_str("it has as many connections as its limit allows"),
             Self::NoCluster => f.write_str("it needs to know to which cluster this node belongs"),
             Self::OtherRun => f.write_str("another process with the same identity runs"),
+            Self::NoVerdict => f.write_str("its leader hasn't admitted this process of the node"),
         }
     }
 }
@@ -153,6 +156,7 @@ impl Welcome {
             Self::Refused(Refusal::TooMany) => body.put_u8(4),
             Self::Refused(Refusal::NoCluster) => body.put_u8(5),
             Self::Refused(Refusal::OtherRun) => body.put_u8(7),
+            Self::Refused(Refusal::NoVerdict) => body.put_u8(8),
             Self::Challenge(key) => (6_u8, *key).encode(&mut body),
         }
         with_header(WELCOME, version, &body)
@@ -171,6 +175,7 @@ impl Welcome {
             5 => Self::Refused(Refusal::NoCluster),
             6 => Self::Challenge(Wire::decode(&mut reader)?),
             7 => Self::Refused(Refusal::OtherRun),
+            8 => Self::Refused(Refusal::NoVerdict),
             _ => return Err(Malformed("unknown answer to a hello").into()),
         };
         reader.finish()?;

@@ -11,7 +11,10 @@ use crate::acl::{Claim, Login};
 use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::clock::{ClockReading, WallReading};
-use crate::group::{Forward, KeyRing, LeaderReply, NodeKey, Peer, SnapshotMessage, StateMessage};
+use crate::group::{
+    Acknowledged, Evidence, Forward, KeyRing, LeaderReply, NodeKey, Peer, Report, Run,
+    SnapshotMessage, StateMessage,
+};
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
@@ -209,8 +212,15 @@ fn the_bytes_of_format_2_do_not_change() {
     let keys = vec![NodeKey([7; 32])];
     let ring = KeyRing { cluster: 9, stamp: (3, 4), keys, epoch: 5, ..KeyRing::default() };
     let binding = Binding::new(&[1; 32], &hello(Some(TO)), &[2; 32], &[3; 32]);
+    let acknowledged = [(TO, Acknowledged { entry: EntryId::new(2, 3), run: Run(4) })].into();
+    let (evidence, runs) = (Evidence { acknowledged, is_lost: true }, vec![(TO, Run(5))]);
+    let (witnesses, last, voters) = (vec![NodeId(6)], EntryId::new(2, 7), vec![TO]);
+    let report = Report { term, wants_reply: true, evidence, witnesses, last, voters, runs };
     let mut lines = Vec::new();
     for (name, frame) in [
+        ("report", PeerMessage::Report(Box::new(report))),
+        ("question to a run", PeerMessage::RunQuestion(7)),
+        ("answer of a run", PeerMessage::RunAnswer(7)),
         ("forward with a login", PeerMessage::Forward(forward)),
         ("password tag", PeerMessage::PasswordTag(7)),
         ("removed", PeerMessage::Removed),
@@ -220,23 +230,34 @@ fn the_bytes_of_format_2_do_not_change() {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));
         assert_eq!(decoded(&encoded(&frame)), Ok(Some(frame)));
     }
-    lines.push(format!("challenge: {}", hex(&Welcome::Challenge([2; 32]).encode())));
+    for (name, answer) in [
+        ("challenge", Welcome::Challenge([2; 32])),
+        ("another run", Welcome::Refused(Refusal::OtherRun)),
+        ("no verdict", Welcome::Refused(Refusal::NoVerdict)),
+    ] {
+        lines.push(format!("{name}: {}", hex(&answer.encode())));
+        assert_eq!(Welcome::decode(&mut BytesMut::from(&answer.encode()[..])), Ok(Some(answer)));
+    }
     let sealed = Channel::new(binding, Side::Dialer).seal(Step::Ring(ring).encoded());
     lines.push(format!("ring: {}", hex(&sealed)));
     assert_eq!(lines.join("\n"), include_str!("../peer_golden_2.txt").trim_end());
 }
 
 #[test]
-fn the_second_version_of_the_handshake_ends_with_the_program() {
+fn the_second_version_of_the_handshake_ends_with_the_program_and_the_run() {
     let with_version = |version: &str| {
         let mut hello = hello(Some(TO));
         hello.sender.program = Program { version: version.to_owned(), reads: Format(7) };
+        hello.sender.run = Run(9);
         hello
     };
     let decode = |hello: &Hello| Hello::decode(&mut BytesMut::from(&hello.encode()[..]));
     let (old, new) = (hello(Some(TO)), with_version("1.5"));
     assert_eq!(new.encode()[8..10], [2, 0]);
-    assert_eq!(new.encode()[16..], [&old.encode()[16..], b"\x07\x03\0\0\x001.5"].concat());
+    assert_eq!(
+        new.encode()[16..],
+        [&old.encode()[16..], b"\x07\x03\0\0\x001.5\x09\0\0\0\0\0\0\0"].concat()
+    );
     assert_eq!(decode(&new), Ok(Some(new.clone())), "a later format uses the same handshake");
     let welcome = Welcome::Accepted(new.sender);
     assert_eq!(Welcome::decode(&mut BytesMut::from(&welcome.encode()[..])), Ok(Some(welcome)));
