@@ -124,6 +124,7 @@ impl Node {
             match input {
                 Input::PeerConnected(node, program) => drop(programs.insert(node, program)),
                 Input::PeerDisconnected(node) => drop(programs.remove(&node)),
+                Input::Run(..) => {}
                 input => self.arrived.borrow_mut().push_back(input),
             }
         }

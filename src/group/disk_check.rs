@@ -28,6 +28,9 @@ use crate::raft::{EntryId, Envelope, Index, Message, NodeId, Role, Term, Time};
 /// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
 const LEADER_INTERVAL: Duration = Duration::from_millis(25);
 
+/// The time after which a leader repeats a report that hasn't changed, in case it was lost.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+
 /// The time between two reports of a node that has no leader, or waits for evidence.
 const ASKING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -60,6 +63,8 @@ pub struct DiskCheck {
     lacks_majority: bool,
     /// The times of the first and of the last report to all members.
     reported_at: Option<(Time, Time)>,
+    /// The last report to all members.
+    reported: Report,
 }
 
 impl DiskCheck {
@@ -74,6 +79,7 @@ impl DiskCheck {
             lost: BTreeSet::new(),
             lacks_majority: false,
             reported_at: None,
+            reported: Report::default(),
         };
         // The journal may have been put back without the file that holds the evidence.
         let own = check.evidence.acknowledged.get(&core.raft.id());
@@ -211,13 +217,18 @@ impl DiskCheck {
         if !is_due {
             return;
         }
-        self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
-        self.log_lost_majority(core);
         let report = self.report(core, runs, now, None);
+        let is_recent = self.reported_at.is_some_and(|(_, last)| now < last + REPEAT_INTERVAL);
+        if core.leads && is_recent && report == self.reported {
+            return;
+        }
+        self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
+        self.reported = report;
+        self.log_lost_majority(core);
         let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
         for node in members {
             if node != core.raft.id() {
-                core.send(node, PeerMessage::Report(Box::new(report.clone())));
+                core.send(node, PeerMessage::Report(Box::new(self.reported.clone())));
             }
         }
     }

@@ -29,6 +29,9 @@ use crate::raft::{NodeId, Term, Time};
 /// How long the earlier run has for its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 
+/// The shortest time before a question is repeated, in case it was lost.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(50);
+
 /// How long a refusal is remembered. A refused run tries again more often than this.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(3);
 
@@ -48,6 +51,7 @@ pub enum RunVerdict {
 struct Question {
     number: u64,
     deadline: Time,
+    repeat_at: Time,
     is_answered: bool,
 }
 
@@ -130,14 +134,17 @@ impl Runs {
         }
     }
 
-    /// Asks, or repeats the question in case it was lost.
     fn ask_earlier_run(&mut self, core: &mut Core, now: Time, node: NodeId, newcomer: Run) {
         let decides = self.named_by_leader(core, node).is_none();
         if decides && self.verdict(core, node, newcomer) == RunVerdict::Pending {
             let (deadline, is_answered) = (now + ANSWER_TIMEOUT, false);
-            let new = || Question { number: self.rng.random(), deadline, is_answered };
-            let number = self.questions.entry(node).or_insert_with(new).number;
-            core.send(node, PeerMessage::RunQuestion(number));
+            let new =
+                || Question { number: self.rng.random(), deadline, repeat_at: now, is_answered };
+            let question = self.questions.entry(node).or_insert_with(new);
+            if now >= question.repeat_at {
+                question.repeat_at = now + REPEAT_INTERVAL;
+                core.send(node, PeerMessage::RunQuestion(question.number));
+            }
         }
     }
 

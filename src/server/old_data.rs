@@ -26,8 +26,10 @@ pub fn may_remain(name: &str) -> bool {
 /// don't count, because an interrupted start may have left them.
 pub fn unexpected_file(names: &[String]) -> Option<&String> {
     let unexpected = names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp"));
-    // `identity-2` would be a confusing example in an error about a missing identity.
-    unexpected.min_by_key(|name| (name.starts_with(Identity::NAME), *name))
+    // A journal is the clearest example in an error about a missing identity, and `identity-2` the
+    // most confusing one.
+    let rank = |name: &str| (name.starts_with(Identity::NAME), !name.starts_with("journal"));
+    unexpected.min_by_key(|name| (rank(name), *name))
 }
 
 /// Returns the names of all files in a directory, or none if it doesn't exist.
