@@ -730,6 +730,36 @@ fn a_restarted_node_is_reconnected() {
     });
 }
 
+/// Otherwise two nodes that come back could elect a leader before this one has told what it knows.
+#[test]
+fn a_link_ends_its_pause_when_the_other_node_connects() {
+    run(async {
+        let hour = Duration::from_secs(3600);
+        let limits = PeerLimits {
+            backoff_min: Duration::from_millis(1),
+            backoff_max: hour,
+            ..PeerLimits::default()
+        };
+        let (a, b) = (Node::start_with(A, limits).await, Node::start(B, CLUSTER).await);
+        a.set_peers(&[&b]);
+        let address = b.address.clone();
+        b.stop().await;
+        // Each failure doubles the pause, until it is far longer than this test waits.
+        for _ in 0..20 {
+            a.send(B, Message::Outdated);
+            assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+            a.peers.retry_links_to(B);
+        }
+        a.send(B, Message::Outdated);
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        let b = Node::start_at(B, &address, Some(CLUSTER), None, PeerLimits::default()).await;
+        a.send(B, Message::TimeoutNow);
+        b.set_peers(&[&a]);
+        b.send(A, Message::Outdated);
+        assert_eq!(b.next_message().await, (A, Message::TimeoutNow));
+    });
+}
+
 #[test]
 fn a_link_follows_a_changed_address() {
     run(async {

@@ -37,8 +37,8 @@ const ASKING_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two reports of a node whose disk is lost.
 const LOST_INTERVAL: Duration = Duration::from_secs(1);
 
-/// For this long, a node passes the evidence of another one on in that one's name. So nodes that
-/// reach only a candidate can vote for it, as after all of them have moved.
+/// For this long after a node's report, its receiver names it as a witness in its own reports.
+/// After all nodes have moved, each may reach only one other, and needs this for a majority.
 const WITNESS_LIFETIME: Duration = Duration::from_millis(300);
 
 /// After this time without enough evidence, the status has a warning.
@@ -57,8 +57,9 @@ pub struct DiskCheck {
     witnesses: Option<BTreeSet<NodeId>>,
     /// The time of the last report of each member whose disk isn't lost.
     heard_at: BTreeMap<NodeId, Time>,
-    /// The other nodes that have said that their disks are lost.
-    lost: BTreeSet<NodeId>,
+    /// The other nodes that have said that their disks are lost, and whether that was since they
+    /// last connected.
+    lost: BTreeMap<NodeId, bool>,
     /// Whether the log has said that the intact disks are no majority.
     lacks_majority: bool,
     /// The times of the first and of the last report to all members.
@@ -76,7 +77,7 @@ impl DiskCheck {
             evidence: std::mem::take(&mut core.config.evidence),
             witnesses: waits.then(BTreeSet::new),
             heard_at: BTreeMap::new(),
-            lost: BTreeSet::new(),
+            lost: BTreeMap::new(),
             lacks_majority: false,
             reported_at: None,
             reported: Report::default(),
@@ -107,7 +108,7 @@ impl DiskCheck {
             && !mutants::on(Mutant::LostDiskUnnoticed)
     }
 
-    /// Notes that a node has nothing to tell.
+    /// Counts a node as a witness without a report: this one, or one that has no evidence.
     pub fn add_witness(&mut self, core: &Core, node: NodeId) {
         self.add_witnesses(&[node], &core.raft.membership().voters().collect::<Vec<_>>());
     }
@@ -168,23 +169,28 @@ impl DiskCheck {
                 let voters = if is_newer { report.voters } else { members.voters().collect() };
                 self.add_witnesses(&[&report.witnesses[..], &[from]].concat(), &voters);
             }
-        } else if members.contains(from) && self.lost.insert(from) {
-            self.lost.retain(|&node| members.contains(node));
-            log::error!("{}", explain_loss(core, from));
-            core.raft.set_lost(from, true);
+        } else if members.contains(from) {
+            self.lost.retain(|&node, _| members.contains(node));
+            if self.lost.insert(from, true).is_none() {
+                log::error!("{}", explain_loss(core, from));
+            }
+            core.raft.set_rolled_back(from, true);
         }
         self.log_lost_majority(core);
-        // A reply also connects this run to a leader that isn't in its configuration.
+        // A run that still waits replies unasked: the leader may not be in its configuration.
         if report.wants_reply || (self.witnesses.is_some() && !knows_this_run) {
             let reply = self.report(core, runs, now, Some(from));
             core.send(from, PeerMessage::Report(Box::new(reply)));
         }
     }
 
-    /// Notes that another run of a node has connected. If its disk is lost too, it will say so.
-    pub fn on_new_run(&mut self, core: &mut Core, node: NodeId) {
-        self.lost.remove(&node);
-        core.raft.set_lost(node, false);
+    /// Notes that a node has connected anew, perhaps as another run with an intact disk. A loss
+    /// will show again.
+    pub fn on_connected(&mut self, core: &mut Core, node: NodeId) {
+        self.lost.entry(node).and_modify(|is_current| *is_current = false);
+        if core.latest_format() >= Format::V2 {
+            core.raft.set_rolled_back(node, false);
+        }
     }
 
     fn log_lost_majority(&mut self, core: &Core) {
@@ -241,7 +247,7 @@ impl DiskCheck {
         let mut evidence = self.evidence.clone();
         evidence.acknowledged.retain(|&node, acknowledged| {
             // A machine that was restored with its memory continues a run that it has forgotten.
-            if core.raft.has_rolled_back(node) {
+            if core.raft.has_rolled_back(node) && runs.of(node) == Some(acknowledged.run) {
                 acknowledged.run = Run::default();
             }
             !core.raft.has_removed(node)
@@ -251,6 +257,7 @@ impl DiskCheck {
             witnesses: witnesses.map(|(&node, _)| node).collect(),
             last: core.raft.last(),
             term: core.raft.term(),
+            leads: core.leads,
             wants_reply: asked_by.is_none() && !core.leads,
             evidence,
             voters: members.voters().collect(),
@@ -271,7 +278,7 @@ impl DiskCheck {
 
     fn is_lost(&self, core: &Core, node: NodeId) -> bool {
         let is_own = node == core.raft.id() && self.evidence.is_lost;
-        is_own || self.lost.contains(&node) || core.raft.has_rolled_back(node)
+        is_own || self.lost.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
     }
 
     /// Whether the voters whose disks aren't known to be lost are a majority.

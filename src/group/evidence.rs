@@ -58,6 +58,8 @@ impl Evidence {
 pub struct Report {
     /// The sender's term.
     pub term: Term,
+    /// Whether the sender leads that term.
+    pub leads: bool,
     /// Whether the sender wants a report in return.
     pub wants_reply: bool,
     /// The sender's evidence.

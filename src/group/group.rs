@@ -95,7 +95,7 @@ impl Group {
             }
             Input::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(run) if self.runs.of(node) != Some(run)) {
-                    self.disk_check.on_new_run(core, node);
+                    self.disk_check.on_connected(core, node);
                 }
                 self.runs.on_event(core, now.time, node, event);
             }

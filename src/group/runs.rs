@@ -10,7 +10,7 @@
 //! that the leader doesn't name: the leader itself, and nodes that aren't connected to it.
 //!
 //! Without a leader, two nodes can each admit another run, and one identity could vote twice in a
-//! term. So a run doesn't vote while any node that it reaches refuses it.
+//! term. So a run doesn't vote while any node refuses it because another run answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -160,7 +160,8 @@ impl Runs {
         if report.runs.contains(&(core.raft.id(), core.config.run)) {
             self.refused_by.remove(&from);
         }
-        if core.raft.leader() != Some(from) || report.term != core.raft.term() {
+        // The leader's first report arrives before its first heartbeat.
+        if !report.leads || report.term < core.raft.term() {
             return;
         }
         self.named = (report.term, report.runs.clone());

@@ -64,8 +64,9 @@
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
-//!        41 report (format 2)   term u64, wants reply u8, evidence, count u32, witness u128 …,
-//!                               last id, count u32, voter u128 …, count u32, (node u128, run u64) …
+//!        41 report (format 2)   term u64, leads u8, wants reply u8, evidence,
+//!                               count u32, witness u128 …, last id, count u32, voter u128 …,
+//!                               count u32, (node u128, run u64) …
 //!        42 question to a run   number u64 (format 2)
 //!        43 answer to 42        number u64
 //!        48 snapshot offer      last id, size u64

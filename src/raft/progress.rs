@@ -60,12 +60,10 @@ pub struct Progress {
     pub has_room: bool,
     /// Whether its state machine works, as it last said.
     pub is_serving: bool,
-    /// Whether its disk has less than it had acknowledged. For the rest of this leader's term, such
-    /// a follower doesn't count for commits, gets no entries and isn't chosen as the next leader.
-    /// It has to be rebuilt with a new id.
+    /// Whether its disk has less than it had acknowledged. Such a follower doesn't count for
+    /// commits, gets no entries and isn't chosen as the next leader. It has to be rebuilt with a
+    /// new id.
     pub rolled_back: bool,
-    /// Whether its present process has said that its disk has lost entries.
-    pub is_lost: bool,
     /// The index of the entry that removes it, if there is one. It gets that entry once it is
     /// committed.
     pub removal: Option<Index>,
@@ -130,14 +128,13 @@ impl Progress {
             has_room: true,
             is_serving: true,
             rolled_back: false,
-            is_lost: false,
             removal: None,
         }
     }
 
     /// The index that counts for the commit index.
     pub fn counted_match(&self) -> Index {
-        if (self.rolled_back || self.is_lost) && !mutants::on(Mutant::RolledBackDiskCounts) {
+        if self.rolled_back && !mutants::on(Mutant::RolledBackDiskCounts) {
             return Index(0);
         }
         self.matched

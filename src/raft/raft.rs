@@ -268,11 +268,11 @@ impl Raft {
         self.check_invariants();
     }
 
-    /// Sets whether a follower has said that its disk has lost entries. While it has, what it has
-    /// acknowledged before doesn't count for commits.
-    pub fn set_lost(&mut self, node: NodeId, is_lost: bool) {
+    /// Sets whether a follower's disk has less than it had acknowledged. The caller may learn that
+    /// from the follower, or that another process with its identity has taken over.
+    pub fn set_rolled_back(&mut self, node: NodeId, rolled_back: bool) {
         if let Some(progress) = self.progress_of(node) {
-            progress.is_lost = is_lost;
+            progress.rolled_back = rolled_back;
         }
     }
 

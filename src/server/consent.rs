@@ -14,6 +14,7 @@ use super::conversation::{Conversation, denied, out_of_turn, within};
 use super::dial::{Opened, explain_failure, open};
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
+use super::peers::Peers;
 use crate::client::Client;
 use crate::format::Format;
 use crate::group::Peer;
@@ -115,8 +116,9 @@ pub async fn answer(
     talk: &mut Conversation,
     hello: &Hello,
     is_proved: bool,
-    access: &Access,
+    peers: &Peers,
 ) -> io::Result<()> {
+    let access = &peers.access;
     if !is_proved {
         check_caller(talk, access).await?;
         // The users of this node may be out of date.
@@ -128,7 +130,10 @@ pub async fn answer(
     }
     let Step::Rebuild(reason) = talk.receive().await? else { return Err(out_of_turn()) };
     let call = async |request| access.requests.call(request).await;
-    let outcome = if !access.requests.catch_up().await {
+    let outcome = if let Err(refusal) = peers.admit_run(&hello.sender).await {
+        // The leader would remove the member, and so stop the process that counts.
+        Err(format!("{refusal}: stop that one first, or make this one a node of its own"))
+    } else if !access.requests.catch_up().await {
         Err(NO_LEADER.to_owned())
     } else if matches!(call(Request::Version).await, Reply::Version(it) if it.format < Format::V2) {
         agree_in_format_1(reason, call).await

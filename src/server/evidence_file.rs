@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::io::{self, Read};
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -51,12 +51,14 @@ pub struct EvidenceFile {
     disk: StdDisk,
     /// The content of the newer slot. The lock is held during a write.
     saved: Mutex<(u64, Evidence)>,
+    /// Logs the first failure only.
+    warning: Once,
 }
 
 impl EvidenceFile {
     /// Continues the file in `dir`, which is the directory of `disk`.
     pub fn new(dir: &Path, disk: StdDisk) -> Arc<Self> {
-        Arc::new(Self { disk, saved: Mutex::new(load(dir)) })
+        Arc::new(Self { disk, saved: Mutex::new(load(dir)), warning: Once::new() })
     }
 
     /// Makes the evidence durable. This blocks. After a failure, the next call tries again.
@@ -66,7 +68,10 @@ impl EvidenceFile {
         if next.1 != saved.1 {
             match self.write(&next, saved.0 == 0) {
                 Ok(()) => *saved = next,
-                Err(error) => log::debug!("cannot write {NAME}: {error}"),
+                Err(error) => self.warning.call_once(|| {
+                    let path = self.disk.path(NAME);
+                    log::warn!("cannot write {path}, which helps to notice old copies: {error}");
+                }),
             }
         }
     }

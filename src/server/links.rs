@@ -22,7 +22,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsStream;
 
 use super::conversation::{Conversation, Stream};
@@ -53,6 +53,8 @@ pub struct Link {
     wake: Notify,
     /// Notified when nothing waits to be written any more, or when the connection is lost.
     idle: Notify,
+    /// Ends the pause between two attempts to connect.
+    retry: Notify,
 }
 
 struct State {
@@ -116,8 +118,8 @@ impl Link {
     /// Creates a link that connects as soon as it has something to send.
     pub fn new(to: NodeId, class: LinkClass, endpoints: Endpoints, peers: Rc<Peers>) -> Self {
         let state = RefCell::new(State::new(false));
-        let (wake, idle) = (Notify::new(), Notify::new());
-        Self { to, class, endpoints, peers, state, wake, idle }
+        let [wake, idle, retry] = Default::default();
+        Self { to, class, endpoints, peers, state, wake, idle, retry }
     }
 
     /// Queues a frame. [`Link::flush_queue`] writes it.
@@ -199,6 +201,14 @@ impl Link {
         }
     }
 
+    /// Ends a long pause before the next attempt to connect, because the node is back. Otherwise
+    /// it could vote before this node's evidence against its disk has reached it.
+    pub fn retry_soon(&self) {
+        if self.state.borrow().stream.is_none() {
+            self.retry.notify_one();
+        }
+    }
+
     /// Reconnects if the link is connected to this run of the node.
     pub fn leave_run(&self, run: Run) {
         let mut state = self.state.borrow_mut();
@@ -244,7 +254,8 @@ impl Link {
             if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
                 backoff = limits.backoff_min;
             }
-            sleep(backoff).await;
+            sleep(limits.backoff_min).await;
+            timeout(backoff - limits.backoff_min, self.retry.notified()).await.ok();
             backoff = (backoff * 2).min(limits.backoff_max);
         }
     }

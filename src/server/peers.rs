@@ -54,7 +54,7 @@ const MAX_PROBES: usize = 32;
 /// Number of nodes whose announced address is kept.
 const MAX_ANNOUNCED: usize = 64;
 
-/// A handshake waits this long for the verdict on a run, which is longer than an election timeout.
+/// How long a handshake waits for the verdict on a run. A dead leader is given up before that.
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause between two looks at that verdict.
@@ -422,7 +422,13 @@ impl Peers {
         self.inbox.submit(Input::PeerConnected(from, hello.sender.program.clone()));
         self.inbox.submit(Input::Run(from, RunEvent::Connected(run)));
         self.update_links();
+        self.retry_links_to(from);
         close_requested
+    }
+
+    /// Lets the links to a node connect without their usual pause.
+    pub fn retry_links_to(&self, node: NodeId) {
+        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.retry_soon());
     }
 
     /// Removes a connection that was closed.

@@ -21,7 +21,7 @@ use super::key_file::KeyFile;
 use super::old_data::{self, REBUILT};
 use super::peers::Peers;
 use super::start::{self, Started};
-use super::{StartError, consent, os};
+use super::{StartError, consent, evidence_file, os};
 use crate::format::Program;
 use crate::group::Peer;
 use crate::raft::NodeId;
@@ -43,7 +43,8 @@ const MAX_OLD_COPIES: usize = 2;
 pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
     let dir = config.data_dir.clone();
     let unusable = |error| StartError::DataDir(dir.clone(), error);
-    let is_marked = dir.join(REBUILT).exists();
+    // An old copy may have the mark, and needs a rebuild all the same.
+    let is_marked = dir.join(REBUILT).exists() && !evidence_file::load(&dir).1.is_lost;
     let identity = start::stored_identity(&dir);
     // Without an identity, the node can't start to have its mark deleted.
     let is_asked = config.rebuild && !(is_marked && identity.is_some());

@@ -34,9 +34,6 @@ pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one be
 const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
                           format 1: start it with a member's address in --join";
 
-const SECOND_RUN: &str = "another process with the identity of this node runs: stop it first, or \
-                          give this one an empty data directory and a name of its own";
-
 const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
                          --tls-ca";
 
@@ -138,11 +135,7 @@ pub async fn check(
             talk.send(step).await.map(|()| None)
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
-        // The leader would remove the member, and so stop the process that counts.
-        Intent::Rebuild if is_proved && peers.admit_run(&hello.sender).await.is_err() => {
-            talk.fail(SECOND_RUN).await
-        }
-        Intent::Rebuild => consent::answer(talk, hello, is_proved, access).await.map(|()| None),
+        Intent::Rebuild => consent::answer(talk, hello, is_proved, peers).await.map(|()| None),
         Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
         Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }

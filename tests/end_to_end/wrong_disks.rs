@@ -64,6 +64,8 @@ fn a_copy_that_is_put_back_does_not_count_until_it_is_rebuilt() {
     cluster.nodes[2].start();
     cluster.nodes[2].wait_warning("restart the node with --rebuild");
     cluster.nodes[2].kill9();
+    // A copy from the time after an earlier rebuild has this mark.
+    fs::write(cluster.nodes[2].data_dir.join("rebuilt"), "node3").unwrap();
     cluster.nodes[..2].iter_mut().for_each(Node::start);
     cluster.rebuild(2);
     cluster.wait_serving(2);
@@ -121,7 +123,7 @@ fn a_clone_of_the_leader_is_refused_too() {
     // A rebuild would remove the member, and so stop the original.
     cluster.nodes[clone].flags.push("--rebuild".to_owned());
     cluster.nodes[clone].restart();
-    cluster.nodes[clone].wait_log("stop it first");
+    cluster.nodes[clone].wait_log("stop that one first");
     write_for_all(&cluster, "new");
 }
 

@@ -1,7 +1,7 @@
 //! A node notices a disk that has lost entries, and only one process with an identity counts.
 
 use raftcache::format::Format;
-use raftcache::group::{Input, PeerMessage, Report, Run, RunEvent, RunVerdict};
+use raftcache::group::{Evidence, Input, PeerMessage, Report, Run, RunEvent, RunVerdict};
 use raftcache::raft::{NodeId, Recovered};
 use raftcache::request::{Reply, Request};
 
@@ -181,6 +181,26 @@ fn a_run_that_has_forgotten_its_own_acknowledgements_is_told() {
     put_back(&mut cluster, node, copy);
     cluster.run_until("the verdict", |cluster| cluster.faults.contains_key(&node));
     assert!(warnings(&mut cluster, leader).contains("--rebuild"));
+}
+
+#[test]
+fn the_loss_of_a_clone_is_not_held_against_its_original() {
+    let mut cluster = with_format(Format::V2, 3);
+    let (leader, node) = (cluster.leader().unwrap(), cluster.follower());
+    write(&mut cluster, "old");
+    cluster.paused.insert(node);
+    let evidence = Evidence { is_lost: true, ..Evidence::default() };
+    let message = PeerMessage::Report(Box::new(Report { evidence, ..Report::default() }));
+    cluster.run_ms(10);
+    cluster.input(leader, Input::Run(node, RunEvent::Connected(CLONE)));
+    cluster.input(leader, Input::Peer { from: node, message });
+    cluster.run_ms(200);
+    assert!(warnings(&mut cluster, leader).contains("doesn't count"));
+    cluster.input(leader, Input::Run(node, RunEvent::Connected(cluster.nodes[&node].run)));
+    cluster.paused.clear();
+    write(&mut cluster, "new");
+    assert_eq!(value(&cluster.call(node, 1, get("k"))).unwrap(), "new");
+    assert_eq!(warnings(&mut cluster, leader), "");
 }
 
 #[test]

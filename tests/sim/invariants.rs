@@ -228,7 +228,9 @@ impl Invariants {
         assert!(fsm.memory_bytes() < MEMORY_LIMIT_BYTES, "{name}: the state takes too much memory");
         let log_bytes = raft.memory_bytes();
         // Nothing slows down a leader for a node that applies entries more slowly than they arrive.
-        let unapplied = raft.peek_committed().take_while(|_| plan.applies_slowly);
+        // A node on an old copy applies nothing, so it keeps what it has read from its journal.
+        let unapplied =
+            raft.peek_committed().take_while(|_| plan.applies_slowly || machine.is_copy);
         let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
             log_bytes < most,

@@ -294,7 +294,7 @@ wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
     Acknowledged { entry, run }
-    Report { term, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes }
+    Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes }
 }
 
 impl Wire for Evidence {

@@ -126,7 +126,7 @@ impl fmt::Display for Refusal {
             Self::TooMany => f.write_str("it has as many connections as its limit allows"),
             Self::NoCluster => f.write_str("it needs to know to which cluster this node belongs"),
             Self::OtherRun => f.write_str("another process with the same identity runs"),
-            Self::NoVerdict => f.write_str("its leader hasn't admitted this process of the node"),
+            Self::NoVerdict => f.write_str("its leader still counts another process of this node"),
         }
     }
 }

@@ -215,7 +215,8 @@ fn the_bytes_of_format_2_do_not_change() {
     let acknowledged = [(TO, Acknowledged { entry: EntryId::new(2, 3), run: Run(4) })].into();
     let (evidence, runs) = (Evidence { acknowledged, is_lost: true }, vec![(TO, Run(5))]);
     let (witnesses, last, voters) = (vec![NodeId(6)], EntryId::new(2, 7), vec![TO]);
-    let report = Report { term, wants_reply: true, evidence, witnesses, last, voters, runs };
+    let report =
+        Report { term, leads: false, wants_reply: true, evidence, witnesses, last, voters, runs };
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
