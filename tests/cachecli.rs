@@ -263,6 +263,14 @@ fn members_are_added_and_removed() {
     assert_eq!(prints(&fakes, &["transfer", "n2"], 0), "leadership is handed over\n");
 }
 
+#[test]
+fn a_founding_without_a_node_has_to_be_confirmed() {
+    let fakes = cluster(1);
+    let ran = run(&fakes, &["found", "--without", "127.0.0.1:3009"]);
+    assert!(ran.code == 2 && ran.stderr.contains("Only if that node never held data."), "{ran:?}");
+    prints(&fakes, &["found", "--without", "127.0.0.1:3009", "--yes"], 0);
+}
+
 fn ten_lines() -> String {
     (0..10).map(|number| format!("K_{number} = V_{number}\n")).collect()
 }

@@ -6,7 +6,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test ends where a step fails")]
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -15,7 +15,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
 use raftcache::frontend::Metrics;
-use raftcache::group::{Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe};
+use raftcache::group::{
+    Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
+};
 use raftcache::protocol::peer::{
     Endpoints, Hello, LinkClass, Refusal, Welcome, decode_frame, encode_frame,
 };
@@ -57,6 +59,8 @@ struct Node {
     arrived: RefCell<VecDeque<Input>>,
     /// The programs of the connected nodes, as the replica would know them.
     programs: RefCell<BTreeMap<NodeId, Program>>,
+    /// What the replica would say about every run of another node.
+    verdict: Rc<Cell<RunVerdict>>,
 }
 
 impl Node {
@@ -82,7 +86,7 @@ impl Node {
         let sync_duration = Metrics::default().sync;
         let journal = Rc::new(Journal::new(unjoined, reports, sync_duration));
         let own = peer(id, cluster);
-        let peers = Peers::new(
+        let mut peers = Peers::new(
             own,
             address.clone(),
             limits,
@@ -91,6 +95,9 @@ impl Node {
             Rc::default(),
             |_| None,
         );
+        let verdict = Rc::new(Cell::new(RunVerdict::Admitted));
+        let shared = Rc::clone(&verdict);
+        peers.run_verdict = Box::new(move |_, _| shared.get());
         let peers = Rc::new(peers);
         let accepting = spawn_local(incoming::accept(listener, Rc::clone(&peers)));
         Self {
@@ -101,6 +108,7 @@ impl Node {
             accepting,
             arrived: RefCell::default(),
             programs: RefCell::default(),
+            verdict,
         }
     }
 
@@ -902,5 +910,32 @@ fn connections_of_a_node_that_have_named_another_program_are_closed() {
         (hello.class, hello.sender.program) = (LinkClass::Entries, Program::first());
         let _second = dial(&b.address, &hello, TIMEOUT).await.unwrap();
         assert!(is_closed(&mut first).await);
+    });
+}
+
+#[test]
+fn a_new_run_closes_all_connections_of_the_earlier_one() {
+    run(async {
+        let b = Node::start(B, CLUSTER).await;
+        let mut greeting = hello(A, CLUSTER, Some(B));
+        greeting.sender.run = Run(1);
+        let (mut old, _) = dial(&b.address, &greeting, TIMEOUT).await.unwrap();
+        (greeting.sender.run, greeting.class) = (Run(2), LinkClass::Entries);
+        let _new = dial(&b.address, &greeting, TIMEOUT).await.unwrap();
+        assert!(is_closed(&mut old).await);
+    });
+}
+
+#[test]
+fn no_connection_leads_to_or_from_a_run_that_is_refused() {
+    run(async {
+        let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
+        a.verdict.set(RunVerdict::Refused);
+        let refusal = dial(&a.address, &hello(B, CLUSTER, Some(A)), TIMEOUT).await.unwrap_err();
+        assert!(refusal.contains("the same identity"), "{refusal}");
+        a.set_peers(&[&b]);
+        a.send(B, Message::TimeoutNow);
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        assert!(b.take_inputs().is_empty());
     });
 }

@@ -292,7 +292,7 @@ mod tests {
 
     use super::*;
     use crate::raft::EntryId;
-    use crate::server::{Flags, key_file};
+    use crate::server::{Flags, key_file, rebuild};
 
     fn config(dir: &Path, args: &[&str]) -> ServerConfig {
         let dir = ["cached", "--id", "a", "--data-dir", dir.to_str().unwrap()];
@@ -390,6 +390,17 @@ mod tests {
         let aside = StdDisk::open(temp.path().join("data.old-1")).unwrap();
         assert_eq!(Identity::load(&aside).unwrap().unwrap().node, old);
         assert!(!temp.path().join("data.old-2").exists());
+    }
+
+    #[test]
+    fn a_rebuilt_node_asks_for_no_rebuild_until_a_start_without_the_flag() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, flag) = (temp.path().join("data"), ["--join", "b:1", "--rebuild"]);
+        let asks = |args: &[&str]| rebuild::open(&mut config(&dir, args)).unwrap().1;
+        assert!(!asks(&[]) && asks(&flag));
+        rebuild::mark(&config(&dir, &flag)).unwrap();
+        assert!(!asks(&flag) && !asks(&flag));
+        assert!(!asks(&[]) && asks(&flag));
     }
 
     /// Otherwise a node whose directory is a mounted volume couldn't be rebuilt ("device or

@@ -8,9 +8,11 @@ use std::path::Path;
 use std::process::Command;
 
 use raftcache::request::Consistency;
+use raftcache::storage::backup;
+use raftcache::wal::{SnapshotWriter, StdDisk};
 
 use crate::cluster::load::Load;
-use crate::cluster::{CACHED, Cluster, Node, contents};
+use crate::cluster::{CACHED, Cluster, Node, contents, eventually};
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
 
@@ -171,4 +173,51 @@ fn the_member_that_knows_most_is_recovered_after_the_majority_is_lost() {
     lose(&mut cluster.nodes[2]);
     cluster.wait_serving(0);
     written.verify(&mut cluster.nodes[0].user(), Consistency::Linearizable);
+}
+
+#[test]
+fn a_backup_with_right_checksums_and_a_wrong_state_hash_fails_the_check() {
+    let cluster = Cluster::one(&SMALL);
+    shell(&cluster, "cachecli set k v && cachecli backup good", 0);
+    let good = fs::read(cluster.dir.path().join("good")).unwrap();
+    let mut reader = backup::open(&good[..], "good").unwrap();
+    let mut head = backup::head_of(&reader).unwrap();
+    head.contents_hash ^= 1;
+    let disk = StdDisk::open(cluster.dir.path().join("bad")).unwrap();
+    let mut writer =
+        SnapshotWriter::create(&disk, reader.cluster(), reader.meta(), &head.encoded()).unwrap();
+    while let Some(block) = reader.next_block().unwrap() {
+        writer.write_block(&block).unwrap();
+    }
+    writer.finish_as("f").unwrap();
+    assert!(shell(&cluster, "cachecli backup --check bad/f", 1).contains("bad/f is damaged"));
+}
+
+#[test]
+fn directories_of_two_clusters_are_not_recovered_together() {
+    let mut cluster = Cluster::one(&SMALL);
+    let other = cluster.add();
+    cluster.nodes[other].start();
+    cluster.wait_serving(other);
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    let recover = "cached recover --unsafe-new-cluster --data-dir node1 --data-dir node2";
+    assert!(shell(&cluster, recover, 1).contains("belong to different clusters"));
+}
+
+#[test]
+fn a_refused_recovery_names_the_latest_of_all_members_whether_it_runs_or_not() {
+    let mut cluster = Cluster::of(5, &SMALL);
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+    // With only three voters left, each of them has this write.
+    eventually("a write", || cluster.user_from(2).set("k", "v").map_err(|it| it.to_string()));
+    cluster.nodes[2..].iter_mut().for_each(Node::kill9);
+    // One or two of five elect no leader, so the second node stays behind.
+    let recover = "cached recover --unsafe-new-cluster --data-dir";
+    for (started, stopped) in [(1, "node3"), (2, "node1")] {
+        let node = &mut cluster.nodes[started];
+        node.start();
+        eventually("it answers", || node.user().status().map_err(|it| it.to_string()));
+        let refusal = shell(&cluster, &format!("{recover} {stopped}"), 1);
+        assert!(refusal.contains("recover \"node3\", which has the latest entry"), "{refusal}");
+    }
 }

@@ -2,8 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
-use std::fs;
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Command;
+use std::{fs, io, thread};
 
 use raftcache::format::{Format, Program};
 use raftcache::group::{KeyRing, NodeKey, Peer};
@@ -196,7 +197,7 @@ fn bootstrap_never_agrees_to_no_founding() {
 }
 
 /// Offers a founding to the node `to`, as a node with the smallest identity.
-async fn offer(address: &str, to: u128) -> std::io::Result<()> {
+async fn offer(address: &str, to: u128) -> io::Result<()> {
     let sender = Peer {
         node: NodeId(0),
         cluster: None,
@@ -261,4 +262,57 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
     assert_ne!(wait_warning(&cluster.nodes[2], "--rebuild").cluster, id);
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "mine");
     assert_eq!(wait_warning(&cluster.nodes[3], "joins neither").cluster, 0);
+}
+
+#[test]
+fn a_node_that_is_rebuilt_agrees_to_no_founding() {
+    let mut cluster = listed(2);
+    cluster.nodes[1].flags.push("--rebuild".to_owned());
+    cluster.nodes.iter_mut().for_each(Node::start);
+    assert_eq!(wait_warning(&cluster.nodes[0], "is rebuilt").cluster, 0);
+}
+
+/// The node may hold data by the time that it falls silent again.
+#[test]
+fn a_node_that_has_answered_is_not_left_out_any_more() {
+    let mut cluster = listed(3);
+    cluster.nodes.iter().zip(1..).for_each(|(node, id)| set_identity(node, id, None));
+    // This keeps every founding from succeeding.
+    fs::create_dir(cluster.nodes[1].data_dir.join("node-key.tmp")).unwrap();
+    cluster.nodes[0].flags.push("--request-timeout-ms=1000".to_owned());
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    wait_warning(&cluster.nodes[0], "cachecli found --without");
+    let without = vec![cluster.nodes[2].address.clone()];
+    call(&cluster.nodes[0], Request::Found { without }).unwrap_err();
+    wait_warning(&cluster.nodes[0], "cannot store the node key");
+    cluster.nodes[2].flags.push("--bootstrap=never".to_owned());
+    cluster.nodes[2].start();
+    wait_warning(&cluster.nodes[0], "--bootstrap never");
+    cluster.nodes[2].kill9();
+    wait_warning(&cluster.nodes[0], "cachecli found --without");
+}
+
+#[test]
+fn a_load_balancer_in_the_list_founds_nothing() {
+    let mut cluster = listed(3);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addresses = cluster.addresses();
+    cluster.nodes[0].join = vec![addresses[0].clone(), listener.local_addr().unwrap().to_string()];
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    cluster.nodes[1..].iter().for_each(|node| _ = wait_status(node, |_| true));
+    // The balancer passes its connections to the other two nodes in turn.
+    thread::spawn(move || {
+        for (client, address) in listener.incoming().flatten().zip(addresses[1..].iter().cycle()) {
+            let Ok(node) = TcpStream::connect(address) else { return };
+            let back = (node.try_clone().unwrap(), client.try_clone().unwrap());
+            for (mut from, mut to) in [(client, node), back] {
+                thread::spawn(move || {
+                    io::copy(&mut from, &mut to).ok();
+                    to.shutdown(Shutdown::Write).ok();
+                });
+            }
+        }
+    });
+    cluster.nodes[0].start();
+    assert_eq!(wait_warning(&cluster.nodes[0], "leads to several nodes").cluster, 0);
 }

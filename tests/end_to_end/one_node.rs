@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::client::Error;
+use raftcache::encoding::Wire;
 use raftcache::request::{Condition, Consistency, ErrorKind, Expiry, Key, Ttl};
+use raftcache::server::{clock_file, os};
 
 use crate::cluster::load::Load;
 use crate::cluster::{Cluster, User, eventually};
@@ -157,4 +159,30 @@ fn deletes_make_room_when_memory_is_full() {
     user.set("key 0", value).expect("there is space again");
     let status = user.status().expect("the node returns its status");
     assert!(status.memory_bytes <= status.memory_limit_bytes, "{status:?}");
+}
+
+/// A note that is half an hour ahead stands for a wall clock that is half an hour behind.
+#[test]
+fn a_restart_takes_log_time_from_the_note_and_not_from_the_wall_clock() {
+    let mut cluster = Cluster::one(&[]);
+    let mut user = cluster.user();
+    let set = user.ask(async |client| {
+        let expiry = Expiry::AfterMs(3_600_000);
+        client.set_with(Key::new("a"), Bytes::from("long"), expiry, Condition::Always).await
+    });
+    set.expect("the write succeeds");
+    let node = &mut cluster.nodes[0];
+    let mut note = eventually("the note is written", || {
+        clock_file::load(&node.data_dir).ok_or("not yet".to_owned())
+    });
+    assert_eq!(note.boot, os::boot_id());
+    node.kill9();
+    (note.log_ms, note.offset_ms) = (note.log_ms + 1_800_000, note.offset_ms - 1_800_000);
+    let body = note.encoded();
+    let file = [&crc32fast::hash(&body).to_le_bytes(), &body[..]].concat();
+    std::fs::write(node.data_dir.join("log-time"), file).expect("the file can be written");
+    node.start();
+    cluster.wait_serving(0);
+    let ttl = user.ask(async |client| client.ttl(Key::new("a")).await);
+    assert!(matches!(ttl, Ok(Ttl::Ms(1_000_000..=1_900_000))), "{ttl:?}");
 }

@@ -159,3 +159,40 @@ fn a_rebuilt_node_returns_to_its_cluster_and_not_to_a_member_that_has_lost_its_d
     cluster.wait_rebuilt(1, 0);
     assert_eq!(cluster.nodes[1].user().get("k").unwrap().unwrap(), "v");
 }
+
+#[test]
+fn a_node_that_cannot_start_keeps_its_data_until_a_leader_agrees() {
+    let mut cluster = Cluster::of(2, &SMALL);
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    let node = &mut cluster.nodes[1];
+    fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
+    node.flags.push("--rebuild".to_owned());
+    node.start();
+    node.wait_log("keeping the data until a leader agrees");
+    assert_eq!(node.count_set_aside(), 0);
+}
+
+#[test]
+fn a_node_that_keeps_two_old_copies_does_not_repair_itself() {
+    let mut cluster = three();
+    let node = &mut cluster.nodes[2];
+    node.kill9();
+    fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
+    for old in ["old-1", "old-2"] {
+        fs::create_dir(node.data_dir.join(old)).unwrap();
+    }
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    assert!(node.log().contains("it keeps the data of earlier repairs"));
+}
+
+#[test]
+fn a_damaged_single_node_waits_for_no_repair() {
+    let mut cluster = Cluster::one(&SMALL);
+    let node = &mut cluster.nodes[0];
+    node.kill9();
+    fs::remove_file(node.data_dir.join("journal-0000000000000001")).unwrap();
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    assert!(node.log().contains("it knows no other member"));
+}
