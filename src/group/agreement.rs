@@ -312,7 +312,7 @@ impl Agreement {
         let Some(check) = &mut self.check else { return };
         check.sent = now;
         let index = check.index;
-        for node in other_members(core) {
+        for node in core.other_members() {
             core.send(node, PeerMessage::State(StateMessage::Ask { index }));
         }
     }
@@ -326,7 +326,7 @@ impl Agreement {
             true => Some(own).filter(|_| !self.is_wrong()),
             false => check.answers.get(&node).copied().flatten(),
         };
-        let others = other_members(core);
+        let others = core.other_members();
         let all_answered = others.iter().all(|node| check.answers.contains_key(node));
         let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
         let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
@@ -464,11 +464,6 @@ impl Agreement {
         self.note_membership(core.raft.applied_membership());
         self.resume_serving(core);
     }
-}
-
-fn other_members(core: &Core) -> Vec<NodeId> {
-    let members = core.raft.membership().iter().map(|(node, _)| node);
-    members.filter(|&node| node != core.raft.id()).collect()
 }
 
 #[cfg(test)]

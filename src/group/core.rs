@@ -130,6 +130,12 @@ impl Core {
             && self.raft.membership().contains(self.raft.id())
     }
 
+    /// The members of the configuration in use, without this node.
+    pub fn other_members(&self) -> Vec<NodeId> {
+        let members = self.raft.membership().iter().map(|(node, _)| node);
+        members.filter(|&node| node != self.raft.id()).collect()
+    }
+
     /// The format that the cluster has once this node's whole log is applied.
     pub fn latest_format(&self) -> Format {
         self.raft.format().unwrap_or(self.fsm.format())

@@ -23,6 +23,7 @@ use super::runs::Runs;
 use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::raft::message::AppendResponse;
+use crate::raft::quorum::reached_by_majority;
 use crate::raft::{EntryId, Envelope, Index, Message, NodeId, Role, Term, Time};
 
 /// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
@@ -116,7 +117,7 @@ impl DiskCheck {
     fn add_witnesses(&mut self, nodes: &[NodeId], voters: &[NodeId]) {
         self.witnesses.take_if(|witnesses| {
             witnesses.extend(nodes);
-            2 * voters.iter().filter(|voter| witnesses.contains(voter)).count() > voters.len()
+            reached_by_majority(voters.iter().map(|voter| witnesses.contains(voter))) == Some(true)
         });
     }
 
@@ -231,11 +232,8 @@ impl DiskCheck {
         self.reported_at = Some((self.reported_at.map_or(now, |(first, _)| first), now));
         self.reported = report;
         self.log_lost_majority(core);
-        let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
-        for node in members {
-            if node != core.raft.id() {
-                core.send(node, PeerMessage::Report(Box::new(self.reported.clone())));
-            }
+        for node in core.other_members() {
+            core.send(node, PeerMessage::Report(Box::new(self.reported.clone())));
         }
     }
 
@@ -284,14 +282,12 @@ impl DiskCheck {
     /// Whether the voters whose disks aren't known to be lost are a majority.
     fn has_majority(&self, core: &Core) -> bool {
         let voters = core.raft.membership().voters();
-        let lost = voters.clone().filter(|&voter| self.is_lost(core, voter)).count();
-        lost == 0 || 2 * lost < voters.count()
+        reached_by_majority(voters.map(|voter| !self.is_lost(core, voter))).unwrap_or(true)
     }
 
     pub fn warnings(&self, core: &Core, now: Time) -> Vec<String> {
-        let others = core.raft.membership().iter().filter(|&(node, _)| node != core.raft.id());
-        let lost = others.filter(|&(node, _)| self.is_lost(core, node));
-        let mut warnings: Vec<_> = lost.map(|(node, _)| explain_loss(core, node)).collect();
+        let lost = core.other_members().into_iter().filter(|&node| self.is_lost(core, node));
+        let mut warnings: Vec<_> = lost.map(|node| explain_loss(core, node)).collect();
         let has_waited = self.reported_at.is_some_and(|(at, _)| now >= at + WAIT_WARNING_AFTER);
         if !self.has_majority(core) {
             warnings.push(NO_MAJORITY.to_owned());

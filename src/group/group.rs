@@ -93,8 +93,10 @@ impl Group {
                 }
                 upgrade::note_program(core, node, Some(program));
             }
+            // A run opens one connection for each class of messages.
+            Input::Run(node, RunEvent::Connected(run)) if self.runs.of(node) == Some(run) => {}
             Input::Run(node, event) => {
-                if matches!(event, RunEvent::Connected(run) if self.runs.of(node) != Some(run)) {
+                if matches!(event, RunEvent::Connected(_)) {
                     self.disk_check.on_connected(core, node);
                 }
                 self.runs.on_event(core, now.time, node, event);

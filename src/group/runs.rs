@@ -120,7 +120,6 @@ impl Runs {
 
     pub fn on_event(&mut self, core: &mut Core, now: Time, node: NodeId, event: RunEvent) {
         match event {
-            RunEvent::Connected(run) if self.of(node) == Some(run) => {}
             RunEvent::Connected(run) => {
                 self.forget(node);
                 self.connected.extend((run != Run::default()).then_some((node, run)));
