@@ -7,6 +7,10 @@ pub fn with_host(address: &str, ip: IpAddr) -> String {
     match address.rsplit_once(':') {
         Some((host, port)) if names_no_host(host) => match ip.to_canonical() {
             IpAddr::V4(ip) => format!("{ip}:{port}"),
+            // A client of `localhost` may come over IPv6, but speak for a node that has only IPv4.
+            IpAddr::V6(Ipv6Addr::LOCALHOST) if !host.starts_with('[') => {
+                format!("127.0.0.1:{port}")
+            }
             IpAddr::V6(ip) => format!("[{ip}]:{port}"),
         },
         _ => address.to_owned(),
@@ -97,6 +101,11 @@ mod tests {
             assert!(!is_known_as(full, "node2:4001"));
         }
         assert!(!with_own_host("0.0.0.0:4001").starts_with("0.0.0.0"));
+        let local = |address| with_host(address, Ipv6Addr::LOCALHOST.into());
+        assert_eq!(
+            [":1", "0.0.0.0:1", "[::]:1"].map(local),
+            ["127.0.0.1:1", "127.0.0.1:1", "[::1]:1"]
+        );
         assert_eq!(with_port("a:0", 7), "a:7");
         assert_eq!(with_port("a:10", 7), "a:10");
     }

@@ -7,7 +7,7 @@ use raftcache::server::config::EXIT_WITH_STDIN;
 use raftcache::server::key_reset::{self, NewNodeKey};
 use raftcache::server::password_reset::{self, ResetPassword};
 use raftcache::server::restore::{Recover, Restore};
-use raftcache::server::{Flags, ServerConfig, os, run};
+use raftcache::server::{Flags, ServerConfig, logging, os, run};
 
 fn main() -> ExitCode {
     let words = || std::env::args_os().skip(1);
@@ -26,21 +26,26 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     os::return_freed_blocks();
+    os::survive_signals();
     let flags = Flags::of_process();
     end_with_stdin();
-    env_logger::Builder::new().filter_level(flags.log_level).format_target(false).init();
+    let log_file = flags.log_file.clone();
+    if let Err(error) = logging::start(flags.log_level, log_file.clone()) {
+        let file = log_file.unwrap_or_default();
+        return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
+    }
     let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
     for name in Flags::unknown_variables(variables) {
         log::warn!("the variable {name} is ignored, because no flag has this name; see --help");
     }
-    let config = match ServerConfig::try_from(flags) {
-        Ok(config) => config,
-        Err(reason) => return fail(&reason),
+    let config = ServerConfig::try_from(flags);
+    let Err(reason) = config.and_then(|config| run(config).map_err(|error| error.to_string()))
+    else {
+        logging::finish(String::new());
+        return ExitCode::SUCCESS;
     };
-    match run(config) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(reason) => fail(&reason.to_string()),
-    }
+    logging::finish(format!("cached: {reason}\n"));
+    if log_file.is_some() { fail(&reason) } else { ExitCode::FAILURE }
 }
 
 /// Ends the process when its standard input is closed, if `CACHED_EXIT_WITH_STDIN` is set. A program
@@ -56,7 +61,7 @@ fn end_with_stdin() {
     });
 }
 
-/// Prints why the node can't run, as the last line of its log.
+/// Prints why the program can't go on.
 fn fail(reason: &str) -> ExitCode {
     eprintln!("cached: {reason}");
     ExitCode::FAILURE

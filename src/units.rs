@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them: `500ms`, `10s`, `2h`, `512m`, `1gb`.
+//! Durations and sizes as people write them: `500ms`, `10s`, `1h30m`, `512m`, `1gb`.
 //!
 //! Flags of both programs and the `ttl` of HTTP requests are read by these functions, so a
 //! value that works in one place works in all.
@@ -40,9 +40,20 @@ pub enum Error {
     TooLarge,
 }
 
-/// Reads a duration. A number without a unit is in seconds.
+/// Reads a duration, which may have several parts, as in `1h30m`. A number alone is in seconds.
 pub fn duration(text: &str) -> Result<Duration, Error> {
-    match with_unit(text, &MILLISECONDS, Error::NoDuration)? {
+    let parts = text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() || !b.is_ascii_digit());
+    let mut total_ms: u64 = 0;
+    for part in parts.map(String::from_utf8_lossy) {
+        // In `1h30`, the last number looks like minutes, but would be seconds.
+        if part.len() < text.len() && part.ends_with(|c: char| c.is_ascii_digit()) {
+            return Err(Error::NoDuration);
+        }
+        let ms = with_unit(&part, &MILLISECONDS, Error::NoDuration)?;
+        total_ms = total_ms.checked_add(ms).ok_or(Error::TooLarge)?;
+    }
+    match total_ms {
+        _ if text.is_empty() => Err(Error::NoDuration),
         0 => Err(Error::Zero),
         ms => Ok(Duration::from_millis(ms)),
     }
@@ -71,7 +82,8 @@ mod tests {
         for (text, ms) in [("500ms", 500), ("2", 2000), ("10S", 10_000), ("1d", 86_400_000)] {
             assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "s", "-1s", "+1s", "1.5s", "10 s", "60 seconds", "1h30m", "1w"] {
+        assert_eq!(duration("1h30m0s5ms"), Ok(Duration::from_millis(5_400_005)));
+        for text in ["", "s", "-1s", "+1s", "1.5s", "10 s", "60 seconds", "1h30", "1h 5m", "1w"] {
             assert_eq!(duration(text), Err(Error::NoDuration), "{text}");
         }
         assert_eq!(duration("0s"), Err(Error::Zero));

@@ -329,11 +329,13 @@ fn raw_replies(address: &str, bytes: &[u8], piece: usize) -> String {
             _ => {}
         }
     });
-    String::from_utf8(replies).unwrap()
+    let replies = String::from_utf8(replies).unwrap();
+    // This header of HTTP differs every second.
+    replies.split_inclusive('\n').filter(|line| !line.starts_with("Date: ")).collect()
 }
 
 /// The beginnings of connections, and everything that a node replies.
-const OPENINGS: [(&[u8], &str); 17] = [
+const OPENINGS: [(&[u8], &str); 18] = [
     (b"\x10\0\0\0\0\x10\0\0\0\0", "\x01\0\0\0\0\x01\0\0\0\0"),
     (b"\x02\x04\0\0\0none", "\x03\0\0\0\0"),
     (
@@ -342,7 +344,8 @@ const OPENINGS: [(&[u8], &str); 17] = [
     ),
     (b"GET /health HTTP/1.0\r\n\r\nPING\r\n", HEALTH),
     (b"\r\nPING\r\n", "message must atleast have command, key or nodeID and remoteAddr\n+PONG\r\n"),
-    (b"\tPING\n*1 none\r\n", "+PONG\r\nInvalid command in message\n"),
+    (b"\tPING\nNOPE none\r\n", "+PONG\r\nInvalid command in message\n"),
+    (b"PING\r\n*2\r\n$3\r\nGET\r\n$4\r\nnone\r\n", "+PONG\r\n$-1\r\n"),
     (b"PING\r\nGET / HTTP/1.1\r\n", "+PONG\r\nERR too many words\n"),
     (b"GET none\n", "\n"),
     (b"GET /none\n", "\n"),
@@ -357,11 +360,13 @@ const OPENINGS: [(&[u8], &str); 17] = [
 ];
 
 const HEALTH: &str = "HTTP/1.1 200 OK\r\n\
+    Cache-Control: no-cache\r\n\
     Content-Type: text/plain; charset=utf-8\r\n\
     Content-Length: 2\r\n\
     Connection: close\r\n\r\nOK";
 
 const NOT_HTTP_2: &str = "HTTP/1.1 505 HTTP Version Not Supported\r\n\
+    Cache-Control: no-cache\r\n\
     Content-Type: application/json\r\n\
     Content-Length: 67\r\n\
     Connection: close\r\n\r\n\

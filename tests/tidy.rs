@@ -74,15 +74,16 @@ const FOLDERS: [(&str, &str); 5] = [
          admin agreement own_snapshots \
          backups snapshots admission streams log_time apply group status lease_reads requests",
     ),
-    ("router", "peers queue forward_ids clients forward router"),
+    ("router", "peers monitor queue forward_ids clients forward router"),
     (
         "frontend",
-        "limits metrics pause worker listener sockets replies gate context pipeline encryption connection",
+        "limits metrics pause worker listener sockets refusal replies gate host client context codecs \
+         pipeline encryption connection rounds",
     ),
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call strings keys eval \
-         connection clients server info config slow acl table transaction",
+         connection clients server info settings config slow acl table transaction",
     ),
     ("protocol/resp/scripts", "lua reply known"),
 ];

@@ -1,8 +1,8 @@
 //! A client connection: moves bytes between a socket and a [`Pipeline`], and decides when to close.
 //!
-//! All memory is bounded. A connection is not read while it has too many unanswered requests or
-//! unread replies. It is closed if its replies exceed a higher limit, or if it grows while the
-//! buffers of all connections together exceed theirs.
+//! All memory is bounded. A connection's requests wait while it has too many unanswered ones or
+//! unread replies. If its socket is full, it is still read up to its share of all buffers, because
+//! many clients read no reply before they have sent their whole pipeline.
 //!
 //! A client that is sent an error may still be sending. If the node closed the socket while bytes
 //! are unread, the connection would be reset, and the client's system could drop a reply that the
@@ -18,6 +18,7 @@ use super::context::Context;
 use super::encryption::Encryption;
 use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
+use crate::protocol::node_context::Buffers;
 
 /// Bytes that are read from one client, or written to it, before the next client is served.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -29,6 +30,9 @@ const MAX_DISCARDED_BYTES: usize = 64 << 20;
 /// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
 /// includes a TLS handshake. A client that sends nothing has no such limit.
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time for which plain lines wait, if their client never pauses.
+pub const LOOK_AHEAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time that a client may neither send nor close after it was sent its last reply. A
 /// stopping node also closes a connection whose client reads no reply for this long.
@@ -60,17 +64,23 @@ pub struct Connection {
     /// The time until which the connection lingers, and the bytes that it has discarded.
     lingering: Option<(Instant, usize)>,
     waits: Waits,
+    /// The last time at which a read has found that nothing had arrived.
+    found_silent_at: Option<Instant>,
 }
 
 /// The times since which a connection has been waiting. `None` if it doesn't wait.
 #[derive(Default)]
 struct Waits {
-    /// For the rest of a request, or for any byte while it lingers.
+    /// For more of a request, or for any byte while it lingers.
     input: Option<Instant>,
-    /// For the client to read its replies. Each write resets it.
+    /// For the client to read its replies. Each write and each read resets it.
     output: Option<Instant>,
     /// For a stalled request of a client that has hung up.
     stalled: Option<Instant>,
+    /// For the next request.
+    idle: Option<Instant>,
+    /// For a line that shows whose the first plain lines are.
+    lines: Option<Instant>,
 }
 
 impl Connection {
@@ -88,6 +98,7 @@ impl Connection {
             is_input_over: false,
             lingering: None,
             waits: Waits::default(),
+            found_silent_at: None,
         }
     }
 
@@ -109,8 +120,6 @@ impl Connection {
             self.note_tls_end();
         }
         self.write(cx)?;
-        // Requests in the buffer come first. Otherwise a read could find the end of the input and
-        // close the connection before they are executed.
         self.decode(cx);
         if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
             self.read(cx)?;
@@ -122,14 +131,22 @@ impl Connection {
     /// connection needs another round even if nothing happens.
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
-        let delayed_until = self.pipeline.release_delayed(cx);
+        let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
+        // A client that will send no more still gets the replies to all its complete requests.
+        self.pipeline.is_closing |= self.is_input_over
+            && !self.pipeline.has_requests
+            && self.pipeline.has_room(&cx.common.limits);
         if self.pipeline.is_finished() && self.close_tls(cx)? {
             self.has_ended = self.is_input_over || cx.common.is_stopping;
             if !self.has_ended && self.lingering.is_none() {
+                let time = match self.pipeline.has_invalid_resp {
+                    true => FAREWELL_TIMEOUT,
+                    false => cx.common.limits.partial_request_timeout,
+                };
                 // This frees the buffers and the codec.
                 (self.pipeline, self.waits) = Default::default();
                 self.pipeline.is_closing = true;
-                self.lingering = Some((cx.now + cx.common.limits.partial_request_timeout, 0));
+                self.lingering = Some((cx.now + time, 0));
                 self.socket.close_sending_side()?;
             }
         }
@@ -138,7 +155,13 @@ impl Connection {
             return Err(ErrorKind::ConnectionReset.into());
         }
         match self.deadline(cx) {
-            Some(deadline) if deadline <= cx.now => Err(ErrorKind::TimedOut.into()),
+            Some(deadline) if deadline <= cx.now => {
+                let timeout = cx.common.limits.slow_reader_timeout;
+                if self.waits.output.is_some_and(|since| since + timeout <= cx.now) {
+                    log::warn!("closing the connection of {cx}: it doesn't read its replies");
+                }
+                Err(ErrorKind::TimedOut.into())
+            }
             deadline => Ok(earlier(deadline, delayed_until)),
         }
     }
@@ -147,12 +170,46 @@ impl Connection {
     pub fn has_work(&self, cx: &Context) -> bool {
         (self.ready.is_writable && self.has_unsent())
             || self.pipeline.can_encode(&cx.common.limits)
-            || ((self.ready.is_readable || self.pipeline.has_requests) && self.wants_input(cx))
+            || (self.pipeline.has_requests && self.can_decode(cx))
+            || (self.ready.is_readable && self.wants_input(cx))
+    }
+
+    fn can_decode(&self, cx: &Context) -> bool {
+        self.pipeline.has_room(&cx.common.limits) && cx.common.paused != Some(cx.id)
     }
 
     fn wants_input(&self, cx: &Context) -> bool {
         let is_at_worker = self.tls.as_ref().is_some_and(|tls| tls.is_at_worker());
-        self.lingering.is_some() || (self.pipeline.has_room(&cx.common.limits) && !is_at_worker)
+        let has_room = || self.can_decode(cx) || self.may_read_ahead(cx);
+        self.lingering.is_some() || (!self.is_input_over && !is_at_worker && has_room())
+    }
+
+    /// Whether to read requests that have to wait, because the client doesn't read its replies.
+    fn may_read_ahead(&self, cx: &Context) -> bool {
+        !self.ready.is_writable
+            && self.has_unsent()
+            && !self.pipeline.is_closing
+            && cx.common.paused != Some(cx.id)
+            && self.pipeline.buffered_bytes() < cx.common.limits.buffers_per_client_bytes()
+            // The node is catching up to judge the requests that have arrived. Later ones must not
+            // be judged by that, because rights may have changed in between.
+            && !self.pipeline.awaits_verdict()
+            && cx.has_login()
+    }
+
+    /// Ends the wait of plain lines once the client is silent. Until then, returns when that is.
+    fn look_ahead(&mut self, cx: &mut Context) -> Option<Instant> {
+        if !self.pipeline.is_looking_ahead() {
+            return None;
+        }
+        let until = cx.client().last_active_at + cx.common.limits.plain_lines_wait;
+        let latest = *self.waits.lines.get_or_insert(cx.now) + LOOK_AHEAD_TIMEOUT;
+        // Only a read proves the silence. The clock alone would also count a long round.
+        if self.is_input_over || self.found_silent_at >= Some(until) || cx.now >= latest {
+            self.pipeline.stop_looking_ahead();
+            return None;
+        }
+        Some(until.min(latest))
     }
 
     fn has_unsent(&self) -> bool {
@@ -176,7 +233,10 @@ impl Connection {
 
     fn read(&mut self, cx: &mut Context) -> io::Result<()> {
         let input = &mut self.pipeline.input;
-        input.reserve(BUFFER_BYTES);
+        if input.capacity() - input.len() < BUFFER_BYTES {
+            // A buffer that requests still refer to is copied, so it has to grow in large steps.
+            input.reserve(BUFFER_BYTES.max(input.len() / 2));
+        }
         let room = (input.capacity() - input.len()).min(CHUNK_BYTES);
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
@@ -184,14 +244,17 @@ impl Connection {
         };
         // A short read has emptied the socket, but the end of the input takes a read of its own.
         self.ready.is_readable = count.is_some_and(|count| count == room || self.ready.has_hung_up);
-        let Some(count) = count else { return Ok(()) };
+        let Some(count) = count else {
+            self.found_silent_at = Some(cx.now);
+            return Ok(());
+        };
         cx.spend(0, count);
+        cx.common.info.received_bytes += count as u64;
         let now = cx.read_clock();
         let client = cx.client();
         (client.last_active_at, client.gate.is_caught_up) = (now, None);
         if count == 0 {
-            // The client will send no more, but it may still read its replies.
-            (self.is_input_over, self.pipeline.is_closing) = (true, true);
+            self.is_input_over = true;
         } else if let Some((_, discarded_bytes)) = &mut self.lingering {
             input.clear();
             *discarded_bytes += count;
@@ -205,6 +268,9 @@ impl Connection {
                 }
             }
             self.pipeline.has_requests = !self.pipeline.input.is_empty();
+            (self.waits.output, self.waits.idle) = (None, None);
+            // Until the protocol is known, the timeout counts from the first byte.
+            self.waits.input.take_if(|_| self.pipeline.codec.is_some());
             self.decode(cx);
         }
         // Only small replies wait for the second half of the round.
@@ -212,7 +278,8 @@ impl Connection {
     }
 
     fn decode(&mut self, cx: &mut Context) {
-        if self.pipeline.has_requests && self.pipeline.decode(cx) {
+        if self.pipeline.has_requests && cx.common.paused != Some(cx.id) && self.pipeline.decode(cx)
+        {
             (self.waits.input, self.waits.stalled) = (None, None);
         }
     }
@@ -234,6 +301,7 @@ impl Connection {
             self.ready.is_writable = count.is_some();
             let Some(count) = count else { return Ok(()) };
             cx.spend(0, count);
+            cx.common.info.sent_bytes += count as u64;
             output.advance(count);
             self.waits.output = None;
         }
@@ -242,25 +310,25 @@ impl Connection {
     }
 
     /// Updates this connection's share of the bytes in all buffers. Ends the connection if its
-    /// unread replies exceed their limit, or if its share has grown while all buffers together
-    /// exceed theirs.
+    /// unread replies exceed their limit.
     fn count_buffers(&mut self, cx: &mut Context) {
-        let (bytes, limits) = (self.pipeline.buffered_bytes(), &cx.common.limits);
-        let bytes = bytes + self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
-        let before = std::mem::replace(&mut self.buffered_bytes, bytes);
-        cx.common.buffered_bytes = cx.common.buffered_bytes + bytes - before;
-        let has_grown = bytes > before.max(BUFFER_BYTES);
-        let reason = if has_grown && cx.common.buffered_bytes > limits.buffers_total_bytes {
-            let limit = limits.buffers_total_bytes >> 20;
-            format!("the requests and replies of all clients together exceed {limit} MiB")
-        } else if self.pipeline.unsent_bytes() > limits.output_limit_bytes {
-            let limit = limits.output_limit_bytes >> 20;
-            format!("it has more than {limit} MiB of unread replies; it should send fewer requests")
-        } else {
-            return;
-        };
-        log::warn!("closing the connection of {cx}: {reason}");
-        self.has_ended = true;
+        let in_tls = self.tls.as_ref().map_or(0, |tls| tls.buffered_bytes());
+        let total_bytes = self.pipeline.buffered_bytes() + in_tls;
+        let before = std::mem::replace(&mut self.buffered_bytes, total_bytes);
+        let (input_bytes, output_bytes) = (self.pipeline.input.len(), self.pipeline.unsent_bytes());
+        if total_bytes != before {
+            cx.common.buffered_bytes = cx.common.buffered_bytes + total_bytes - before;
+            cx.client().buffers = Buffers { input_bytes, output_bytes, total_bytes };
+        }
+        let limit = cx.common.limits.output_limit_bytes;
+        if output_bytes > limit {
+            log::warn!(
+                "closing the connection of {cx}: it has more than {limit} bytes of unread replies; \
+                 it should send fewer requests"
+            );
+            cx.common.info.evicted_clients += 1;
+            self.has_ended = true;
+        }
     }
 
     /// The time at which the connection is closed unless it makes progress.
@@ -277,6 +345,7 @@ impl Connection {
             || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         let has_unsent = self.has_unsent();
         let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
+        let is_idle = !limits.idle_timeout.is_zero() && pipeline.is_idle() && !has_unsent;
         // While the connection waits for a new budget, the client isn't to blame.
         let is_served = cx.has_budget() || !self.has_work(cx);
         let mut deadline = self.lingering.map(|(until, _)| until);
@@ -287,6 +356,7 @@ impl Connection {
         wait(&mut self.waits.input, is_partial || self.lingering.is_some(), input_timeout);
         wait(&mut self.waits.output, has_unsent, output_timeout);
         wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
+        wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
         deadline
     }
 }

@@ -8,21 +8,23 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use super::gate::{Gate, Judge, Logins};
+use super::client::Client;
+use super::gate::{Judge, Logins};
+use super::host::Host;
 use super::limits::ClientLimits;
-use super::metrics::Metrics;
+use super::metrics::{Metrics, NodeState};
 use super::pause::ClientPause;
-use crate::acl::{Claim, Denial, Login, Users};
-use crate::group::{Counts, Input, ReadPermit};
+use crate::acl::{Denial, Login, Users};
+use crate::group::{Counts, Input};
 use crate::protocol::denial_log::{DenialLog, LoggedDenial};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::{
-    Check, ClientDescription, ClientInfo, Judgement, LoginScope, NodeContext, NodeInfo, Pause,
-    Verdict,
+    Check, ClientDescription, ClientInfo, ClientSettings, Judgement, LoginScope, NodeContext,
+    NodeInfo, Pause, Verdict,
 };
 use crate::protocol::slow_log::{SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
-use crate::request::{Answer, Expected, MemoryLimit, Reply, Request, Security, Status};
+use crate::request::{Answer, Availability, Health, MemoryLimit, Reply, Security, Status};
 use crate::tls::Tls;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -31,52 +33,13 @@ pub const BYTES_PER_COMMAND: usize = 1 << 10;
 /// Listing this many clients (CLIENT LIST) takes about as long as executing one command.
 const CLIENTS_PER_COMMAND: usize = 8;
 
+/// The setting by which a Redis client asks for events about keys.
+const EVENTS_SETTING: &str = "notify-keyspace-events";
+
+const NO_EVENTS: &str = "a client has set notify-keyspace-events, but raftcache sends no events";
+
 /// A value for each connection, by its number.
 pub type ByConnection<T> = hashbrown::HashMap<u64, T, foldhash::fast::FixedState>;
-
-/// The services that a front end borrows from the thread on which it runs.
-pub trait Host {
-    /// Reads the clock for timeouts and statistics. Leases don't depend on it.
-    fn now(&self) -> Instant;
-
-    /// Returns a random number that is fit for secrets.
-    fn seed(&self) -> u64;
-
-    /// The memory that the process occupies in bytes, 0 if unknown.
-    fn resident_bytes(&self) -> u64;
-
-    /// Serves a read of connection `id` without a turn, or returns `None` if it has to wait for
-    /// one. No other request of the connection is pending. A `permit` is shared only by requests
-    /// that had arrived before its first use, and never lasts until a turn.
-    fn read(
-        &mut self,
-        permit: &mut ReadPermit,
-        id: u64,
-        request: &Request,
-        claim: &Claim,
-    ) -> Option<Reply>;
-
-    /// Whether the node is sure that it has applied all committed entries.
-    fn is_caught_up(&self) -> bool;
-
-    /// Loads keys into the processor's caches, because the next requests will use them.
-    fn prefetch(&self, _keys: &Expected) {}
-}
-
-/// A connected client, as CLIENT LIST shows it.
-pub struct Client {
-    /// The address of the client.
-    pub address: SocketAddr,
-    local_address: SocketAddr,
-    connected_at: Instant,
-    /// When the client last sent something.
-    pub last_active_at: Instant,
-    command: &'static str,
-    /// The name, library and state of the client.
-    pub description: ClientDescription,
-    /// The login of the client.
-    pub gate: Gate,
-}
 
 /// The state of a front end that belongs to no single connection.
 #[derive(Default)]
@@ -89,6 +52,8 @@ pub struct Common {
     pub budget: usize,
     /// Bytes in the buffers of all connections.
     pub buffered_bytes: usize,
+    /// The connection that isn't read or decoded, because it holds most while the buffers are full.
+    pub paused: Option<u64>,
     /// Connections for which something has happened since the last round.
     pub woken: Vec<u64>,
     /// The clients. CLIENT KILL removes a client here, which makes its connection close.
@@ -108,7 +73,13 @@ pub struct Common {
     /// The counts of the replica at the last CONFIG RESETSTAT.
     counts_at_reset: Counts,
     /// Settings and counts for INFO. Some counts are filled in only when INFO reads them.
-    info: NodeInfo,
+    pub info: NodeInfo,
+    /// The time and the number of requests from which the next rate is calculated.
+    rate_sample: Option<(Instant, u64)>,
+    /// The calls of each command at the last CONFIG RESETSTAT.
+    calls_at_reset: BTreeMap<&'static str, u64>,
+    /// The addresses at which clients speak the dialect of Cashe.
+    pub cashe_addresses: Vec<SocketAddr>,
     /// The users, and the counts of logins.
     pub logins: Logins,
     /// The settings for HTTP.
@@ -131,19 +102,25 @@ impl Common {
         Self { budget: limits.work_per_turn, limits, info, ..Self::default() }
     }
 
-    /// Adds a client that has connected from the first address to the second.
-    pub fn add_client(&mut self, id: u64, addresses: (SocketAddr, SocketAddr), now: Instant) {
-        let client = Client {
-            address: addresses.0,
-            local_address: addresses.1,
-            connected_at: now,
-            last_active_at: now,
-            command: "",
-            gate: Gate::default(),
-            description: ClientDescription::default(),
-        };
+    /// Adds a client that has just connected.
+    pub fn add_client(&mut self, id: u64, client: Client) {
         self.clients.insert(id, client);
         self.info.connections += 1;
+    }
+
+    /// Calculates the requests per second anew, if a second has passed.
+    pub fn sample_rate(&mut self, now: Instant) {
+        let (at, requests) = *self.rate_sample.get_or_insert((now, 0));
+        if now >= at + Duration::from_secs(1) {
+            let count = self.info.requests.saturating_sub(requests);
+            self.info.requests_per_s = (count as f64 / (now - at).as_secs_f64()).round() as u64;
+            self.rate_sample = Some((now, self.info.requests));
+        }
+    }
+
+    /// The warning that the front end adds to the node's status, if it has one.
+    pub fn warning(&self) -> Option<&'static str> {
+        self.ignored_settings.get(EVENTS_SETTING).filter(|it| !it.is_empty()).map(|_| NO_EVENTS)
     }
 
     /// Removes a client from all lists.
@@ -245,15 +222,19 @@ impl Context<'_> {
         self.common.metrics.note_reply(protocol, took);
         self.common.note_event("command", took);
         if let Some(asked) = request {
-            let (address, name) = (self.client().address, self.client().description.name.clone());
-            let slow = SlowRequest { id: 0, at_s: now_s(), took, protocol, asked, address, name };
-            self.common.slow_log.add_request(slow);
+            self.note_slow(protocol, took, asked);
         }
     }
 
+    fn note_slow(&mut self, protocol: Protocol, took: Duration, asked: Box<[u8]>) {
+        let (address, name) = (self.client().address, self.client().description.name.clone());
+        let slow = SlowRequest { id: 0, at_s: now_s(), took, protocol, asked, address, name };
+        self.common.slow_log.add_request(slow);
+    }
+
     /// Whether the client has logged in, or needn't, by the users that the node has now.
-    pub fn has_login(&mut self) -> bool {
-        let login = self.client().gate.login;
+    pub fn has_login(&self) -> bool {
+        let login = self.common.clients[&self.id].gate.login;
         self.common.logins.users().user_of(login).is_ok()
     }
 
@@ -280,17 +261,7 @@ impl Context<'_> {
     }
 
     fn client_info(&self, id: u64) -> Option<ClientInfo> {
-        let name_of = |id| self.common.logins.users().get(id).map(|user| user.name.clone());
-        self.common.clients.get(&id).map(|client| ClientInfo {
-            id,
-            address: client.address.to_string(),
-            local_address: client.local_address.to_string(),
-            age_s: (self.now - client.connected_at).as_secs(),
-            idle_s: (self.now - client.last_active_at).as_secs(),
-            command: client.command,
-            user: name_of(client.gate.login.user).unwrap_or_default(),
-            description: client.description.clone(),
-        })
+        Some(self.common.clients.get(&id)?.info(id, self.common.logins.users(), self.now))
     }
 }
 
@@ -311,11 +282,36 @@ impl NodeContext for Context<'_> {
             clients: common.clients.len() as u64,
             blocked_clients: common.blocked.len() as u64,
             clients_limit: common.limits.connections as u64,
-            resident_bytes: self.host.resident_bytes(),
+            usage: self.host.usage(),
+            peak_memory_bytes: common.counts.peak_memory_bytes,
+            buffered_bytes: common.buffered_bytes as u64,
+            client_settings: ClientSettings {
+                idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,
+                keepalive_s: common.limits.keepalive.as_secs() as u32,
+                output_limit_bytes: common.limits.output_limit_bytes,
+            },
             evicted: common.counts.evicted.saturating_sub(common.counts_at_reset.evicted),
             expired: common.counts.expired.saturating_sub(common.counts_at_reset.expired),
             ..common.info
         }
+    }
+
+    fn availability(&self) -> Availability {
+        self.host.availability()
+    }
+
+    fn health(&self) -> Health {
+        self.host.health()
+    }
+
+    fn wall_time_s(&self) -> Option<u64> {
+        Some(now_s())
+    }
+
+    fn command_counts(&self) -> Vec<(&'static str, u64)> {
+        let before = |name| self.common.calls_at_reset.get(name).unwrap_or(&0);
+        let calls = self.common.metrics.calls().into_iter();
+        calls.map(|(name, count)| (name, count - before(name))).filter(|it| it.1 > 0).collect()
     }
 
     fn users(&self) -> Arc<Users> {
@@ -404,6 +400,10 @@ impl NodeContext for Context<'_> {
         &mut self.common.slow_log
     }
 
+    fn note_slow_command(&mut self, asked: &[u8]) {
+        self.note_slow(Protocol::Resp, Duration::ZERO, asked.into());
+    }
+
     fn own_client(&self) -> Option<ClientInfo> {
         self.client_info(self.id)
     }
@@ -421,7 +421,23 @@ impl NodeContext for Context<'_> {
     }
 
     fn set_ignored_setting(&mut self, name: &'static str, value: String) {
+        if name == EVENTS_SETTING && !value.is_empty() {
+            log::warn!("{NO_EVENTS}");
+        }
         self.common.ignored_settings.insert(name, value);
+    }
+
+    fn set_client_settings(&mut self, settings: ClientSettings) {
+        let Common { limits, woken, clients, .. } = &mut *self.common;
+        let most_bytes = ClientLimits::default().output_limit_bytes;
+        limits.idle_timeout = Duration::from_secs(settings.idle_timeout_s.into());
+        limits.output_limit_bytes = match settings.output_limit_bytes {
+            0 => most_bytes,
+            bytes => bytes.min(most_bytes),
+        };
+        // Each connection sets its timer anew.
+        woken.extend(clients.keys());
+        self.spend(self.common.clients.len(), 0);
     }
 
     fn set_memory_limit(&mut self, limit: MemoryLimit) {
@@ -429,13 +445,16 @@ impl NodeContext for Context<'_> {
         self.common.inputs.push(Input::MemoryLimit(limit));
     }
 
-    fn metrics(&self, status: &Status) -> String {
-        self.common.metrics.text(status, &self.node_info(), &self.common.counts, &self.security())
+    fn metrics(&self, status: &Status, is_open_metrics: bool) -> String {
+        let (info, security, health) = (self.node_info(), self.security(), self.health());
+        let node = NodeState { info, counts: self.common.counts, security, health };
+        self.common.metrics.text(status, &node, is_open_metrics)
     }
 
     fn reset_counts(&mut self) {
         self.common.counts_at_reset = self.common.counts;
-        let info = &mut self.common.info;
-        (info.connections, info.requests, info.hits, info.misses) = (0, 0, 0, 0);
+        self.common.calls_at_reset = self.common.metrics.calls();
+        let NodeInfo { port, memory, .. } = self.common.info;
+        self.common.info = NodeInfo { port, memory, ..NodeInfo::default() };
     }
 }

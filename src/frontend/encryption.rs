@@ -15,11 +15,9 @@ use rustls::ServerConnection;
 
 use super::context::Context;
 use super::pipeline::Pipeline;
+use super::refusal::refusal;
 use super::worker::{Job, Worker};
-use crate::protocol::binary::{BinaryCodec, encode_request};
 use crate::protocol::peer::JOIN_QUESTION;
-use crate::protocol::{Codec, Limits, Protocol, Recognition, recognise};
-use crate::request::{ErrorKind, Reply, Request};
 use crate::tls::{FIRST_BYTE, Session, Tls};
 
 /// Bytes of replies that are encrypted at a time.
@@ -94,7 +92,7 @@ impl Encryption {
             State::Unknown => {
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
-                    refuse(&std::mem::take(input), &mut pipeline.output);
+                    pipeline.output = refusal(&std::mem::take(input), 400, ONLY_TLS);
                     pipeline.is_closing = true;
                 }
                 return Ok(false);
@@ -178,24 +176,4 @@ impl Encryption {
     pub fn buffered_bytes(&self) -> usize {
         self.handshake_bytes + self.output.len()
     }
-}
-
-/// Tells a client in its own protocol that it has to use TLS.
-fn refuse(input: &[u8], output: &mut BytesMut) {
-    let text = match recognise(input) {
-        Recognition::Protocol(Protocol::Binary) => {
-            // The client's request may be incomplete, so this replies to a ping in its place.
-            let (limits, mut ping) = (Limits::default(), BytesMut::new());
-            let mut codec = BinaryCodec::new(limits);
-            encode_request(&Request::Ping, &limits, &mut ping).expect("a ping is small");
-            codec.decode(&mut ping).expect("a ping is valid");
-            codec.encode(&Reply::Error(ErrorKind::NotServing, ONLY_TLS.to_owned()), output);
-            return;
-        }
-        Recognition::Protocol(Protocol::Http) => {
-            format!("HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n{ONLY_TLS}\n")
-        }
-        _ => format!("-ERR {ONLY_TLS}\r\n"),
-    };
-    output.extend_from_slice(text.as_bytes());
 }

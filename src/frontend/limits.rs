@@ -3,32 +3,48 @@
 use std::time::Duration;
 
 use crate::protocol;
+use crate::protocol::plain_lines::PlainLines;
 
 /// Limits for each client, and for all clients together.
 #[derive(Debug, Clone)]
 pub struct ClientLimits {
     /// The maximum sizes of requests and replies.
     pub protocol: protocol::Limits,
-    /// Maximum number of connections. A further one is closed at once.
+    /// Maximum number of connections. A further one gets an error, and is closed.
     pub connections: usize,
-    /// Unanswered requests at which a connection isn't read any more.
+    /// Unanswered requests at which a connection's further requests have to wait.
     pub pipeline_requests: usize,
-    /// Bytes of unread replies at which a connection isn't read any more. Further replies wait
-    /// without being encoded.
+    /// Bytes of unread replies at which a connection's further requests have to wait, and further
+    /// replies aren't encoded. If more bytes of requests wait, the replies may grow to that size.
     pub output_pause_bytes: usize,
-    /// Bytes of unread replies at which a connection is closed. This has to be larger than the
-    /// largest reply.
+    /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
-    /// Bytes of incomplete requests and unread replies of all connections together. A connection
-    /// that grows beyond this total is closed.
+    /// Bytes of incomplete requests and unread replies of all connections together. Beyond this
+    /// total, the connection that holds most is paused, and then closed.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
     /// as much as a command, and so does a microsecond of encoding.
     pub work_per_turn: usize,
-    /// Maximum time in which a client reads nothing of its replies.
+    /// Maximum time in which a client with unread replies neither reads nor sends.
     pub slow_reader_timeout: Duration,
-    /// Maximum time until a request that has begun to arrive is complete.
+    /// Maximum time in which nothing more of an incomplete request arrives.
     pub partial_request_timeout: Duration,
+    /// The time after which a connection without requests is closed; zero for never.
+    pub idle_timeout: Duration,
+    /// The silence after which the system checks that a client is still there; zero for never.
+    pub keepalive: Duration,
+    /// The protocol of a connection whose plain lines don't tell.
+    pub plain_lines: PlainLines,
+    /// For how long such a connection has to be silent before its first write is executed.
+    pub plain_lines_wait: Duration,
+}
+
+impl ClientLimits {
+    /// Bytes up to which a connection is read although its requests have to wait, because it
+    /// doesn't read its replies.
+    pub fn buffers_per_client_bytes(&self) -> usize {
+        self.buffers_total_bytes / 8
+    }
 }
 
 impl Default for ClientLimits {
@@ -43,6 +59,10 @@ impl Default for ClientLimits {
             work_per_turn: 8192,
             slow_reader_timeout: Duration::from_secs(60),
             partial_request_timeout: Duration::from_secs(30),
+            idle_timeout: Duration::ZERO,
+            keepalive: Duration::from_secs(300),
+            plain_lines: PlainLines::default(),
+            plain_lines_wait: Duration::from_millis(10),
         }
     }
 }

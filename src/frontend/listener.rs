@@ -31,7 +31,7 @@ type Closing = Arc<Mutex<Option<Vec<TcpStream>>>>;
 /// The socket of a client.
 pub struct Accepted {
     /// `None` only while the value is dropped.
-    stream: Option<TcpStream>,
+    pub stream: Option<TcpStream>,
     /// The addresses of the client and of the node.
     pub addresses: (SocketAddr, SocketAddr),
     /// Whether the client has closed its side, so that closing this one isn't urgent.

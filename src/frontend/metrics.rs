@@ -1,9 +1,11 @@
-//! The metrics that monitoring systems read at `/metrics`, in the text format of OpenMetrics.
+//! The metrics that monitoring systems read at `/metrics`, in the text format of OpenMetrics or in
+//! the older one of Prometheus.
 //!
 //! Requests and their durations are counted in plain integers, because only the front end counts
 //! them. The disk thread records its durations in a histogram with a lock. Names, help texts and
 //! the state of the node are added when the metrics are read.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
@@ -24,9 +26,18 @@ use crate::group::Counts;
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeInfo;
 use crate::request::security::{LoginMode, Security};
-use crate::request::{ErrorKind, RoleName, Status};
+use crate::request::{ErrorKind, Health, RoleName, Status};
 
 type Counters<K> = HashMap<K, u64, FixedState>;
+
+/// What the metrics show of a node besides its [`Status`].
+#[derive(Default)]
+pub struct NodeState {
+    pub info: NodeInfo,
+    pub counts: Counts,
+    pub security: Security,
+    pub health: Health,
+}
 
 /// Counts and durations since the start of the process.
 pub struct Metrics {
@@ -121,24 +132,27 @@ impl Metrics {
         *sum += took;
     }
 
+    /// How often each command was called, in any protocol.
+    pub fn calls(&self) -> BTreeMap<&'static str, u64> {
+        let mut calls = BTreeMap::new();
+        for ((_, command), count) in self.requests.clone().into_iter().chain([self.streak]) {
+            *calls.entry(command).or_default() += count;
+        }
+        calls
+    }
+
     /// Returns all metrics, including the state of the node.
-    pub fn text(
-        &self,
-        status: &Status,
-        node_info: &NodeInfo,
-        counts: &Counts,
-        security: &Security,
-    ) -> String {
+    pub(super) fn text(&self, status: &Status, node: &NodeState, is_open_metrics: bool) -> String {
         let mut registry = Registry::with_prefix("raftcache");
         self.register_requests(&mut registry);
-        register_node(&mut registry, status, node_info);
-        register_counts(&mut registry, counts);
-        register_security(&mut registry, security);
-        register_peers(&mut registry, status);
+        register_node(&mut registry, status, &node.info);
+        register_counts(&mut registry, &node.counts);
+        register_security(&mut registry, &node.security);
+        register_peers(&mut registry, status, &node.health);
         let mut text = String::new();
         // Writing into a string can't fail.
         let _ = encode(&mut text, &registry);
-        text
+        if is_open_metrics { text } else { to_prometheus_format(&text) }
     }
 
     fn register_requests(&self, registry: &mut Registry) {
@@ -178,6 +192,29 @@ impl Metrics {
     }
 }
 
+/// Converts OpenMetrics to the text format 0.0.4 of Prometheus. There, HELP and TYPE name the whole
+/// metric with its suffix, and there is no type `info`, no UNIT and no EOF.
+fn to_prometheus_format(open_metrics: &str) -> String {
+    let (mut text, mut help) = (String::new(), "");
+    for line in open_metrics.lines() {
+        let words: Vec<_> = line.splitn(4, ' ').collect();
+        match words[..] {
+            ["#", "HELP", _, sentence] => help = sentence,
+            ["#", "TYPE", name, kind] => {
+                let (suffix, kind) = match kind {
+                    "counter" => ("_total", kind),
+                    "info" => ("_info", "gauge"),
+                    _ => ("", kind),
+                };
+                text += &format!("# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}\n");
+            }
+            ["#", ..] => {}
+            _ => text.extend([line, "\n"]),
+        }
+    }
+    text
+}
+
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
     registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
 }
@@ -209,7 +246,11 @@ fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo)
         ("keys", "Keys stored", status.keys),
         ("memory_bytes", "Memory of the data set, as the limit counts it", status.memory_bytes),
         ("memory_limit_bytes", "Limit on the memory of the data set", status.memory_limit_bytes),
-        ("resident_memory_bytes", "Memory that the process occupies", node_info.resident_bytes),
+        (
+            "resident_memory_bytes",
+            "Memory that the process occupies",
+            node_info.usage.resident_bytes,
+        ),
         ("connections", "Connected clients", node_info.clients),
         ("connections_limit", "Maximum number of connected clients", node_info.clients_limit),
         ("uptime_seconds", "Time since the process started", node_info.uptime_s),
@@ -221,6 +262,12 @@ fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo)
     ] {
         gauge(registry, name, help, value);
     }
+    let help = "Log lines that were dropped, because the log was read or written too slowly";
+    registry.register(
+        "log_lines_dropped",
+        help,
+        ConstCounter::new(node_info.usage.dropped_log_lines),
+    );
     let help = "How far the cluster's clock is ahead of this node's wall clock";
     seconds(registry, "clock_offset", help, status.clock_offset_ms as f64 / 1000.0);
 }
@@ -267,13 +314,16 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     gauge(registry, "serving", help, u64::from(counts.serves));
 }
 
-/// Registers how many entries each follower is behind, which only the leader knows.
-fn register_peers(registry: &mut Registry, status: &Status) {
-    let lag = Family::<_, Gauge>::default();
+/// Registers which members are heard, and how many entries each follower is behind.
+fn register_peers(registry: &mut Registry, status: &Status, health: &Health) {
+    let (lag, silent) = (Family::<_, Gauge>::default(), Family::<_, Gauge>::default());
     for member in &status.members {
+        let labels = vec![("peer", member.name.clone())];
+        if health.tolerated_failures.is_some() {
+            silent.get_or_create(&labels).set(health.silent_members.contains(&member.name).into());
+        }
         if let Some(durable) = member.durable {
             let behind = status.last.saturating_sub(durable);
-            let labels = vec![("peer", member.name.clone())];
             lag.get_or_create(&labels).set(i64::try_from(behind).unwrap_or(i64::MAX));
         }
     }
@@ -282,6 +332,11 @@ fn register_peers(registry: &mut Registry, status: &Status) {
         "Entries that are missing on the disk of that member; only the leader knows",
         lag,
     );
+    registry.register("member_silent", "1 if the leader doesn't hear that member", silent);
+    if let Some(count) = health.tolerated_failures {
+        let help = "Further voters that may fail before writes stop";
+        gauge(registry, "tolerated_failures", help, count as u64);
+    }
 }
 
 #[cfg(test)]
@@ -308,12 +363,7 @@ mod tests {
             metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
             metrics.sync.observe(Duration::from_nanos(ns).as_secs_f64());
         }
-        let text = metrics.text(
-            &Status::default(),
-            &NodeInfo::default(),
-            &Counts::default(),
-            &Security::default(),
-        );
+        let text = metrics.text(&Status::default(), &NodeState::default(), true);
         let expected: Vec<_> =
             text.lines().filter(|line| line.contains("sync_duration_seconds_bucket")).collect();
         assert_eq!(expected.len(), BUCKETS + 1);
@@ -341,7 +391,10 @@ mod tests {
             ..Status::default()
         };
         let counts = Counts { evicted: 4, ..Counts::default() };
-        let text = metrics.text(&status, &NodeInfo::default(), &counts, &Security::default());
+        let (silent_members, tolerated_failures) = (vec!["a".to_owned()], Some(2));
+        let health = Health { silent_members, tolerated_failures, replicas: Vec::new() };
+        let node = NodeState { counts, health, ..NodeState::default() };
+        let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [
             "raftcache_requests_total{protocol=\"resp\",command=\"get\"} 3",
             "raftcache_refused_total{reason=\"out_of_memory\"} 1",
@@ -353,12 +406,20 @@ mod tests {
             "raftcache_clock_offset_seconds -1.5",
             "raftcache_evicted_keys_total 4",
             "raftcache_raft_peer_lag{peer=\"a\"} 3",
+            "raftcache_member_silent{peer=\"a\"} 1",
+            "raftcache_member_silent{peer=\"b\"} 0",
+            "raftcache_tolerated_failures 2",
             "# TYPE raftcache_keys gauge",
         ] {
-            assert!(text.lines().any(|found| found == line), "no {line:?} in\n{text}");
+            for text in [&text, &classic] {
+                assert!(text.lines().any(|found| found == line), "no {line:?} in\n{text}");
+            }
         }
+        assert!(classic.contains("_info This node.\n# TYPE raftcache_node_info gauge\n"));
+        assert!(classic.contains("# TYPE raftcache_evicted_keys_total counter\n"));
+        assert!(!classic.contains("# UNIT") && !classic.contains("# EOF"));
         assert!(text.contains("raftcache_node_info{name=\"n\\\"1\""), "{text}");
-        assert!(!text.contains("peer=\"b\""));
+        assert!(!text.contains("lag{peer=\"b\""));
         assert!(text.ends_with("# EOF\n"));
     }
 }

@@ -35,38 +35,48 @@
 //! | `worker` | runs slow jobs of connections on another thread |
 //! | `listener` | accepts clients and closes their sockets, on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
+//! | `refusal` | tells a client that isn't served why |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
 //! | `gate` | logs a client in, and checks its rights |
+//! | `host` | says what the front end needs of its thread |
+//! | `client` | holds what is known about a client, for CLIENT LIST |
 //! | `context` | holds what connections have in common, for INFO, CLIENT LIST and SLOWLOG |
+//! | `codecs` | creates the codec of a connection |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
 //! | `connection` | reads and writes one socket, and enforces timeouts and limits on memory |
-//! | this one | admits clients and runs the rounds |
+//! | `rounds` | serves the connections in order, and limits their buffers together |
+//! | this one | admits clients, and exchanges inputs and outputs with the ordering thread |
 
+mod client;
+mod codecs;
 mod connection;
 mod context;
 mod encryption;
 mod gate;
+mod host;
 mod limits;
 mod listener;
 mod metrics;
 mod pause;
 mod pipeline;
+mod refusal;
 mod replies;
+mod rounds;
 mod sockets;
 #[cfg(test)]
 mod tests;
 mod worker;
 
-use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use siphasher::sip128::SipHasher13;
 
-pub use context::Host;
+pub use host::Host;
 pub use limits::ClientLimits;
 pub use listener::ACCEPT_RETRY_DELAY;
 pub use metrics::Metrics;
@@ -75,24 +85,18 @@ pub use worker::{Job, Worker};
 
 use crate::acl::Users;
 use crate::group::{Counts, Input, Ticket};
-use crate::protocol::Protocol;
 use crate::protocol::http::HttpSettings;
 use crate::request::{MemoryLimit, Reply, Request};
 use crate::tls::Tls;
+use client::Client;
 use connection::{Connection, earlier};
-use context::{ByConnection, Common, Context};
+use context::{Common, Context};
 use encryption::{Acceptor, Encryption};
-use replies::SlotReply;
+use refusal::ExcessClients;
+use rounds::{CLOSES_PER_ROUND, Connections};
 
 /// Maximum number of clients that are accepted in one round.
 const ACCEPTS_PER_ROUND: usize = 128;
-
-/// Maximum number of sockets that are closed in one round.
-const CLOSES_PER_ROUND: usize = 128;
-
-/// Serving this many connections in one round uses up the budget. Each of them takes system calls,
-/// even if it has sent only one byte or has disconnected.
-const CONNECTIONS_PER_ROUND: usize = 1024;
 
 /// A message from the ordering thread to a front end.
 #[derive(Debug)]
@@ -125,6 +129,7 @@ pub struct Frontend<S = TcpSockets> {
     sockets: S,
     common: Common,
     connections: Connections,
+    excess: ExcessClients,
     next_id: u64,
     /// The time of the next attempt to accept clients. `None` if no client waits.
     accept_at: Option<Instant>,
@@ -140,6 +145,7 @@ impl<S: Sockets> Frontend<S> {
             sockets,
             common,
             connections: Connections::default(),
+            excess: ExcessClients::default(),
             next_id: 1,
             accept_at: None,
             acceptor: None,
@@ -157,6 +163,11 @@ impl<S: Sockets> Frontend<S> {
         self.common.peer_address = address.to_owned();
     }
 
+    /// Makes binary clients at these addresses of the node speak the dialect of Cashe.
+    pub fn set_cashe_addresses(&mut self, addresses: Vec<SocketAddr>) {
+        self.common.cashe_addresses = addresses;
+    }
+
     /// Prepares for logins. Passwords are hashed on `worker`, and `key` is a random number.
     pub fn set_up_logins(&mut self, worker: Worker, key: u128, http: HttpSettings) {
         self.common.logins.worker = worker;
@@ -172,6 +183,8 @@ impl<S: Sockets> Frontend<S> {
             } else if let Some(connection) = self.connections.open.get_mut(&id) {
                 connection.note_readiness(readiness);
                 self.common.woken.push(id);
+            } else if readiness.is_readable {
+                self.excess.on_readable(id);
             }
         })?;
         self.run_round(host);
@@ -240,21 +253,20 @@ impl<S: Sockets> Frontend<S> {
     /// Whether inputs or connections wait for a turn.
     pub fn needs_turn(&self) -> bool {
         let Common { inputs, woken, is_stopping, .. } = &self.common;
-        let Connections { deferred, ended, .. } = &self.connections;
         // The notice of a closed connection can wait for the next turn, unless there are many.
         let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
         let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
-        has_inputs || !woken.is_empty() || !deferred.is_empty() || !ended.is_empty()
+        has_inputs || !woken.is_empty() || self.connections.have_work()
     }
 
     /// The time at which a round is needed even if nothing happens.
     pub fn wake_at(&self) -> Option<Instant> {
-        earlier(self.connections.timers.first().map(|&(at, _)| at), self.accept_at)
+        earlier(earlier(self.connections.wake_at(), self.excess.wake_at()), self.accept_at)
     }
 
     /// Number of open connections.
     pub fn connection_count(&self) -> usize {
-        self.connections.open.len() + self.connections.ended.len()
+        self.connections.count()
     }
 
     /// The counts and durations that `/metrics` shows.
@@ -265,6 +277,8 @@ impl<S: Sockets> Frontend<S> {
     fn run_round(&mut self, host: &mut dyn Host) {
         let now = host.now();
         self.connections.serve(&mut Context { id: 0, now, common: &mut self.common, host });
+        self.common.sample_rate(now);
+        self.excess.expire(now);
         // This comes last, so that a new client can take the place of one that has just left.
         if self.accept_at.is_some_and(|at| at <= now) {
             self.accept_at = self.accept(now).unwrap_or_else(|error| {
@@ -279,139 +293,22 @@ impl<S: Sockets> Frontend<S> {
     fn accept(&mut self, now: Instant) -> io::Result<Option<Instant>> {
         let limit = self.common.limits.connections;
         for _ in 0..ACCEPTS_PER_ROUND {
-            let Some(socket) = self.sockets.accept(self.next_id)? else { return Ok(None) };
+            let id = self.next_id;
+            let Some(socket) = self.sockets.accept(id)? else { return Ok(None) };
+            self.next_id += 1;
             if self.connection_count() >= limit {
                 log::warn!(
                     "closed a new connection: the limit of {limit} clients is reached; raise \
                      --max-connections, and the limit on open files if necessary"
                 );
+                self.common.info.refused_connections += 1;
+                self.excess.add(id, socket, now);
                 continue;
             }
-            self.common.add_client(self.next_id, socket.addresses(), now);
+            self.common.add_client(id, Client::new(&*socket, now));
             let connection = Connection::new(socket, self.acceptor.clone().map(Encryption::new));
-            self.connections.open.insert(self.next_id, Box::new(connection));
-            self.next_id += 1;
+            self.connections.open.insert(id, Box::new(connection));
         }
         Ok(Some(now))
     }
-}
-
-/// Times at which connections are woken, at most one for each.
-type Timers = BTreeSet<(Instant, u64)>;
-
-/// The open connections, and the order in which they are served.
-#[derive(Default)]
-struct Connections {
-    open: ByConnection<Box<Connection>>,
-    /// Connections that have work left, the first deferred one first.
-    deferred: VecDeque<u64>,
-    /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
-    ended: VecDeque<Box<dyn Socket>>,
-    timers: Timers,
-}
-
-impl Connections {
-    /// Closes the connections of deleted users after their last replies, as Redis does.
-    fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
-        for (id, client) in &common.clients {
-            if users.get(client.gate.login.user).is_none()
-                && let Some(connection) = self.open.get_mut(id)
-                // The next request over HTTP may be of another user.
-                && !matches!(connection.pipeline.codec, Some((Protocol::Http, _)))
-            {
-                connection.pipeline.is_closing = true;
-                common.woken.push(*id);
-            }
-        }
-        common.logins.set_users(users);
-    }
-
-    fn set_replies(&mut self, replies: Vec<(Ticket, Reply)>, common: &mut Common) {
-        for (ticket, reply) in replies {
-            if ticket.connection == Ticket::CATCH_UP {
-                if let Some(client) = common.clients.get_mut(&ticket.number) {
-                    client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
-                    common.woken.push(ticket.number);
-                }
-                continue;
-            }
-            common.count_reply(&reply);
-            // The client may have disconnected.
-            if let Some(connection) = self.open.get_mut(&ticket.connection) {
-                connection.pipeline.set_reply(ticket, SlotReply::Reply(reply), common);
-                common.woken.push(ticket.connection);
-            }
-        }
-        common.woken.dedup();
-    }
-
-    /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
-    /// budget, those only check their limits and are deferred.
-    fn serve(&mut self, cx: &mut Context) {
-        let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
-        round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
-        let (woken, mut served) = (round.len(), 0);
-        let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
-            let result = connection.begin_round(cx);
-            served += 1;
-            if served == CONNECTIONS_PER_ROUND {
-                cx.common.budget = 0;
-            }
-            result
-        };
-        while cx.has_budget()
-            && let Some(id) = self.deferred.pop_front()
-        {
-            round.push(id);
-            self.visit(id, cx, |connection, cx| {
-                connection.is_deferred = false;
-                begin_round(connection, cx)
-            });
-        }
-        for &id in &round[..woken] {
-            self.visit(id, cx, &mut begin_round);
-        }
-        for id in round {
-            let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };
-            let connection = self.open.get_mut(&id).expect("the connection wasn't closed");
-            set_timer(&mut self.timers, id, connection, timer);
-            if connection.has_work(cx) && !std::mem::replace(&mut connection.is_deferred, true) {
-                self.deferred.push_back(id);
-            }
-        }
-        self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND));
-        if std::mem::take(&mut cx.common.is_unpaused) {
-            cx.common.woken.extend(&cx.common.blocked);
-        }
-    }
-
-    /// Lets a connection take a step, and closes it if it was killed, has failed or has ended.
-    /// Returns `None` if it is closed.
-    fn visit<T>(
-        &mut self,
-        id: u64,
-        cx: &mut Context,
-        step: impl FnOnce(&mut Connection, &mut Context) -> io::Result<T>,
-    ) -> Option<T> {
-        let connection = self.open.get_mut(&id)?;
-        cx.id = id;
-        match cx.common.clients.contains_key(&id).then(|| step(connection, cx)) {
-            Some(Ok(result)) if !connection.has_ended => return Some(result),
-            Some(Err(error)) => log::debug!("lost the connection of {cx}: {error}"),
-            _ => {}
-        }
-        set_timer(&mut self.timers, id, connection, None);
-        cx.common.buffered_bytes -= connection.buffered_bytes;
-        cx.common.remove_client(id);
-        cx.common.inputs.push(Input::ConnectionClosed { connection: id });
-        self.ended.push_back(self.open.remove(&id)?.socket);
-        None
-    }
-}
-
-fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {
-    if let Some(old) = std::mem::replace(&mut connection.timer, at) {
-        timers.remove(&(old, id));
-    }
-    timers.extend(at.map(|at| (at, id)));
 }

@@ -4,28 +4,24 @@
 //! It answers a read at once if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
-use std::sync::Arc;
-use std::task::{Poll, ready};
+use std::task::Poll;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
+use super::codecs::{judge, new_codec};
 use super::context::{BYTES_PER_COMMAND, Common, Context};
 use super::gate::Wait;
 use super::limits::ClientLimits;
 use super::replies::{ReplyQueue, SlotReply};
-use crate::acl::{Calls, Claim, User};
+use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
-use crate::protocol::binary::BinaryCodec;
-use crate::protocol::http::HttpCodec;
-use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
+use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
-use crate::protocol::resp::RespCodec;
-use crate::protocol::text::TextCodec;
+use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
-use crate::request::security::DEFAULT_USER;
 use crate::request::{Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
@@ -33,6 +29,9 @@ pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// The maximum size of an incomplete request of a client that still has to log in.
 const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+
+/// Searching this many bytes of plain lines takes at most as long as executing one command.
+const SCANNED_BYTES_PER_COMMAND: usize = 64;
 
 /// The last decoded request, if it can't be executed or answered yet.
 enum Delayed {
@@ -58,6 +57,8 @@ pub struct Pipeline {
     pub is_closing: bool,
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
+    /// The search of the first plain lines, until it is clear which protocol they belong to.
+    lines: Option<LineScanner>,
     replies: ReplyQueue,
     /// Pushed messages that wait until all replies are encoded. No request is decoded meanwhile.
     pushed: Vec<u8>,
@@ -66,6 +67,8 @@ pub struct Pipeline {
     held: Option<Box<Request>>,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
+    /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
+    pub has_invalid_resp: bool,
 }
 
 impl Pipeline {
@@ -79,6 +82,9 @@ impl Pipeline {
         // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
         let (mut permit, mut count) = (ReadPermit::NotChecked, 0);
         while self.has_requests && self.has_room(&cx.common.limits) && cx.has_budget() {
+            if self.lines.is_some() && !self.scan_lines(cx) {
+                break;
+            }
             // This looks only at the requests behind the first one, because a single request would
             // gain nothing.
             if let (1, Some((_, codec))) = (count % expected::MOST, &self.codec) {
@@ -114,24 +120,49 @@ impl Pipeline {
             Recognition::Close(reason) => {
                 log::info!("closing the connection of {cx}: {reason}");
                 self.is_closing = true;
-                return self.output.extend_from_slice(reason.farewell());
+                return self.output.extend_from_slice(&reason.farewell(cx));
             }
         };
-        let limits = cx.common.limits.protocol;
-        let codec: Box<dyn Codec + Send> = match protocol {
-            Protocol::Binary => Box::new(BinaryCodec::new(limits)),
-            Protocol::Resp => {
-                let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
-                Box::new(RespCodec::new(limits, cx.id, seed))
+        self.lines = (protocol == Protocol::Text).then(LineScanner::default);
+        self.codec = Some((protocol, new_codec(protocol, cx)));
+        self.replies = ReplyQueue::new(cx.common.limits.protocol.reply_bytes);
+    }
+
+    /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether
+    /// the next line can be decoded.
+    #[cold]
+    fn scan_lines(&mut self, cx: &mut Context) -> bool {
+        let (Some(scanner), None) = (&mut self.lines, &self.held) else { return true };
+        let before = scanner.scanned_bytes;
+        let finding = scanner.scan(&self.input, cx.common.limits.plain_lines);
+        cx.spend((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND, 0);
+        let limits = &cx.common.limits;
+        let most = if cx.has_login() { limits.protocol.request_bytes } else { BYTES_BEFORE_LOGIN };
+        match finding {
+            Finding::Ping => return true,
+            Finding::Protocol(Protocol::Text) => {}
+            // The text codec still has to encode the reply to a PING.
+            Finding::Protocol(_) if self.replies.count() > 0 => return false,
+            Finding::Protocol(protocol) => self.codec = Some((protocol, new_codec(protocol, cx))),
+            Finding::SharedWrites if limits.plain_lines_wait.is_zero() => {}
+            _ if self.input.len() > most => {}
+            Finding::SharedWrites | Finding::Incomplete => {
+                self.has_requests = false;
+                return false;
             }
-            Protocol::Http => {
-                let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
-                Box::new(HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback))
-            }
-            Protocol::Text => Box::new(TextCodec::new(limits)),
-        };
-        cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
-        (self.codec, self.replies) = (Some((protocol, codec)), ReplyQueue::new(limits.reply_bytes));
+        }
+        self.lines = None;
+        true
+    }
+
+    /// Whether complete lines wait, because what follows them may show that they are Redis'.
+    pub fn is_looking_ahead(&self) -> bool {
+        !self.has_requests && self.lines.as_ref().is_some_and(|lines| lines.scanned_bytes > 0)
+    }
+
+    /// Gives the waiting lines to the text protocol.
+    pub fn stop_looking_ahead(&mut self) {
+        (self.lines, self.has_requests) = (None, true);
     }
 
     /// Waits for a verdict, or for the rest of a request.
@@ -156,6 +187,8 @@ impl Pipeline {
             None => {
                 let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
                     log::info!("closing the connection of {cx}: {error}");
+                    self.has_invalid_resp =
+                        matches!(error, ProtocolError::Resp(_) | ProtocolError::NoBulk(_));
                     (self.farewell, self.is_closing) = (Some(error), true);
                     None
                 })?;
@@ -295,10 +328,13 @@ impl Pipeline {
 
     /// Encodes the replies that are next, until the output is so large that decoding pauses.
     pub fn encode(&mut self, cx: &mut Context) {
+        // One call encodes only a part, because it doesn't look at the budget.
+        let part_end = self.output.len() + cx.common.limits.output_pause_bytes;
+        let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
         let begun = if self.replies.is_ready() { cx.read_clock() } else { cx.now };
         let (before, mut follow_up, mut may_be_slow) = (self.output.len(), None, false);
-        while self.output.len() < cx.common.limits.output_pause_bytes
+        while self.output.len() < pause_bytes
             && follow_up.is_none()
             && let Some(slot) = self.replies.pop()
         {
@@ -343,9 +379,25 @@ impl Pipeline {
         }
     }
 
+    /// The size of unread replies at which no more are made. It grows with the input that waits:
+    /// if a client sends many writes before it reads, their replies take less memory than they do.
+    fn pause_bytes(&self, limits: &ClientLimits) -> usize {
+        limits.output_pause_bytes.max(self.input.len())
+    }
+
+    /// Whether the last request waits for its verdict.
+    pub fn awaits_verdict(&self) -> bool {
+        matches!(self.delayed, Some(Delayed::Verdict))
+    }
+
+    /// Whether the connection has neither a request nor a reply.
+    pub fn is_idle(&self) -> bool {
+        self.input.is_empty() && self.replies.count() == 0 && self.delayed.is_none()
+    }
+
     /// Whether the next reply is known, and the output has room for it.
     pub fn can_encode(&self, limits: &ClientLimits) -> bool {
-        self.replies.is_ready() && self.output.len() < limits.output_pause_bytes
+        self.replies.is_ready() && self.output.len() < self.pause_bytes(limits)
     }
 
     /// Whether another request may be decoded.
@@ -353,7 +405,8 @@ impl Pipeline {
         !self.is_closing
             && self.pushed.is_empty()
             && self.replies.count() < limits.pipeline_requests
-            && self.unsent_bytes() + self.replies.expected_bytes < limits.output_pause_bytes
+            && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
+            && self.replies.expected_bytes < limits.output_pause_bytes
             && !self.is_stalled()
     }
 
@@ -389,29 +442,4 @@ impl Pipeline {
         });
         self.input.len() + self.unsent_bytes() + in_codec + delayed
     }
-}
-
-/// Checks the rights to a request. Returns its reply if it is denied, or is for the front end.
-fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<Reply>> {
-    let check = &|user: &User| user.check_request(calls, request);
-    let verdict = match request {
-        _ if matches!(calls, Calls::Exempt) => return Poll::Ready(None),
-        Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
-        Request::Login { user, password } => {
-            let user = if user.is_empty() { DEFAULT_USER } else { user };
-            cx.log_in(user.as_bytes(), &password.0, LoginScope::Connection)
-        }
-        Request::Security => cx.authorize(Judgement::Admin, check),
-        _ => cx.authorize(Judgement::Final, check),
-    };
-    Poll::Ready(match (ready!(verdict), request) {
-        (Err(denial), _) => Some(denial.into()),
-        (Ok(()), Request::Login { .. }) => Some(Reply::Done),
-        (Ok(()), Request::Security) => {
-            // Counting the anonymous clients visits all of them.
-            cx.spend(cx.common.clients.len() / 64, 0);
-            Some(Reply::Security(Box::new(cx.security())))
-        }
-        (Ok(()), _) => None,
-    })
 }

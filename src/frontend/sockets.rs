@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
+use std::os::fd::AsRawFd;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -48,6 +49,11 @@ pub trait Sockets {
 pub trait Socket: Send {
     /// The address of the client, and that of the node.
     fn addresses(&self) -> (SocketAddr, SocketAddr);
+
+    /// The file descriptor, for CLIENT LIST.
+    fn descriptor(&self) -> i32 {
+        -1
+    }
 
     /// Appends up to `most` bytes to `input`, which has room for them, and returns their number.
     /// Fewer bytes mean that the socket is empty now, and 0 that the client will send no more.
@@ -154,6 +160,10 @@ impl Sockets for TcpSockets {
 impl Socket for Accepted {
     fn addresses(&self) -> (SocketAddr, SocketAddr) {
         self.addresses
+    }
+
+    fn descriptor(&self) -> i32 {
+        self.stream.as_ref().map_or(-1, AsRawFd::as_raw_fd)
     }
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {

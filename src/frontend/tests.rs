@@ -5,5 +5,6 @@ mod closing;
 mod encrypted;
 mod fake;
 mod outputs;
+mod plain_lines;
 mod serving;
 mod waiting;

@@ -97,7 +97,8 @@ fn choose_victims(core: &mut Core, now: Now, growth_bytes: u64, max_victims: usi
     true
 }
 
-fn is_any_due(core: &Core) -> bool {
+/// Whether the applied entries have left an expired key in the data set.
+pub fn is_any_due(core: &Core) -> bool {
     core.fsm.next_deadline_ms().is_some_and(|due| due <= core.fsm.log_time_ms())
 }
 

@@ -79,6 +79,8 @@ pub struct LogClock {
     pub last_stamp_ms: u64,
     /// When this leader last proposed a tick. [`Time::ZERO`] if it never has.
     pub ticked_at: Time,
+    /// The number of ticks that it proposed then.
+    pub tick_count: usize,
 }
 
 /// At the local time `at`, log time was `log_us` microseconds.

@@ -46,6 +46,8 @@ pub struct Config {
     /// The memory limit of the data set, and what happens when it is reached. It applies while this
     /// node leads.
     pub memory: MemoryLimit,
+    /// The default memory limit, while the node starts without a limit from its operator.
+    pub default_memory_bytes: Option<u64>,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node has a certificate for its links to other nodes.
@@ -86,6 +88,7 @@ impl Config {
             max_pending_requests: 200_000,
             max_pending_bytes: 64 << 20,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
+            default_memory_bytes: None,
         }
     }
 

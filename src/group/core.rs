@@ -18,8 +18,11 @@ use crate::encoding::Arena;
 use crate::format::{Format, Program};
 use crate::fsm::{Action, Fsm, Proposal, to_log_ms};
 use crate::mutants::{self, Mutant};
-use crate::raft::{EntryId, NodeId, ProposeError, Raft};
+use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::{ErrorKind, Reply};
+
+/// A member counts as silent if it hasn't responded to its leader for this long.
+const SILENT_AFTER: Duration = Duration::from_secs(1);
 
 /// What this replica has done since its start, for the metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub struct Counts {
     pub serves: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
+    /// The largest size that its data set has had, in bytes.
+    pub peak_memory_bytes: u64,
     /// Number of expired keys that it has deleted.
     pub expired: u64,
     /// Number of keys that were evicted by its choice, to free memory.
@@ -134,6 +139,24 @@ impl Core {
     pub fn other_members(&self) -> Vec<NodeId> {
         let members = self.raft.membership().iter().map(|(node, _)| node);
         members.filter(|&node| node != self.raft.id()).collect()
+    }
+
+    /// The members that don't respond to this node. There are none unless it leads.
+    pub fn silent_members(&self, now: Time) -> Vec<NodeId> {
+        let members = self.raft.membership().iter().map(|(node, _)| node);
+        members.filter(|&node| self.raft.silence_of(node, now) >= SILENT_AFTER).collect()
+    }
+
+    /// Notes the size of the data set after entries were applied. Until the node has caught up, a
+    /// default limit grows with the data. Otherwise a start in a smaller container would evict keys
+    /// that the operator never meant to give up.
+    pub fn note_memory(&mut self) {
+        let bytes = self.fsm.memory_bytes();
+        self.counts.peak_memory_bytes = self.counts.peak_memory_bytes.max(bytes);
+        if let Some(default_bytes) = self.config.default_memory_bytes {
+            // Eviction begins as soon as not one more byte fits.
+            self.config.memory.bytes = default_bytes.max(bytes + 1);
+        }
     }
 
     /// The format that the cluster has once this node's whole log is applied.

@@ -181,7 +181,7 @@ impl DiskCheck {
         // A run that still waits replies unasked: the leader may not be in its configuration.
         if report.wants_reply || (self.witnesses.is_some() && !knows_this_run) {
             let reply = self.report(core, runs, now, Some(from));
-            core.send(from, PeerMessage::Report(Box::new(reply)));
+            send_report(core, now, from, reply);
         }
     }
 
@@ -233,7 +233,7 @@ impl DiskCheck {
         self.reported = report;
         self.log_lost_majority(core);
         for node in core.other_members() {
-            core.send(node, PeerMessage::Report(Box::new(self.reported.clone())));
+            send_report(core, now, node, self.reported.clone());
         }
     }
 
@@ -260,6 +260,7 @@ impl DiskCheck {
             evidence,
             voters: members.voters().collect(),
             runs: nodes.filter_map(|node| Some((node, runs.of(node)?))).collect(),
+            silent: Vec::new(),
         }
     }
 
@@ -298,6 +299,12 @@ impl DiskCheck {
         }
         warnings
     }
+}
+
+/// Adds the silent members only here, because a change among them is no reason for a report.
+fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
+    let report = Report { silent: core.silent_members(now), ..report };
+    core.send(to, PeerMessage::Report(Box::new(report)));
 }
 
 fn explain_loss(core: &Core, node: NodeId) -> String {

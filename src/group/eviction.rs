@@ -8,10 +8,11 @@
 //! in a pool and compete again. So a few draws per victim come close to an exact order of all keys.
 //! How recently and how often keys are used is an estimate ([`Usage`]).
 //!
-//! Pitfall: each node only sees the reads that it serves. A key that is read only on followers
-//! looks unused to the leader.
+//! Each node only sees the reads that it serves. So from format 2 on, followers send the hashes of
+//! the keys that were read there to the leader. Under a heavy load they send only a sample.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -45,6 +46,12 @@ const MAX_NAMES_BYTES_PER_ENTRY: usize = 256 << 10;
 /// The largest number of entries with victims that are proposed and not applied yet.
 const MAX_ENTRIES_IN_FLIGHT: usize = 64;
 
+/// The shortest time between two messages in which a follower names the keys that were read.
+const READS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The largest number of keys in such a message.
+pub const MAX_READ_KEYS: usize = 4096;
+
 /// A key that could be evicted.
 #[derive(Debug, Clone)]
 struct Candidate {
@@ -69,6 +76,12 @@ struct ProposedVictims {
 pub struct Evictions {
     policy: EvictionPolicy,
     usage: Usage,
+    /// Since when uses are noted although the policy doesn't need them, because a client has asked.
+    asked_at: Option<Time>,
+    /// The hashes of keys that were read here and that the leader hasn't been told of.
+    read_keys: Vec<u64>,
+    /// The time from which it may be told again.
+    read_keys_due_at: Time,
     rng: Xoshiro256PlusPlus,
     /// At most [`POOL_SIZE`] candidates, ordered by score.
     pool: Vec<Candidate>,
@@ -98,6 +111,9 @@ impl Evictions {
         Self {
             policy,
             usage: Usage::default(),
+            asked_at: None,
+            read_keys: Vec::new(),
+            read_keys_due_at: Time::ZERO,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             pool: Vec::new(),
             chosen: Vec::new(),
@@ -117,7 +133,7 @@ impl Evictions {
         // The old policy may have found no victim where the new one does.
         self.no_victims_at = None;
         if !self.is_by_usage() {
-            self.usage = Usage::default();
+            (self.usage, self.asked_at) = (Usage::default(), None);
         }
     }
 
@@ -137,7 +153,7 @@ impl Evictions {
 
     /// Notes that the existing keys of these commands were used.
     pub fn note_use(&mut self, commands: &[Command], fsm: &Fsm, now: Time) {
-        if !self.is_by_usage() {
+        if !self.is_by_usage() && self.asked_at.is_none() {
             return;
         }
         let Self { usage, rng, .. } = self;
@@ -150,11 +166,49 @@ impl Evictions {
         }
     }
 
+    /// Keeps the existing keys of a read on a follower for its leader.
+    pub fn keep_for_leader(&mut self, commands: &[Command], fsm: &Fsm) {
+        if !self.is_by_usage() {
+            return;
+        }
+        for command in commands {
+            command.each_key(&mut |key| {
+                if self.read_keys.len() < MAX_READ_KEYS && fsm.find(key).is_some() {
+                    self.read_keys.push(hash_of(fsm, key.db, &key.name));
+                }
+            });
+        }
+    }
+
+    /// Takes the hashes of these keys, if there are any and the leader is to be told now.
+    pub fn take_read_keys(&mut self, now: Time) -> Option<Vec<u64>> {
+        if self.read_keys.is_empty() || now < self.read_keys_due_at {
+            return None;
+        }
+        self.read_keys_due_at = now + READS_INTERVAL;
+        Some(std::mem::take(&mut self.read_keys))
+    }
+
+    /// Notes that the keys with these hashes were read on a follower.
+    pub fn note_read_keys(&mut self, hashes: &[u64], fsm: &Fsm, now: Time) {
+        if self.is_by_usage() {
+            hashes
+                .iter()
+                .for_each(|&hash| self.usage.note(hash, now, self.rng.random(), fsm.keys()));
+        }
+    }
+
     /// For how many seconds a key has not been used, and how often it is used, on a logarithmic
-    /// scale from 0 to 255.
-    pub fn usage_of(&self, key: &Key, fsm: &Fsm, now: Time) -> [u32; 2] {
+    /// scale from 0 to 255. Noting uses costs time and memory, so under a policy that doesn't need
+    /// them it begins only with the first question.
+    pub fn usage_of(&mut self, key: &Key, fsm: &Fsm, now: Time) -> [u32; 2] {
         let hash = hash_of(fsm, key.db, &key.name);
-        [self.usage.idle(hash, now) / 4, self.usage.frequency(hash, now).into()]
+        let mut idle_s = self.usage.idle(hash, now) / 4;
+        if !self.is_by_usage() {
+            let known_s = now.since(*self.asked_at.get_or_insert(now)).as_secs();
+            idle_s = idle_s.min(u32::try_from(known_s).unwrap_or(u32::MAX));
+        }
+        [idle_s, self.usage.frequency(hash, now).into()]
     }
 
     /// Chooses another victim. Returns false if none was found.

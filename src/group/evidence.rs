@@ -72,6 +72,8 @@ pub struct Report {
     pub voters: Vec<NodeId>,
     /// The runs that are connected to the sender. Those of a leader count on its followers, too.
     pub runs: Vec<(NodeId, Run)>,
+    /// The members that don't respond to the sender, if it leads. This is only shown to operators.
+    pub silent: Vec<NodeId>,
 }
 
 #[cfg(test)]

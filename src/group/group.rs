@@ -123,6 +123,10 @@ impl Group {
             Input::NodeKey(report) => node_keys::on_report(core, now.time, *report),
             Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
             Input::MemoryLimit(limit) => {
+                // A change of the policy alone leaves the default limit in force.
+                core.config
+                    .default_memory_bytes
+                    .take_if(|_| limit.bytes != core.config.memory.bytes);
                 core.config.memory = limit;
                 core.evictions.set_policy(limit.eviction);
             }
@@ -186,6 +190,7 @@ impl Group {
             PeerMessage::RunQuestion(_) if self.disk_check.evidence().is_lost => {}
             PeerMessage::RunQuestion(number) => core.send(from, PeerMessage::RunAnswer(number)),
             PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
+            PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
             PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
@@ -258,6 +263,7 @@ impl Group {
         if core.clock.undecided_until.is_none() {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
         }
+        core.note_memory();
         if core.fault.is_none() {
             turn.has_more_work |= streams.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
@@ -289,6 +295,12 @@ impl Group {
             self.snapshots.give_up_transfers(core, self.agreement.is_wrong());
             self.streams.end_all(core, &error);
             core.outputs.push_back(Output::Unavailable(error));
+        }
+        if let Some(hashes) = core.evictions.take_read_keys(now.time)
+            && let Some(leader) = core.raft.leader().filter(|_| !core.leads)
+            && core.fsm.format() >= Format::V2
+        {
+            core.send(leader, PeerMessage::ReadKeys(hashes));
         }
         self.disk_check.send_reports(core, &self.runs, now.time, &ready.messages);
         ready.messages.into_iter().for_each(|envelope| log_time::send(core, now, envelope));

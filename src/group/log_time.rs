@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::admission::is_short_of_memory;
+use super::admission::{is_any_due, is_short_of_memory};
 use super::clock::{AGREEMENT_MS, ClockReading, Now};
 use super::core::Core;
 use super::messages::PeerMessage;
@@ -17,12 +17,16 @@ use crate::mutants::{self, Mutant};
 use crate::raft::message::VoteResponse;
 use crate::raft::{Envelope, Message, NodeId, Time};
 
-/// The shortest time between two ticks that only delete expired keys.
+/// The shortest time between two rounds of ticks that only delete expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The same while too many disks are full. Each tick takes some of the space that is reserved for
 /// the log's own entries.
 const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
+
+/// The largest number of ticks at a time. Each removes 64 keys, so a million keys take 2.5 seconds.
+/// There are no ticks while clients' writes are under way, because each of those removes keys, too.
+const MAX_TICKS_AT_ONCE: usize = 64;
 
 /// How long a new leader waits for a third guess of log time.
 const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,8 +108,14 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     let can_expire =
         has_waited || (is_short_of_memory(core) && core.raft.majority_has_room(now.time));
     if awaited.is_some() || (is_key_due && can_expire) {
-        core.clock.ticked_at = now.time;
-        core.propose(now, Action::Tick).ok();
+        // While the applied entries leave expired keys behind, the number of ticks doubles.
+        let has_backlog = is_key_due && is_any_due(core) && core.raft.majority_has_room(now.time);
+        let count = if has_backlog { 2 * core.clock.tick_count } else { 1 };
+        (core.clock.ticked_at, core.clock.tick_count) =
+            (now.time, count.clamp(1, MAX_TICKS_AT_ONCE));
+        for _ in 0..core.clock.tick_count {
+            core.propose(now, Action::Tick).ok();
+        }
     }
 }
 

@@ -175,7 +175,10 @@ impl Group {
             Request::Run { batch, session, .. } => {
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
-            Request::Usage(key) => self.core.reply(ticket, self.usage(now, &key)),
+            Request::Usage(key) => {
+                let reply = self.usage(now, &key);
+                self.core.reply(ticket, reply);
+            }
             Request::Backup(step) => {
                 self.snapshots.backups.submit(&mut self.core, now, step, pending)
             }

@@ -14,8 +14,13 @@ use super::upgrade::explain_too_old;
 use crate::acl::Users;
 use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
-use crate::raft::{EntryId, NodeId, Raft, Role};
-use crate::request::{Answer, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version};
+use crate::raft::{EntryId, NodeId, Raft, Role, Time};
+use crate::request::{
+    Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
+};
+
+/// The share of the memory limit, in percent, from which the status has a warning.
+const MEMORY_WARNING_PERCENT: u64 = 90;
 
 /// If log time and the wall clock differ by more milliseconds than this, the status has a warning.
 const OFFSET_WARNING_MS: u64 = 1000;
@@ -55,6 +60,28 @@ impl Group {
         self.core.is_current()
     }
 
+    /// The members that don't respond to this node. There are none unless it leads.
+    pub(crate) fn silent_members(&self, now: Time) -> Vec<NodeId> {
+        self.core.silent_members(now)
+    }
+
+    /// Keeps a default memory limit from growing any further, because the node has caught up.
+    pub(crate) fn fix_memory_limit(&mut self) {
+        let Config { name, memory, default_memory_bytes, .. } = &mut self.core.config;
+        if let Some(default_bytes) = default_memory_bytes.take().filter(|&it| memory.bytes > it) {
+            log::warn!(
+                "{name} holds more data than the default limit of {default_bytes} bytes, so its \
+                 limit is {} bytes: give it more memory, or set --max-memory-bytes",
+                memory.bytes
+            );
+        }
+    }
+
+    /// Whether this node trusts its data.
+    pub(crate) fn serves(&self) -> bool {
+        self.core.fault.is_none()
+    }
+
     /// What this node has to keep on its disk about the members' acknowledgements.
     pub fn evidence(&self) -> &Evidence {
         self.disk_check.evidence()
@@ -73,7 +100,7 @@ impl Group {
     /// The counters since the start, with the router's.
     pub(crate) fn counts(&self, forwarded: u64) -> Counts {
         Counts {
-            serves: self.core.fault.is_none(),
+            serves: self.serves(),
             format: self.core.fsm.format(),
             forwarded,
             evicted: self.core.evictions.evicted,
@@ -170,6 +197,16 @@ impl Group {
         } else if self.core.leads && !self.core.raft.majority_has_room(now.time) {
             warn("too many members have a full disk: writes are refused until space is freed");
         }
+        let MemoryLimit { bytes: limit_bytes, eviction } = self.core.config.memory;
+        let percent = self.core.fsm.memory_bytes().saturating_mul(100) / limit_bytes.max(1);
+        // A cache that may evict any key is meant to be full.
+        let may_refuse = eviction == EvictionPolicy::NoEviction || eviction.is_volatile();
+        if percent >= MEMORY_WARNING_PERCENT && may_refuse {
+            warn(&format!(
+                "memory is {percent} % full, and writes are refused at the limit: delete keys, \
+                 raise --max-memory-bytes, or let any key be evicted"
+            ));
+        }
         if let Some(refusal) = self.snapshots.warning() {
             warn(&refusal);
         }
@@ -195,7 +232,7 @@ impl Group {
     }
 
     /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
-    pub(crate) fn usage(&self, now: Now, key: &Key) -> Reply {
+    pub(crate) fn usage(&mut self, now: Now, key: &Key) -> Reply {
         let now_ms = self.core.log_time_ms(now);
         if !self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
             return Reply::Answers(vec![Answer::Item(None)]);

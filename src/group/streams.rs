@@ -170,6 +170,9 @@ impl Streams {
             return 0;
         }
         core.evictions.note_use(&read.batch.commands, &core.fsm, now.time);
+        if !core.leads {
+            core.evictions.keep_for_leader(&read.batch.commands, &core.fsm);
+        }
         let reply = core.fsm.query(&read.batch, at_ms);
         let reply_bytes = reply.size_bytes();
         self.end_read(core, read.ticket, Outcome::Reply(reply));

@@ -10,6 +10,7 @@
 //!
 #![doc = include_str!("../docs/binary.md")]
 
+mod cashe;
 mod decode;
 mod encode;
 pub mod info;
@@ -21,6 +22,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+pub use cashe::CasheCodec;
 pub use encode::{encode_classic, encode_request};
 pub use reply::{Awaited, Form, decode_reply};
 

@@ -5,6 +5,7 @@
 //! | `head` | reads the head of a request, and refuses what is ambiguous |
 //! | `body` | collects the body, by its length or in chunks |
 //! | `query` | decodes paths and parameters |
+//! | `conditions` | reads `If-Match` and `If-None-Match` |
 //! | `routes` | finds the request that a method and a path stand for |
 //! | `access` | checks the credentials, and the name under which a browser has come |
 //! | `reply` | turns the reply of the node into a response |
@@ -17,6 +18,7 @@
 
 mod access;
 mod body;
+mod conditions;
 mod head;
 mod json;
 mod query;
@@ -27,7 +29,7 @@ mod routes;
 mod tests;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -55,12 +57,19 @@ const MAX_HEADERS: usize = 64;
 const MAX_SMALL_BODY_BYTES: usize = 16 << 10;
 
 /// The response to a first request line that is too long.
-pub(super) static LINE_TOO_LONG: LazyLock<Bytes> =
-    LazyLock::new(|| Response::line_too_long().to_bytes(ResponseOptions::CLOSE));
+pub(super) fn line_too_long(node: &dyn NodeContext) -> Bytes {
+    Response::line_too_long().to_bytes(ResponseOptions::CLOSE, node.wall_time_s())
+}
 
 /// The response to the preface of HTTP/2.
-pub(super) static UNKNOWN_VERSION: LazyLock<Bytes> =
-    LazyLock::new(|| Response::unknown_version().to_bytes(ResponseOptions::CLOSE));
+pub(super) fn unknown_version(node: &dyn NodeContext) -> Bytes {
+    Response::unknown_version().to_bytes(ResponseOptions::CLOSE, node.wall_time_s())
+}
+
+/// The response to a client that isn't served at all.
+pub fn refusal(status: u16, why: &str) -> Bytes {
+    Response::error(status, why).to_bytes(ResponseOptions::CLOSE, None)
+}
 
 const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
 
@@ -156,7 +165,7 @@ impl HttpCodec {
         })
     }
 
-    fn finish(&mut self, partial: PartialRequest, body: Bytes) -> Decoded {
+    fn finish(&mut self, partial: PartialRequest, body: Bytes, node: &dyn NodeContext) -> Decoded {
         let PartialRequest { route, options, .. } = partial;
         match route.and_then(|route| route.request(body, &self.limits)) {
             Ok((request, format)) => {
@@ -164,13 +173,18 @@ impl HttpCodec {
                 self.reply_formats.push_back((format, options));
                 Decoded::Request(request)
             }
-            Err(response) => self.answer(&response, options),
+            Err(response) => self.answer(&response, options, node),
         }
     }
 
-    fn answer(&mut self, response: &Response, options: ResponseOptions) -> Decoded {
+    fn answer(
+        &mut self,
+        response: &Response,
+        options: ResponseOptions,
+        node: &dyn NodeContext,
+    ) -> Decoded {
         self.is_closing = options.connection == ConnectionHeader::Close;
-        Decoded::EncodedReply(response.to_bytes(options))
+        Decoded::EncodedReply(response.to_bytes(options, node.wall_time_s()))
     }
 }
 
@@ -185,7 +199,9 @@ impl Codec for HttpCodec {
             None => match self.decode_head(input, node) {
                 Ok(Some(partial)) => partial,
                 Ok(None) => return Ok(None),
-                Err(response) => return Ok(Some(self.answer(&response, ResponseOptions::CLOSE))),
+                Err(response) => {
+                    return Ok(Some(self.answer(&response, ResponseOptions::CLOSE, node)));
+                }
             },
         };
         if std::mem::take(&mut partial.awaits_continue) {
@@ -193,14 +209,14 @@ impl Codec for HttpCodec {
             return Ok(Some(Decoded::EncodedReply(Bytes::from_static(CONTINUE))));
         }
         match partial.body.take(input) {
-            Ok(Some(body)) => Ok(Some(self.finish(partial, body))),
+            Ok(Some(body)) => Ok(Some(self.finish(partial, body, node))),
             Ok(None) => {
                 self.partial = Some(partial);
                 Ok(None)
             }
             Err(response) => {
                 let (response, options) = partial.into_closing_response(response);
-                Ok(Some(self.answer(&response, options)))
+                Ok(Some(self.answer(&response, options, node)))
             }
         }
     }
@@ -213,8 +229,23 @@ impl Codec for HttpCodec {
     ) -> Option<Request> {
         let (format, options) =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
-        format.response(reply, &self.limits, node).encode(options, output);
+        if let Some((write, format)) = format.next_write(reply) {
+            self.reply_formats.push_front((format, options));
+            return Some(write);
+        }
+        format.response(reply, &self.limits, node).encode(options, node.wall_time_s(), output);
         None
+    }
+
+    fn awaits_reply(&self) -> bool {
+        matches!(self.reply_formats.back(), Some((ReplyFormat::WriteUnless(..), _)))
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        match self.reply_formats.back() {
+            Some((ReplyFormat::WriteUnless(_, write), _)) => write.size_bytes(),
+            _ => 0,
+        }
     }
 
     fn calls(&self) -> Calls {

@@ -1,8 +1,8 @@
 //! The protocols that clients and nodes speak, each as a pure codec.
 //!
 //! One port serves all protocols of clients. [`recognise`] finds out which one a connection speaks
-//! from its first bytes. The protocol then never changes, so the body of an HTTP request can't be
-//! taken for commands.
+//! from its first bytes, and [`plain_lines`] tells the text protocol from Redis' inline commands.
+//! The protocol then never changes, so the body of an HTTP request can't be taken for commands.
 //!
 //! | module | protocol | reference |
 //! |---|---|---|
@@ -28,6 +28,7 @@ pub mod denial_log;
 pub mod http;
 pub mod node_context;
 pub mod peer;
+pub mod plain_lines;
 pub mod resp;
 pub mod slow_log;
 #[cfg(test)]
@@ -259,11 +260,11 @@ pub enum CloseReason {
 
 impl CloseReason {
     /// The bytes that are sent before the connection is closed.
-    pub fn farewell(self) -> &'static [u8] {
+    pub fn farewell(self, node: &dyn NodeContext) -> Bytes {
         match self {
-            Self::LineTooLong => &http::LINE_TOO_LONG,
-            Self::Http2 => &http::UNKNOWN_VERSION,
-            Self::Tls | Self::UnknownProtocol | Self::CrossProtocol => b"",
+            Self::LineTooLong => http::line_too_long(node),
+            Self::Http2 => http::unknown_version(node),
+            Self::Tls | Self::UnknownProtocol | Self::CrossProtocol => Bytes::new(),
         }
     }
 }
@@ -282,7 +283,7 @@ const HTTP_METHODS: [&str; 9] =
 /// |---|---|
 /// | 0x01–0x1F except 0x09, 0x0A, 0x0D, 0x16 | binary |
 /// | 0x16 | a TLS ClientHello: close |
-/// | `*`, or `HELLO 2` or `HELLO 3` | RESP |
+/// | `*` | RESP |
 /// | 0x00, 0x7F–0xFF | close |
 /// | 0x09, 0x0A, 0x0D | text |
 /// | printable | HTTP if the line is a request line of HTTP/1, else text |
@@ -291,7 +292,8 @@ const HTTP_METHODS: [&str; 9] =
 /// line that isn't an HTTP request line, because only browsers send that.
 ///
 /// Only a line that begins like an HTTP request line (`GET /`) has to be complete for the decision.
-/// Any other line is text as soon as it differs from all these beginnings.
+/// Any other line is text as soon as it differs from all these beginnings. Whether such lines are
+/// really those of the text protocol is a question for [`plain_lines`].
 pub fn recognise(bytes: &[u8]) -> Recognition {
     let Some(&first) = bytes.first() else { return Recognition::NeedMore };
     match first {
@@ -322,15 +324,13 @@ fn recognise_line(bytes: &[u8]) -> Recognition {
     recognise_text(bytes)
 }
 
-/// Tells text from the requests of a browser and of Redis clients that look like it.
+/// Tells text from the requests of a browser that look like it.
 fn recognise_text(bytes: &[u8]) -> Recognition {
     let may_be =
         |opening: &[u8]| bytes.len() < opening.len() && prefix_ignoring_case(opening, bytes);
     if is_cross_protocol(bytes) {
         Recognition::Close(CloseReason::CrossProtocol)
-    } else if starts_with_any(&HELLO_PREFIXES, bytes) {
-        Recognition::Protocol(Protocol::Resp)
-    } else if BROWSER_PREFIXES.into_iter().chain(HELLO_PREFIXES).any(may_be) {
+    } else if BROWSER_PREFIXES.into_iter().any(may_be) {
         Recognition::NeedMore
     } else {
         Recognition::Protocol(Protocol::Text)
@@ -340,18 +340,11 @@ fn recognise_text(bytes: &[u8]) -> Recognition {
 /// Lines that browsers send, but users of the text protocol don't.
 const BROWSER_PREFIXES: [&[u8]; 2] = [b"POST ", b"HOST:"];
 
-/// Some Redis clients begin with HELLO as an inline command, so it looks like a line of text.
-const HELLO_PREFIXES: [&[u8]; 2] = [b"HELLO 2", b"HELLO 3"];
-
-/// Whether a line of the text protocol was sent by a browser.
+/// Whether a plain line was sent by a browser.
 fn is_cross_protocol(line: &[u8]) -> bool {
-    starts_with_any(&BROWSER_PREFIXES, line)
-}
-
-fn starts_with_any(openings: &[&[u8]], line: &[u8]) -> bool {
     let begins =
         |opening: &&[u8]| line.len() >= opening.len() && prefix_ignoring_case(opening, line);
-    openings.iter().any(begins)
+    BROWSER_PREFIXES.iter().any(begins)
 }
 
 fn prefix_ignoring_case(a: &[u8], b: &[u8]) -> bool {
@@ -366,12 +359,17 @@ fn recognise_request_line(bytes: &[u8]) -> Recognition {
         let close = Recognition::Close(CloseReason::LineTooLong);
         return if is_full { close } else { Recognition::NeedMore };
     };
-    let line = window[..end].strip_suffix(b"\r").unwrap_or(&window[..end]);
-    let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
-    match words[..] {
-        [_, _, b"HTTP/1.0" | b"HTTP/1.1"] => Recognition::Protocol(Protocol::Http),
-        _ => recognise_text(bytes),
+    match is_request_line(&window[..end]) {
+        true => Recognition::Protocol(Protocol::Http),
+        false => recognise_text(bytes),
     }
+}
+
+/// Whether a line, without its line feed, has a method, a target and a version of HTTP/1.
+fn is_request_line(line: &[u8]) -> bool {
+    let line = line.strip_suffix(b"\r").unwrap_or(line);
+    let words: Vec<&[u8]> = line.splitn(4, |&byte| byte == b' ').collect();
+    matches!(words[..], [_, _, b"HTTP/1.0" | b"HTTP/1.1"])
 }
 
 /// Cuts `bytes` into pieces of these sizes, in turns, like a socket may deliver them.

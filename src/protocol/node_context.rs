@@ -13,7 +13,7 @@ use super::slow_log::SlowLog;
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
 use crate::request::security::{PasswordHash, Security};
-use crate::request::{MemoryLimit, Status};
+use crate::request::{Availability, Health, MemoryLimit, Status};
 
 /// State of a node that isn't in its [`Status`]: counters and settings, most of them for INFO.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,20 +35,73 @@ pub struct NodeInfo {
     pub clients_limit: u64,
     /// Number of connections accepted since the start or the last reset.
     pub connections: u64,
+    /// Number of connections that were refused, because there were too many.
+    pub refused_connections: u64,
+    /// Number of connections that were closed, because their buffers took too much memory.
+    pub evicted_clients: u64,
     /// Number of requests received since the start or the last reset.
     pub requests: u64,
+    /// Number of requests in the last second.
+    pub requests_per_s: u64,
+    /// Bytes received from clients.
+    pub received_bytes: u64,
+    /// Bytes sent to clients.
+    pub sent_bytes: u64,
+    /// Bytes in the buffers of all connections.
+    pub buffered_bytes: u64,
+    /// The limits for connections that CONFIG shows.
+    pub client_settings: ClientSettings,
     /// Number of reads that found their key.
     pub hits: u64,
     /// Number of reads that found no key.
     pub misses: u64,
-    /// Resident memory of the process in bytes, 0 if unknown.
-    pub resident_bytes: u64,
+    /// What the process uses of its machine.
+    pub usage: ProcessUsage,
+    /// The largest size that the data set has had since the start, in bytes.
+    pub peak_memory_bytes: u64,
     /// The memory limit and eviction policy that apply while this node leads.
     pub memory: MemoryLimit,
     /// Number of keys that this node evicted.
     pub evicted: u64,
     /// Number of expired keys that were removed.
     pub expired: u64,
+}
+
+/// What a process uses of its machine. Each figure is 0 if the system doesn't tell.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ProcessUsage {
+    /// The memory that it occupies, in bytes.
+    pub resident_bytes: u64,
+    /// The memory of its machine or container, in bytes.
+    pub system_bytes: u64,
+    /// Processor time in its own code.
+    pub user_time: Duration,
+    /// Processor time in the kernel.
+    pub system_time: Duration,
+    /// Number of log lines that it could not write.
+    pub dropped_log_lines: u64,
+}
+
+/// The limits for connections that Redis has settings for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClientSettings {
+    /// Seconds after which an idle connection is closed; 0 for never.
+    pub idle_timeout_s: u32,
+    /// Seconds of silence after which the system checks that a client is still there; 0 for never.
+    pub keepalive_s: u32,
+    /// Bytes of unread replies at which a connection is closed.
+    pub output_limit_bytes: usize,
+}
+
+/// The memory that a connection takes, in bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Buffers {
+    /// Requests that aren't decoded yet.
+    pub input_bytes: usize,
+    /// Replies that aren't sent yet.
+    pub output_bytes: usize,
+    /// Both, and the commands that wait, such as those of a transaction.
+    pub total_bytes: usize,
 }
 
 /// A CLIENT PAUSE: requests of clients wait until it ends.
@@ -69,6 +122,10 @@ pub struct ClientInfo {
     pub address: String,
     /// The address of the node that it connected to.
     pub local_address: String,
+    /// The file descriptor of its socket.
+    pub descriptor: i32,
+    /// The memory that its connection takes.
+    pub buffers: Buffers,
     /// Seconds since it connected.
     pub age_s: u64,
     /// Seconds since it last sent something.
@@ -96,6 +153,10 @@ pub struct ClientDescription {
     pub resp: u8,
     /// Number of commands queued since MULTI. `None` outside of a transaction.
     pub queued: Option<usize>,
+    /// The memory that these commands take, in bytes.
+    pub queued_bytes: usize,
+    /// Number of keys that it watches.
+    pub watched: usize,
 }
 
 /// Whether a request or a login is accepted. If that is pending, the codec keeps the request, and
@@ -130,6 +191,26 @@ pub trait NodeContext {
     /// State, counters and settings of the node.
     fn node_info(&self) -> NodeInfo {
         NodeInfo::default()
+    }
+
+    /// Whether clients should use the node.
+    fn availability(&self) -> Availability {
+        Availability::Serving
+    }
+
+    /// What the node knows about the other members.
+    fn health(&self) -> Health {
+        Health::default()
+    }
+
+    /// The node's wall clock in seconds since 1970, if it has one.
+    fn wall_time_s(&self) -> Option<u64> {
+        None
+    }
+
+    /// How often each command was called since the start or the last reset, ordered by name.
+    fn command_counts(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
     }
 
     /// The users of the cluster, as far as the node knows.
@@ -195,6 +276,9 @@ pub trait NodeContext {
     /// The slow log, to clear it or to change its settings.
     fn slow_log_mut(&mut self) -> &mut SlowLog;
 
+    /// Adds a command that the codec has answered itself to the slow log.
+    fn note_slow_command(&mut self, _asked: &[u8]) {}
+
     /// The client of this connection. `None` if no node serves it.
     fn own_client(&self) -> Option<ClientInfo> {
         None
@@ -217,8 +301,11 @@ pub trait NodeContext {
     /// Changes the memory limit and the eviction policy of the node.
     fn set_memory_limit(&mut self, _limit: MemoryLimit) {}
 
-    /// The metrics of the node in the format of Prometheus.
-    fn metrics(&self, _status: &Status) -> String {
+    /// Changes the idle timeout and the output limit of the node's connections.
+    fn set_client_settings(&mut self, _settings: ClientSettings) {}
+
+    /// The metrics of the node, in the format of OpenMetrics or in the older one of Prometheus.
+    fn metrics(&self, _status: &Status, _is_open_metrics: bool) -> String {
         String::new()
     }
 

@@ -66,9 +66,10 @@
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
 //!        41 report (format 2)   term u64, leads u8, wants reply u8, evidence,
 //!                               count u32, witness u128 …, last id, count u32, voter u128 …,
-//!                               count u32, (node u128, run u64) …
+//!                               count u32, (node u128, run u64) …, count u32, silent u128 …
 //!        42 question to a run   number u64 (format 2)
 //!        43 answer to 42        number u64
+//!        44 keys that were read count u32, hash u64 … (format 2)
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -139,7 +140,9 @@ impl LinkClass {
                 Message::Append(_) => Self::Entries,
                 _ => Self::Urgent,
             },
-            PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => Self::Entries,
+            PeerMessage::Forward(_)
+            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::ReadKeys(_) => Self::Entries,
             PeerMessage::WallClock(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,
             PeerMessage::State(_)

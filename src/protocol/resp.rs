@@ -19,7 +19,7 @@
 //! | `scripts`, `session` | the known scripts; the state of a connection |
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
-//! | `server`, `info`, `config`, `slow` | commands about the node |
+//! | `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `transaction` | queues commands, and writes the reply to `EXEC` |
@@ -46,6 +46,7 @@ mod pending_commands;
 mod scripts;
 mod server;
 mod session;
+mod settings;
 mod slow;
 mod strings;
 mod table;
@@ -57,6 +58,7 @@ mod write;
 
 use std::collections::VecDeque;
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
@@ -81,6 +83,12 @@ const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send"
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
     table::find(name).map(|spec| &spec.declaration)
+}
+
+/// Whether a word is a command of Redis, be it one that raftcache has or not.
+pub(super) fn is_command(word: &[u8]) -> bool {
+    let name = str::from_utf8(word).unwrap_or_default().to_ascii_lowercase();
+    table::find(word).is_some() || unknown::is_only_in_redis(&name)
 }
 
 /// A request that has no reply yet, and what to do with the reply.
@@ -144,7 +152,12 @@ impl RespCodec {
             }
             Ok(spec) => {
                 call.session.calls = Calls::One(&spec.declaration);
-                spec.plan(&mut call)
+                let plan = spec.plan(&mut call);
+                // A command that needs no request counts as taking no time.
+                if matches!(plan, Plan::Reply(_)) && call.node.slow_log().is_slow(Duration::ZERO) {
+                    call.node.note_slow_command(&PendingCommands::shown(name, words));
+                }
+                plan
             }
             Err(error) => error_reply(transaction::reject(&mut call, error)),
         };
@@ -170,7 +183,7 @@ impl RespCodec {
             _ => true,
         };
         let shown_length = match request {
-            Request::Secure(_) => self.pending_commands.push_redacted(words),
+            Request::Secure(_) => self.pending_commands.push_redacted(words, 2),
             _ => self.pending_commands.push(words),
         };
         let pending = PendingReply { name, continuation, resp3, wants_reply, shown_length };
@@ -231,6 +244,7 @@ impl RespCodec {
                         if let Answer::Item(Some(item)) = answer { item.version } else { 0 };
                     session.watched.push(Guard { key, version });
                 }
+                session.publish_description(node);
                 out.ok();
             }
             (Continuation::Watch(keys), Reply::Error(..)) => {
@@ -249,7 +263,7 @@ impl RespCodec {
             }
             // The keys can't be counted now, but INFO can still report the node's status.
             (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
-            (Continuation::Status(write), Reply::Status(status)) => write(status, out),
+            (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
             (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
             (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
                 exec.answers.clone_from(answers);

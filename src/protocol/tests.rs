@@ -22,11 +22,6 @@ const TABLE: &[(&[u8], usize, Recognition)] = &[
     // RESP, whatever follows the `*`.
     (b"*1\r\n$4\r\nPING\r\n", 1, Is(Resp)),
     (b"* / HTTP/1.1\r\n", 1, Is(Resp)),
-    // Some clients begin with an inline HELLO.
-    (b"HELLO 3\r\n", 7, Is(Resp)),
-    (b"hello 2 AUTH default x\r\n", 7, Is(Resp)),
-    (b"HELLO 4\r\n", 7, Is(Text)),
-    (b"HELLO\n", 6, Is(Text)),
     // No protocol.
     (b"\x00", 1, Close(UnknownProtocol)),
     (b"\x7f", 1, Close(UnknownProtocol)),
@@ -123,7 +118,7 @@ fn a_request_line_ends_within_8_kib() {
     assert_eq!(recognise(&line), NeedMore);
     line.push(b'a');
     assert_eq!(recognise(&line), Close(LineTooLong));
-    let farewell = String::from_utf8_lossy(LineTooLong.farewell());
+    let farewell = String::from_utf8(LineTooLong.farewell(&NoNode::default()).into()).unwrap();
     assert!(farewell.starts_with("HTTP/1.1 414 URI Too Long\r\n"), "{farewell}");
     assert!(farewell.ends_with("by another protocol\",\"status\":414}"), "{farewell}");
     // A line that can't be HTTP can be as long as the text protocol allows.

@@ -19,7 +19,7 @@ use crate::encoding::Malformed;
 use crate::request::{Answer, Command, ErrorKind, Expiry, Key, Password, Reply, Request, Ttl};
 
 /// The longest line, without its `\n`.
-const MAX_LINE_BYTES: usize = 64 << 10;
+pub(super) const MAX_LINE_BYTES: usize = 64 << 10;
 
 const TOO_FEW_WORDS: &str = "message must atleast have command, key or nodeID and remoteAddr";
 const INCOMPLETE_SET: &str = "SET message must have key and value";
@@ -116,11 +116,15 @@ impl Codec for TextCodec {
         &mut self,
         reply: &Reply,
         output: &mut BytesMut,
-        _: &mut dyn NodeContext,
+        node: &mut dyn NodeContext,
     ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
-        format.write(reply, output);
+        // The client may be one of Redis, so this error has the form of RESP, as `+PONG` has.
+        match matches!(reply, Reply::Pong).then(|| node.availability().error()).flatten() {
+            Some(error) => put_line(output, format!("-{error}\r")),
+            None => format.write(reply, output),
+        }
         None
     }
 

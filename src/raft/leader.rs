@@ -45,9 +45,6 @@ pub struct Leader {
     pub(super) commit_at_last_check: Index,
     /// The same value at the check before. A member that has the log up to here keeps up.
     pub(super) earlier_commit: Index,
-    /// Whether the commit index stayed the same between the last two checks, although entries
-    /// waited to be committed.
-    pub(super) is_commit_stalled: bool,
     /// The last time at which an entry was committed, or none waited to be.
     pub(super) last_progress_at: Time,
     /// The last time at which no other voter's disk stored what it got. Zero if there was none.
@@ -81,7 +78,6 @@ impl Leader {
             commit_check_due: now,
             commit_at_last_check: noop,
             earlier_commit: noop,
-            is_commit_stalled: false,
             last_progress_at: now,
             others_stalled_at: Time::ZERO,
             quorum_checked_at: now,
@@ -302,8 +298,7 @@ impl Leader {
         }
     }
 
-    /// Once per heartbeat interval, notes whether commits have stalled, and promotes a learner that
-    /// keeps up.
+    /// Once per heartbeat interval, notes the commit index, and promotes a learner that keeps up.
     fn check_commit(&mut self, core: &mut Core, now: Time) {
         if now < self.commit_check_due {
             return;
@@ -312,8 +307,6 @@ impl Leader {
         // A new leader may not know yet that entries before its no-op are committed.
         let commit = core.commit().max(self.noop);
         self.earlier_commit = std::mem::replace(&mut self.commit_at_last_check, commit);
-        self.is_commit_stalled =
-            core.commit() == self.earlier_commit && self.earlier_commit < core.log.last().index;
         self.promote_learner(core, now);
     }
 

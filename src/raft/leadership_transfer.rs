@@ -80,13 +80,14 @@ impl Leader {
     /// Whether the disks of this node and of a majority have room for clients' writes.
     ///
     /// If the disk of any voter is full, a majority must have room, respond, and have committed
-    /// something lately. If none is full, a voter that doesn't respond isn't a matter of room.
+    /// something within an election timeout. A sync that is merely slow must not make writes fail.
+    /// If no disk is full, a voter that doesn't respond isn't a matter of room.
     pub fn majority_has_room(&self, core: &Core, now: Time) -> bool {
         let has_room = |voter| self.progress.get(&voter).is_none_or(|progress| progress.has_room);
         let stores = |voter| has_room(voter) && self.heard_lately(core, voter, now);
         let majority_stores = || {
             let is_majority = reached_by_majority(core.voters().map(stores)) == Some(true);
-            !self.is_commit_stalled && is_majority
+            is_majority && now.since(self.last_progress_at) <= core.config.election_timeout_max
         };
         core.has_room() && (core.voters().all(has_room) || majority_stores())
     }

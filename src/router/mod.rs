@@ -71,11 +71,13 @@
 //! | `forward`, `forward_ids` | requests that a follower forwards to the leader |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `queue` | requests that wait for a leader |
+//! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `peers` | the addresses of other nodes, and which of them can't be reached |
 
 mod clients;
 mod forward;
 mod forward_ids;
+mod monitor;
 mod peers;
 mod queue;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]

@@ -32,6 +32,11 @@ impl Peers {
         }
     }
 
+    /// The nodes that messages were lost to, and that have sent nothing since.
+    pub fn unreachable(&self) -> impl Iterator<Item = NodeId> {
+        self.unreachable.iter().copied()
+    }
+
     /// The reason for an error. If too few voters can be reached for a majority, it names the
     /// unreachable ones.
     pub fn with_cause(&self, reason: &str) -> String {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
 use super::forward_ids::SentForwards;
+use super::monitor::{self, Monitor};
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::pending::{PendingRequest, Route, reads_of};
@@ -18,7 +19,7 @@ use crate::group::{
 };
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
-use crate::request::{Batch, Consistency, ErrorKind, Reply, Request};
+use crate::request::{Availability, Batch, Consistency, ErrorKind, Health, Reply, Request, Status};
 
 /// How long a connection waits for its node to catch up. After that, it is judged by the users that
 /// the node has, so that operators can log in to a node without a leader.
@@ -30,7 +31,7 @@ pub struct Router {
     clients: Clients,
     forwarding: Forwarding,
     inbox: Vec<Input>,
-    leaderless_since: Option<Time>,
+    monitor: Monitor,
 }
 
 impl Router {
@@ -44,7 +45,7 @@ impl Router {
             clients: Clients::default(),
             forwarding,
             inbox: Vec::new(),
-            leaderless_since: None,
+            monitor: Monitor::default(),
         }
     }
 
@@ -56,6 +57,22 @@ impl Router {
     /// The counters since the start.
     pub fn counts(&self) -> Counts {
         self.group.counts(self.forwarding.total)
+    }
+
+    /// Whether clients should use this node.
+    pub fn availability(&self, now: Time) -> Availability {
+        self.monitor.availability(&self.group, now)
+    }
+
+    /// What this node knows about the other members.
+    pub fn health(&self, now: Time) -> Health {
+        self.monitor.health(&self.group, &self.clients.peers, now)
+    }
+
+    fn status(&self, now: Now) -> Status {
+        let mut status = self.group.status(now);
+        status.warnings.extend(monitor::warning(self.group.raft(), &self.health(now.time)));
+        status
     }
 
     /// Takes a turn: takes the inputs, reads the clock, and handles the inputs as of that time.
@@ -77,8 +94,9 @@ impl Router {
         self.expire(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
         let mut effects = self.group.end_turn(now, turn);
-        let since = self.leaderless_since.unwrap_or(now.time);
-        self.leaderless_since = self.group.raft().leader().is_none().then_some(since);
+        if self.monitor.end_turn(&self.group, now.time) {
+            self.group.fix_memory_limit();
+        }
 
         let Self { group, clients, forwarding, .. } = self;
         clients.take_outputs(group);
@@ -124,7 +142,7 @@ impl Router {
     /// Starts an empty linearizable read, which is never forwarded.
     fn catch_up(&mut self, now: Now, connection: u64) {
         let ticket = Ticket { connection: Ticket::CATCH_UP, number: connection };
-        let since = self.leaderless_since.filter(|_| self.group.raft().leader().is_none());
+        let since = self.monitor.leaderless_since.filter(|_| self.group.raft().leader().is_none());
         let deadline = since.unwrap_or(now.time) + CATCH_UP_TIMEOUT;
         let (batch, consistency) = (Batch::default(), Consistency::Linearizable);
         let request = Request::Run { batch, consistency, session: None };
@@ -154,8 +172,9 @@ impl Router {
     }
 
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
-        let Self { group, clients, forwarding, .. } = self;
+        let Self { group, clients, forwarding, monitor, .. } = self;
         clients.peers.set_reachable(group.raft(), from, true);
+        monitor.on_message(group.raft(), now.time, &message);
         match message {
             PeerMessage::Forward(forward) => self.on_forward(now, from, forward),
             PeerMessage::ForwardReply { id, answer } => {
@@ -182,7 +201,7 @@ impl Router {
         // waits in the queue, which moves only while a leader is known.
         let reply = match request {
             Request::Ping => Reply::Pong,
-            Request::Status => Reply::Status(Box::new(self.group.status(now))),
+            Request::Status => Reply::Status(Box::new(self.status(now))),
             Request::Members => Reply::Members(self.group.members()),
             Request::Version => Reply::Version(Box::new(self.group.version())),
             Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, &key),

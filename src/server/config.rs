@@ -12,11 +12,13 @@ use clap::builder::{FalseyValueParser, PossibleValuesParser, Resettable, TypedVa
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, CommandFactory, FromArgMatches, Parser, ValueEnum};
 
+use super::address_flags::{listen_and_advertise, parse_addresses, parse_join_address};
+use super::clients::ClientFlags;
 use super::credentials::{CredentialFlags, Credentials, PASSWORD_VARIABLE};
-use super::os;
+use super::memory;
 pub use super::peer_limits::PeerLimits;
-use crate::client::without_scheme;
 use crate::format::LONG_VERSION;
+use crate::frontend::ClientLimits;
 use crate::group::Run;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
@@ -67,6 +69,11 @@ pub struct Flags {
         value_delimiter = ','
     )]
     pub listen: Vec<String>,
+
+    /// An address for the clients of Cashe, whose DEL, HAS, JOIN and LEAVE have codes that
+    /// mean something else at --listen. Can be given several times.
+    #[arg(long, env = "CACHED_LISTEN_CASHE", value_name = "HOST:PORT", value_delimiter = ',')]
+    pub listen_cashe: Vec<String>,
 
     /// The address at which clients on other machines reach this node. Default: the
     /// first --listen.
@@ -131,7 +138,7 @@ pub struct Flags {
 
     /// Maximum size of the data set in memory. At this size, keys are evicted as
     /// --max-memory-policy says, or writes that need more memory are refused. The limit
-    /// of the leader applies. Default: half of this machine's memory.
+    /// of the leader applies. Default: half of the memory of this machine or container.
     #[arg(long, env = "CACHED_MAX_MEMORY_BYTES", value_name = "BYTES",
           value_parser = size(SMALLEST_MEMORY_BYTES..=u64::MAX))]
     pub max_memory_bytes: Option<u64>,
@@ -144,10 +151,9 @@ pub struct Flags {
           default_value = "noeviction", ignore_case = true, value_parser = eviction_policy())]
     pub max_memory_policy: EvictionPolicy,
 
-    /// Maximum number of connected clients. A further one is disconnected at once.
-    #[arg(long, env = "CACHED_MAX_CONNECTIONS", default_value_t = 10_000, value_name = "COUNT",
-          value_parser = clap::value_parser!(u32).range(1..))]
-    pub max_connections: u32,
+    /// The limits for the connections of clients.
+    #[command(flatten)]
+    pub clients: ClientFlags,
 
     /// The size of a segment, which is one file of the log. The log needs the disk space of
     /// at least two segments. From 64kb to 1gb.
@@ -184,6 +190,10 @@ pub struct Flags {
     #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
           ignore_case = true, value_parser = log_level())]
     pub log_level: log::LevelFilter,
+
+    /// A file to append the log to, instead of standard error. SIGHUP opens it anew.
+    #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
+    pub log_file: Option<PathBuf>,
 }
 
 impl Flags {
@@ -271,6 +281,8 @@ pub struct ServerConfig {
     pub run: Run,
     /// The addresses on which the node accepts clients.
     pub listen: Vec<String>,
+    /// The addresses on which it accepts the clients of Cashe.
+    pub listen_cashe: Vec<String>,
     /// The address at which clients reach the node.
     pub advertise: String,
     /// The addresses on which the node accepts other nodes.
@@ -298,10 +310,12 @@ pub struct ServerConfig {
     pub read_mode: ReadMode,
     /// Maximum time until a request is answered.
     pub request_timeout: Duration,
-    /// Maximum number of connected clients.
-    pub max_connections: usize,
+    /// The limits for clients.
+    pub clients: ClientLimits,
     /// The maximum size of the data set, and what is evicted then.
     pub memory: MemoryLimit,
+    /// Whether that size is the default, rather than the operator's choice.
+    pub is_memory_default: bool,
     /// The size of a journal segment.
     pub segment_bytes: u64,
     /// The size of the journal at which a snapshot is taken.
@@ -347,6 +361,7 @@ impl TryFrom<Flags> for ServerConfig {
             name: flags.id.unwrap_or_else(|| "node1".to_owned()),
             advertise,
             listen,
+            listen_cashe: parse_addresses("--listen-cashe", &flags.listen_cashe)?,
             peer_listen,
             peer_advertise,
             join,
@@ -365,9 +380,10 @@ impl TryFrom<Flags> for ServerConfig {
                 ReadModeFlag::ReadIndex => ReadMode::ReadIndex,
             },
             request_timeout: Duration::from_millis(flags.request_timeout_ms),
-            max_connections: flags.max_connections as usize,
+            clients: flags.clients.limits(),
+            is_memory_default: flags.max_memory_bytes.is_none(),
             memory: MemoryLimit {
-                bytes: flags.max_memory_bytes.unwrap_or_else(os::half_of_memory_bytes),
+                bytes: flags.max_memory_bytes.unwrap_or_else(|| memory::system_bytes() / 2),
                 eviction: flags.max_memory_policy,
             },
             segment_bytes: flags.segment_bytes,
@@ -397,62 +413,6 @@ fn eviction_policy() -> impl TypedValueParser<Value = EvictionPolicy> {
     PossibleValuesParser::new(EvictionPolicy::ALL.map(EvictionPolicy::name)).try_map(find)
 }
 
-/// Returns the addresses to listen on, and the one that is announced to others.
-fn listen_and_advertise(
-    flag: &str,
-    listen: &[String],
-    advertise: &Option<String>,
-) -> Result<(Vec<String>, String), String> {
-    let listen = listen.iter().map(|address| parse_address(flag, address));
-    let listen = listen.collect::<Result<Vec<_>, _>>()?;
-    let first = listen.first().ok_or_else(|| format!("{flag}: name an address, such as :3001"))?;
-    let advertise = match advertise {
-        Some(address) if !address.is_empty() => {
-            parse_address(&flag.replace("listen", "advertise"), address)?
-        }
-        _ => first.clone(),
-    };
-    Ok((listen, advertise))
-}
-
-/// Reads an address to join, which may be written as a URL.
-pub(super) fn parse_join_address(address: &str) -> Result<String, String> {
-    let address = without_scheme(address.trim());
-    if address.contains("://") {
-        return Err(format!("--join: {address:?} is not HOST:PORT; only http:// may precede it"));
-    }
-    let address = parse_address("--join", address)?;
-    Ok(match address.strip_prefix("0.0.0.0:") {
-        Some(port) => format!("127.0.0.1:{port}"),
-        None => address,
-    })
-}
-
-/// Checks that an address is `HOST:PORT`. An empty host becomes `0.0.0.0`, which means all
-/// addresses of this machine.
-fn parse_address(flag: &str, address: &str) -> Result<String, String> {
-    let wrong = |advice: String| format!("{flag}: {address:?} is not HOST:PORT; {advice}");
-    let is_port = |text: &str| text.parse::<u16>().is_ok();
-    let (host, port) = address.rsplit_once(':').ok_or_else(|| {
-        let default = if flag.starts_with("--peer") { 4001 } else { 3001 };
-        wrong(match is_port(address) {
-            true => format!("write 127.0.0.1:{address}, for example"),
-            false => format!("add a port, as in {address}:{default}"),
-        })
-    })?;
-    if !is_port(port) {
-        return Err(wrong("a port is a number up to 65535".to_owned()));
-    }
-    if address.len() > Membership::TEXT_LIMIT_BYTES {
-        return Err(format!(
-            "{flag}: the address is too long, the maximum is {} bytes",
-            Membership::TEXT_LIMIT_BYTES
-        ));
-    }
-    let host = if host.is_empty() { "0.0.0.0" } else { host };
-    Ok(format!("{host}:{port}"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -473,8 +433,10 @@ mod tests {
 
     #[test]
     fn an_address_may_have_no_host_but_needs_a_port() {
-        let args = ["--listen", ":3001", "--listen", "[::1]:1,localhost:2"];
-        assert_eq!(parse(&args).unwrap().listen, ["0.0.0.0:3001", "[::1]:1", "localhost:2"]);
+        let args = ["--listen", ":3001", "--listen", "[::1]:1,localhost:2,::1:3"];
+        let config = parse(&args).unwrap();
+        assert_eq!(config.listen, [":3001", "[::1]:1", "localhost:2", "[::1]:3"]);
+        assert_eq!(config.advertise, "0.0.0.0:3001");
         for wrong in ["3001", "localhost", "a:b", "a:70000"] {
             let error = parse(&["--listen", wrong]).unwrap_err();
             assert!(error.contains("--listen") && error.contains(wrong), "{error}");

@@ -44,6 +44,12 @@ pub enum StartError {
          used this one, add --rebuild and --join to copy its data from the other members"
     )]
     Occupied(PathBuf, String),
+    /// The data directory contains the log of HashiCorp's Raft library.
+    #[error(
+        "{0} contains raft.db, so it belongs to hraftd or a program like it, such as CacheD or \
+         raft-cache: raftcache can't read that data, so name an empty directory"
+    )]
+    OfAnotherProgram(PathBuf),
     /// The node has never been a member of a cluster, and there is no `--join`.
     #[error(
         "the node of {0} was started to join a cluster and hasn't joined yet: start it with \

@@ -1,10 +1,11 @@
 //! Gives the front end its view of the replica, the clock and the system.
 
-use super::os;
+use super::{logging, memory, os};
 use crate::acl::Claim;
 use crate::frontend::Host;
 use crate::group::ReadPermit;
-use crate::request::{Expected, Reply, Request};
+use crate::protocol::node_context::ProcessUsage;
+use crate::request::{Availability, Expected, Health, Reply, Request};
 use crate::router::Router;
 
 /// The front end runs on the thread of the replica, so it can read the data between two turns.
@@ -17,8 +18,23 @@ impl Host for Router {
         os::random_u128() as u64
     }
 
-    fn resident_bytes(&self) -> u64 {
-        os::resident_bytes().unwrap_or(0)
+    fn usage(&self) -> ProcessUsage {
+        let (user_time, system_time) = os::processor_times();
+        ProcessUsage {
+            resident_bytes: os::resident_bytes().unwrap_or(0),
+            system_bytes: memory::system_bytes(),
+            user_time,
+            system_time,
+            dropped_log_lines: logging::dropped_lines(),
+        }
+    }
+
+    fn availability(&self) -> Availability {
+        self.availability(os::now().time)
+    }
+
+    fn health(&self) -> Health {
+        self.health(os::now().time)
     }
 
     fn read(

@@ -284,10 +284,14 @@ pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
 }
 
 /// Whether a server replies to PING as Redis does: with PONG, or with an error such as `-NOAUTH`.
+/// A port for nodes refuses it like that, too. This counts as a connection that was closed.
 pub async fn speaks_resp(address: &str) -> io::Result<bool> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"PING\r\n").await?;
-    Ok(matches!(stream.read_u8().await?, b'+' | b'-'))
+    match BufReader::new(stream.take(1024)).lines().next_line().await? {
+        Some(line) if line != NOT_FOR_CLIENTS.trim_end() => Ok(line.starts_with(['+', '-'])),
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! The sockets on which a node accepts clients and other nodes.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, ToSocketAddrs};
+use std::time::Duration;
 
-use socket2::SockRef;
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 
@@ -36,21 +37,93 @@ pub fn limit_connections(wanted: usize, descriptors: Option<u64>) -> usize {
 
 /// Listens on the addresses of a flag.
 pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
-    let mut listeners = Vec::new();
+    let sockets = bind(flag, addresses)?;
+    open(flag, &sockets).map(|()| sockets)
+}
+
+/// Binds the addresses of a flag, which fails if another process listens there. The system refuses
+/// connections until [`open`] is called, which fails if one has begun to listen in between.
+///
+/// A name, or an address without a host, stands for several addresses. One of them has to work. The
+/// others are taken if they can be: the machine may lack IPv6, or the flag may name them too.
+pub fn bind(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
+    let (mut sockets, mut further) = (Vec::new(), Vec::new());
     for address in addresses {
         let failed = |reason| StartError::Listen { flag, address: address.clone(), reason };
-        let resolved: Vec<_> =
-            address.to_socket_addrs().map_err(|error| failed(explain_lookup(&error)))?.collect();
-        let bind = || {
-            let listener = StdListener::bind(&resolved[..])?;
-            // The standard library has asked for a backlog of 128.
-            SockRef::from(&listener).listen(BACKLOG)?;
-            listener.set_nonblocking(true)?;
-            Ok(listener)
+        let mut candidates = resolve(address).map_err(|error| failed(explain_lookup(&error)))?;
+        let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        let socket = loop {
+            // With only its other address, this node would share a port with another process.
+            let next = candidates.next().filter(|_| error.kind() != io::ErrorKind::AddrInUse);
+            match bind_one(next.ok_or_else(|| failed(explain_bind(&error)))?, false) {
+                Ok(socket) => break socket,
+                Err(reason) => error = reason,
+            }
         };
-        listeners.push(bind().map_err(|error| failed(explain_bind(&error)))?);
+        let port = socket.local_addr()?.port();
+        further.extend(candidates.map(|candidate| SocketAddr::new(candidate.ip(), port)));
+        sockets.push(socket);
     }
-    Ok(listeners)
+    for address in further {
+        let overlaps = |taken: SocketAddr| {
+            let is_wildcard = taken.ip().is_unspecified() || address.ip().is_unspecified();
+            let is_alike = taken.is_ipv6() == address.is_ipv6();
+            taken == address || (taken.port() == address.port() && is_alike && is_wildcard)
+        };
+        if !sockets.iter().flat_map(StdListener::local_addr).any(overlaps) {
+            match bind_one(address, true) {
+                Ok(socket) => sockets.push(socket),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    log::warn!("not listening on {address} ({flag}): {}", explain_bind(&error));
+                }
+                Err(error) => log::debug!("not listening on {address} ({flag}): {error}"),
+            }
+        }
+    }
+    Ok(sockets)
+}
+
+fn resolve(address: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    let port = address::port_of(address);
+    let both =
+        |v4: Ipv4Addr, v6: Ipv6Addr| Ok(vec![(v4, port).into(), (v6, port).into()].into_iter());
+    match address.rsplit_once(':') {
+        Some(("", _)) => both(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED),
+        // Clients may know both addresses for this name even if this process doesn't.
+        Some(("localhost", _)) => both(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST),
+        _ => address.to_socket_addrs(),
+    }
+}
+
+/// Without `is_only_v6`, it depends on the system whether `[::]` also takes clients of IPv4.
+fn bind_one(address: SocketAddr, is_only_v6: bool) -> io::Result<StdListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if is_only_v6 && address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.bind(&address.into())?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// Lets the system accept connections on the sockets of [`bind`].
+pub fn open(flag: &'static str, sockets: &[StdListener]) -> Result<(), StartError> {
+    for socket in sockets {
+        let address = socket.local_addr()?.to_string();
+        let failed = |error| StartError::Listen { flag, address, reason: explain_bind(&error) };
+        SockRef::from(socket).listen(BACKLOG).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Makes the system check that a client is still there after this much silence, and give it up
+/// after twice as much, as in Redis. The sockets of clients inherit this from their listener.
+pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
+    const PROBES: u32 = 3;
+    let interval = (silence / PROBES).max(Duration::from_secs(1));
+    let keepalive = TcpKeepalive::new().with_time(silence).with_interval(interval);
+    SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(PROBES))
 }
 
 /// The warning for an address at which other machines are served without a login.
@@ -112,7 +185,6 @@ pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, Sock
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
-    use std::time::Duration;
 
     use super::*;
 
@@ -130,6 +202,39 @@ mod tests {
         let connect = || TcpStream::connect_timeout(&address, Duration::from_secs(30));
         let connected: Result<Vec<_>, _> = (0..500).map(|_| connect()).collect();
         assert_eq!(connected.unwrap().len(), 500);
+    }
+
+    #[test]
+    fn localhost_is_reached_by_both_versions_of_ip_but_only_once_it_is_opened() {
+        let sockets = bind("--listen", &["localhost:0".to_owned()]).unwrap();
+        let port = sockets[0].local_addr().unwrap().port();
+        let has_v6 = StdListener::bind("[::1]:0").is_ok();
+        let reached = || ["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, port)).is_ok());
+        assert_eq!(reached(), [false, false]);
+        open("--listen", &sockets).unwrap();
+        assert_eq!(reached(), [true, has_v6]);
+        let error = listen("--listen", &[format!("localhost:{port}")]).unwrap_err().to_string();
+        assert!(error.contains("in use"), "{error}");
+    }
+
+    #[test]
+    fn no_host_stands_for_both_versions_of_ip() {
+        let hosts =
+            |address| resolve(address).unwrap().map(|it| it.to_string()).collect::<Vec<_>>();
+        assert_eq!(hosts(":7"), ["0.0.0.0:7", "[::]:7"]);
+        assert_eq!(hosts("0.0.0.0:7"), ["0.0.0.0:7"]);
+    }
+
+    #[test]
+    fn the_sockets_of_clients_inherit_keepalive() {
+        let listener = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap().remove(0);
+        keep_alive(&listener, Duration::from_secs(300)).unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        let accepted = listener.accept().unwrap().0;
+        let socket = SockRef::from(&accepted);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
     }
 
     #[test]

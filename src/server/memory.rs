@@ -1,4 +1,4 @@
-//! Returns unused memory to the system.
+//! Finds out how much memory the process may use, and returns unused memory to the system.
 //!
 //! By itself, the allocator of glibc only returns memory behind the last block in use. After 90 %
 //! of a million keys were deleted, a node still occupied 60 MB, and 45 MB after it had asked the
@@ -7,7 +7,10 @@
 //! never if the node is so large that the call could take a tenth of a second.
 
 use std::cell::RefCell;
+use std::fs::read_to_string;
+use std::path::Path;
 use std::rc::Rc;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -25,6 +28,37 @@ const MAX_RESIDENT_BYTES: u64 = 1 << 30;
 const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(32);
 
+/// The memory of the machine or, if that is less, of the container, as it was at the start.
+pub fn system_bytes() -> u64 {
+    static BYTES: LazyLock<u64> = LazyLock::new(|| {
+        let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+        os::machine_memory_bytes().min(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups))
+    });
+    *BYTES
+}
+
+/// The lowest memory limit of the control groups of a process and of all groups above them, or
+/// `u64::MAX` if none has one. A container may see its own group at the `root`, whatever its path.
+fn cgroup_limit(root: &Path, groups: &str) -> u64 {
+    let mut files = Vec::new();
+    for line in groups.lines() {
+        let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
+        let (mount, names): (_, &[_]) = match controllers {
+            "" => ("", &["memory.max", "memory.high"]),
+            // In version 1, each controller has a tree of its own.
+            _ if controllers.split(',').any(|it| it == "memory") => {
+                ("memory", &["memory.limit_in_bytes"])
+            }
+            _ => continue,
+        };
+        for group in Path::new(path.trim_start_matches('/')).ancestors() {
+            files.extend(names.iter().map(|name| root.join(mount).join(group).join(name)));
+        }
+    }
+    let limit = |file| read_to_string(file).ok()?.trim().parse().ok();
+    files.into_iter().filter_map(limit).min().unwrap_or(u64::MAX)
+}
+
 /// Returns memory for as long as the node runs, less often if the last attempt had little effect.
 pub async fn return_unused(router: Rc<RefCell<Router>>) {
     let held_bytes = || os::resident_bytes().unwrap_or(0);
@@ -41,5 +75,35 @@ pub async fn return_unused(router: Rc<RefCell<Router>>) {
         os::return_free_memory();
         let is_worth_it = held_bytes() < before / 16 * 15;
         pause = if is_worth_it { SHORTEST_PAUSE } else { (2 * pause).min(LONGEST_PAUSE) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_above_the_process_counts() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("memory.max", "max"),
+            ("pod/memory.max", "500"),
+            ("pod/a/memory.max", "900"),
+            ("pod/b/memory.high", "400"),
+            ("memory/memory.limit_in_bytes", "700"),
+        ] {
+            let file = root.path().join(file);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, format!("{limit}\n")).unwrap();
+        }
+        for (groups, expected) in [
+            ("0::/pod/a\n", 500),
+            ("0::/pod/b\n", 400),
+            ("0::/\n", u64::MAX),
+            ("5:cpu,cpuacct:/pod/a\n4:memory:/docker/unseen\n0::/\n", 700),
+            ("", u64::MAX),
+        ] {
+            assert_eq!(cgroup_limit(root.path(), groups), expected, "{groups}");
+        }
     }
 }

@@ -10,7 +10,7 @@
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
 //! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
-//! clients, hash passwords, and do the cryptography of handshakes ([`conversation`]).
+//! clients, write the log, hash passwords, and do the cryptography of handshakes ([`conversation`]).
 //!
 //! # The event loop
 //!
@@ -49,7 +49,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`config`], `peer_limits` | turn flags and environment variables into settings; add fixed ones |
+//! | [`config`], `address_flags`, `peer_limits` | turn flags and environment variables into settings; add fixed ones |
 //! | [`credentials`], [`password_reset`] | read the password of the node; replace a lost one |
 //! | [`own_requests`] | makes requests for tasks of the server |
 //! | [`start`] | opens the data directory and builds the replica |
@@ -57,6 +57,7 @@
 //! | [`rebuild`], [`consent`], [`old_data`] | set the data aside for a fresh copy, if a leader agrees |
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
+//! | [`clients`] | starts the front end |
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | [`incoming`] | receives what other nodes send |
@@ -70,13 +71,16 @@
 //! | [`discard`] | runs the thread for deleted files |
 //! | [`clock_file`], [`evidence_file`] | write down log time, and what the members have acknowledged |
 //! | [`turn_timer`] | warns about long turns |
-//! | [`memory`] | returns unused memory to the system |
+//! | [`memory`] | finds the limit of a container, and returns unused memory to the system |
+//! | [`logging`] | writes the log on a thread of its own |
 //! | [`os`] | contains every call that differs between systems |
 //!
 #![doc = include_str!("../docs/operations.md")]
 
 pub mod access;
+mod address_flags;
 pub mod admission;
+pub mod clients;
 pub mod clock_file;
 pub mod config;
 pub mod consent;
@@ -98,6 +102,7 @@ pub mod key_file;
 pub mod key_reset;
 pub mod links;
 pub mod listen;
+pub mod logging;
 pub mod memory;
 pub mod modes;
 mod moving;
@@ -117,14 +122,12 @@ pub mod turn_timer;
 
 use std::cell::RefCell;
 use std::future::{poll_fn, ready};
-use std::io;
 use std::net::TcpListener as StdListener;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -134,13 +137,13 @@ use tokio::time::{Instant, Sleep, sleep};
 pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
-use crate::address;
-use crate::frontend::{ClientLimits, Frontend, Output, TcpSockets};
+use crate::frontend::{Frontend, Output};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
 use crate::router::Router;
 use crate::storage::JournalJob;
 use access::Access;
+use clients::ClientPorts;
 use config::PeerLimits;
 use disk::Report;
 use evidence_file::EvidenceFile;
@@ -164,21 +167,22 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
 
 /// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
-/// never freed. The node listens on its addresses before it touches the data directory, so a node
+/// never freed. The node binds its addresses before it touches the data directory, so a node
 /// that finds its port in use leaves no trace.
 pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     seed::await_old_members(&config)?;
     let descriptors = os::raise_descriptor_limit();
-    let clients = listen::listen("--listen", &config.listen)?;
+    let clients = ClientPorts::bind(&config)?;
     let nodes = listen::listen("--peer-listen", &config.peer_listen)?;
-    config.advertise = listen::fill_in_port(&config.advertise, &clients)?;
+    config.advertise = listen::fill_in_port(&config.advertise, &clients.usual)?;
     config.peer_advertise = listen::fill_in_port(&config.peer_advertise, &nodes)?;
-    config.max_connections = listen::limit_connections(config.max_connections, descriptors);
+    config.clients.connections = listen::limit_connections(config.clients.connections, descriptors);
     if !config.is_named {
-        config.name = founding::name::choose(&config, &clients).unwrap_or(config.name);
+        config.name = founding::name::choose(&config, &clients.usual).unwrap_or(config.name);
     }
     let (started, asks_for_rebuild) = rebuild::open(&mut config)?;
-    let bound = clients.iter().chain(&nodes).flat_map(StdListener::local_addr);
+    let bound =
+        clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(StdListener::local_addr);
     for warning in bound.filter_map(|it| listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
     }
@@ -241,26 +245,11 @@ impl EventLoop {
         config: &ServerConfig,
         started: Started,
         asks_for_rebuild: bool,
-        clients: Vec<StdListener>,
+        clients: ClientPorts,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
         let (reports_in, reports) = unbounded_channel();
-        let limits = ClientLimits { connections: config.max_connections, ..Default::default() };
-        let sockets = TcpSockets::new(clients, os::lower_priority)?;
-        let descriptor = sockets.descriptor()?;
-        // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
-        let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
-        let port = address::port_of(&config.advertise);
-        let handshakes =
-            config.tls.clone().map(|tls| (tls, sockets.start_worker("tls", os::lower_priority)));
-        let hasher = sockets.start_worker("passwords", os::lower_priority)?;
-        let mut frontend = Frontend::new(sockets, limits, port, config.memory);
-        frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
-        frontend.set_peer_address(&config.peer_advertise);
-        if let Some((tls, worker)) = handshakes {
-            tls.watch()?;
-            frontend.offer_tls(tls, worker?);
-        }
+        let (frontend, client_events) = clients.serve(config)?;
         let sync_duration = frontend.metrics().sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports_in, sync_duration));
         if let Some(wal) = started.journal {
@@ -329,7 +318,7 @@ impl EventLoop {
             evidence_file,
             reports,
             frontend,
-            client_events: watched.map_err(io::Error::from)?,
+            client_events,
             outputs: Vec::new(),
             users_hash: 0,
             own_requests,

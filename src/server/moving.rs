@@ -7,7 +7,7 @@ use std::process::Command;
 use super::founding::decision::Holdings;
 use super::founding::holdings;
 use super::peers::ForeignClaim;
-use super::{EventLoop, StartError, old_data, rebuild, start};
+use super::{EventLoop, StartError, logging, old_data, rebuild, start};
 use crate::raft::Membership;
 
 impl EventLoop {
@@ -71,6 +71,7 @@ impl EventLoop {
         if let Err(error) = moved {
             return StartError::DataDir(dir.clone(), error);
         }
+        logging::finish(String::new());
         let mut arguments = std::env::args_os();
         let name = arguments.next().unwrap_or_default();
         let error = match std::env::current_exe() {

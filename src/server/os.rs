@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::TryRng;
@@ -74,11 +75,30 @@ pub fn random_key() -> [u8; 32] {
 
 /// The memory that this process occupies, in bytes. `None` if the system doesn't tell.
 pub fn resident_bytes() -> Option<u64> {
-    // The second number counts pages. This assumes that they have 4 KiB, as on x86. Some ARM
-    // systems have larger ones, and there the result is too small.
-    let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = text.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * 4096)
+    // This file counts in KiB, whatever the size of a page is.
+    let text = std::fs::read_to_string("/proc/self/status").ok()?;
+    let size = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+/// The processor time of this process in its own code, and in the kernel.
+#[cfg(target_os = "linux")]
+pub fn processor_times() -> (Duration, Duration) {
+    // SAFETY: the struct holds only numbers, and the call only fills it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
+        usage
+    };
+    let duration =
+        |time: libc::timeval| Duration::new(time.tv_sec as u64, time.tv_usec as u32 * 1000);
+    (duration(usage.ru_utime), duration(usage.ru_stime))
+}
+
+/// Other systems aren't asked.
+#[cfg(not(target_os = "linux"))]
+pub fn processor_times() -> (Duration, Duration) {
+    Default::default()
 }
 
 /// Makes the allocator return the memory blocks of the data set to the system as soon as they are
@@ -112,17 +132,17 @@ pub fn return_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn return_free_memory() {}
 
-/// Half of the machine's memory in bytes.
+/// The machine's memory in bytes.
 #[cfg(target_os = "linux")]
-pub fn half_of_memory_bytes() -> u64 {
+pub fn machine_memory_bytes() -> u64 {
     let info = rustix::system::sysinfo();
-    u64::from(info.mem_unit) * info.totalram / 2
+    u64::from(info.mem_unit) * info.totalram
 }
 
-/// Other systems don't tell, so this is 1 GiB.
+/// Other systems don't tell, so this is 2 GiB.
 #[cfg(not(target_os = "linux"))]
-pub fn half_of_memory_bytes() -> u64 {
-    1 << 30
+pub fn machine_memory_bytes() -> u64 {
+    2 << 30
 }
 
 /// Raises the limit on open files to the maximum that this process may have. Returns the limit, or
@@ -178,6 +198,27 @@ pub fn user_and_group() -> (u32, u32) {
     }
     (geteuid(), getegid())
 }
+
+/// Set by SIGHUP, until the log has opened its file anew.
+pub static HANGUP: AtomicBool = AtomicBool::new(false);
+
+/// Keeps SIGHUP, SIGUSR1 and SIGUSR2 from ending the process. Scripts that rotate logs send them.
+#[cfg(target_os = "linux")]
+pub fn survive_signals() {
+    extern "C" fn note_hangup(_: i32) {
+        HANGUP.store(true, std::sync::atomic::Ordering::Relaxed);
+    }
+    // SAFETY: the handler only stores a flag, which is allowed at any point of any thread.
+    unsafe {
+        libc::signal(libc::SIGHUP, note_hangup as extern "C" fn(i32) as libc::sighandler_t);
+        libc::signal(libc::SIGUSR1, libc::SIG_IGN);
+        libc::signal(libc::SIGUSR2, libc::SIG_IGN);
+    }
+}
+
+/// On other systems, these signals have their usual effect.
+#[cfg(not(target_os = "linux"))]
+pub fn survive_signals() {}
 
 /// Waits until the process is asked to stop, by SIGTERM or Ctrl-C.
 pub async fn stop_signal() -> io::Result<()> {

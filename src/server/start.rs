@@ -124,6 +124,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
+        default_memory_bytes: config.is_memory_default.then_some(config.memory.bytes),
         credentials: config.credentials.as_ref().map(hashed),
         has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: clock_file::load(&config.data_dir),
@@ -268,6 +269,9 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
 /// would remove that member when the node joins under its name.
 fn check_may_be_used(config: &ServerConfig, names: &[String]) -> Result<(), StartError> {
     match unexpected_file(names) {
+        _ if names.iter().any(|name| name == "raft.db") => {
+            Err(StartError::OfAnotherProgram(config.data_dir.clone()))
+        }
         Some(name) => Err(StartError::Occupied(config.data_dir.clone(), name.clone())),
         None if config.founds_alone() && !config.bootstrap => {
             Err(StartError::Empty(config.data_dir.clone()))
@@ -448,6 +452,17 @@ mod tests {
             assert!(start(&temp.path().join("closed"), args).unwrap().requires_login());
         }
         assert!(!start(&temp.path().join("open"), &[]).unwrap().requires_login());
+    }
+
+    #[test]
+    fn the_directory_of_another_program_is_left_alone() {
+        let temp = tempfile::tempdir().unwrap();
+        std::fs::write(temp.path().join("raft.db"), "").unwrap();
+        for args in [&[][..], &["--join", "b:1", "--rebuild"]] {
+            let error = rebuild::open(&mut config(temp.path(), args)).err().unwrap();
+            assert!(error.to_string().contains("hraftd"), "{error}");
+            assert_eq!(names_in(temp.path()).unwrap(), ["raft.db"]);
+        }
     }
 
     #[test]

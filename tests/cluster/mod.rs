@@ -162,7 +162,8 @@ impl Node {
         self.signal("-TERM");
     }
 
-    fn signal(&self, signal: &str) {
+    /// Sends a signal, which is named as for `kill`, such as `-HUP`.
+    pub fn signal(&self, signal: &str) {
         let pid = self.pid().to_string();
         let sent = Command::new("kill").args([signal, &pid]).status();
         assert!(sent.expect("the command kill exists").success(), "{} accepts {signal}", self.name);

@@ -158,20 +158,24 @@ fn incomplete_requests_have_a_common_limit() {
     let mut user = cluster.user();
     let piece = vec![0; 1 << 20];
     let mut clients: Vec<_> = (0..30).map(|_| Wire::to(node)).collect();
-    let mut closed = 0;
     for wire in &mut clients {
-        // An MSET of 31 MiB.
+        // An MSET of 31 MiB. Sending fails if this connection is the one that is closed.
         let mut sent = wire.0.write_all(&bytes("1b 0000f001"));
         for _ in 0..20 {
             sent = sent.and_then(|()| wire.0.write_all(&piece));
         }
-        closed += usize::from(sent.is_err());
         assert_served(&mut user);
     }
+    eventually("600 MB exceed the common limit, so a connection is closed", || {
+        let is_open = |wire: &Wire| {
+            wire.0.set_nonblocking(true).expect("the socket exists");
+            wire.0.peek(&mut [0]).is_err_and(|it| it.kind() == std::io::ErrorKind::WouldBlock)
+        };
+        if clients.iter().all(is_open) { Err("all are open".to_owned()) } else { Ok(()) }
+    });
     let peak = node.peak_resident_bytes();
     let bound = AT_REST_BYTES + BUFFERS_BYTES + 64 * MIB;
     assert!(peak < bound, "{} MiB were resident", peak / MIB);
-    assert!(closed > 0, "600 MB exceed the common limit");
     drop(clients);
     eventually("the closed connections have freed their buffers", || {
         let mut wire = Wire::to(node);
@@ -268,8 +272,8 @@ fn a_node_without_free_descriptors_serves_its_clients() {
     assert_served(&mut user);
 }
 
-/// A client beyond the limit is disconnected at once. After another client has disconnected, a new
-/// one can connect.
+/// A client beyond the limit is told so and disconnected. After another client has disconnected, a
+/// new one can connect.
 #[test]
 fn connections_are_limited() {
     let cluster = Cluster::one(&["--max-connections", "5"]);
@@ -283,7 +287,7 @@ fn connections_are_limited() {
         held.push(wire);
         if held.len() == 5 { Ok(()) } else { Err(format!("{}", held.len())) }
     });
-    assert_eq!(Wire::to(node).rest(), b"");
+    assert_eq!(Wire::to(node).rest(), b"-ERR max number of clients reached\r\n");
     held.pop();
     eventually("another client can connect", || {
         let mut wire = Wire::to(node);

@@ -67,7 +67,7 @@ fn the_memory_limit_can_be_changed() {
     );
     let both = "*4\r\n$9\r\nmaxmemory\r\n$7\r\n2097152\r\n\
                 $16\r\nmaxmemory-policy\r\n$14\r\nallkeys-random\r\n";
-    assert_reply(&mut wire, "CONFIG GET maxmemory*\r\n", both);
+    assert_reply(&mut wire, "CONFIG GET maxmemory maxmemory-p*\r\n", both);
     // CONFIG SET changes all settings or none, and fails with the messages of Redis.
     let failed = "-ERR CONFIG SET failed (possibly related to argument 'maxmemory') - ";
     for (wrong, why) in [
@@ -87,7 +87,7 @@ fn the_memory_limit_can_be_changed() {
         let expected = if why.starts_with('-') { String::new() } else { failed.to_owned() };
         let is_policy = wrong.ends_with("lru") && reply.contains("volatile-lru, volatile-lfu");
         assert!(is_policy || reply.starts_with(&(expected + why)), "{wrong}: {reply}");
-        assert_reply(&mut wire, "CONFIG GET maxmemory*\r\n", both);
+        assert_reply(&mut wire, "CONFIG GET maxmemory maxmemory-p*\r\n", both);
     }
     let mut user = cluster.user();
     for number in 0..100 {

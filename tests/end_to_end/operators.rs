@@ -210,8 +210,8 @@ fn slowlog_and_latency_list_slow_commands() {
     let long = "x".repeat(200);
     let many_words = ["DEL"].into_iter().chain([long.as_str()].into_iter().cycle().take(40));
     assert_eq!(operator.ask(&many_words.collect::<Vec<_>>()).text(), ":0");
-    assert_reply(&mut operator, "SLOWLOG LEN", ":3");
     let entries = many(operator.ask(&["SLOWLOG", "GET", "-1"]));
+    assert_reply(&mut operator, "SLOWLOG LEN", ":3");
     let newest = many(entries[0].clone());
     let words = many(newest[3].clone());
     assert_eq!(words.len(), 32);
@@ -310,10 +310,9 @@ fn object_freq_and_idletime_need_the_matching_policy() {
     let cluster = Cluster::one(&[]);
     let mut client = wire(&cluster.nodes[0]);
     assert_reply(&mut client, "SET k v", "+OK");
-    for asked in ["OBJECT FREQ k", "OBJECT IDLETIME k"] {
-        let reply = ask(&mut client, asked);
-        assert!(reply.contains("policy is not selected"), "{reply}");
-    }
+    let reply = ask(&mut client, "OBJECT FREQ k");
+    assert!(reply.contains("policy is not selected"), "{reply}");
+    assert_reply(&mut client, "OBJECT IDLETIME k", ":0");
     assert_reply(&mut client, "CONFIG SET maxmemory-policy allkeys-lfu", "+OK");
     for _ in 0..50 {
         assert_reply(&mut client, "GET k", "$v");
@@ -415,4 +414,77 @@ fn values_are_compared_by_digest() {
     ] {
         assert_reply(&mut client, wrong, why);
     }
+}
+
+#[test]
+fn a_follower_tells_how_well_its_cluster_is() {
+    let mut cluster = Cluster::of(3, &[]);
+    let leader = cluster.wait_leader();
+    let (asked, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let (mut wire, address) = (wire(&cluster.nodes[asked]), cluster.nodes[asked].address.clone());
+    let status_exit = || {
+        let mut cachecli = std::process::Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        cachecli.args(["--addr", &address, "status"]).output().expect("cachecli runs").status.code()
+    };
+    cluster.nodes[other].kill9();
+    cluster.nodes[asked]
+        .wait_warning(&format!("hear {}, so no further", cluster.nodes[other].name));
+    let info = ask(&mut wire, "INFO replication");
+    let port = format!("port={},state=online", 3001 + leader);
+    assert!(info.contains("connected_slaves:1") && info.contains(&port), "{info}");
+    assert_eq!(status_exit(), Some(0));
+    cluster.nodes[leader].kill9();
+    eventually("PING fails", || match ask(&mut wire, "PING") {
+        reply if reply.starts_with("-MASTERDOWN ") => Ok(()),
+        reply => Err(reply),
+    });
+    assert!(ask(&mut wire, "ROLE").ends_with(" *[]]"));
+    assert_eq!(status_exit(), Some(4));
+    cluster.nodes[asked].restart();
+    cluster.nodes[asked].wait_warning("no leader");
+    let mut wire = RespClient::to(&address);
+    assert!(ask(&mut wire, "PING").starts_with("-LOADING "));
+    assert!(ask(&mut wire, "INFO persistence").contains("nloading:1"));
+}
+
+#[test]
+fn consoles_and_scripts_get_the_replies_that_they_expect() {
+    let cluster = Cluster::one(&[]);
+    let wire = &mut wire(&cluster.nodes[0]);
+    for (words, reply) in [
+        ("COMMAND LIST FILTERBY PATTERN CONFIG|?et", "*[$config|get $config|set]"),
+        ("COMMAND LIST FILTERBY ACLCAT transaction", "*[$discard $exec $multi $unwatch $watch]"),
+        ("COMMAND LIST FILTERBY MODULE json", "*[]"),
+        ("COMMAND GETKEYS MEMORY USAGE key", "*[$key]"),
+        ("CONFIG SET repl-backlog-size 1mb", "+OK"),
+        ("CONFIG GET replicaof tcp-keepalive", "*[$tcp-keepalive $300 $replicaof $]"),
+        ("CONFIG SET daemonize yes", "can't set immutable config"),
+        ("MODULE LIST", "*[]"),
+        ("BGSAVE", "+Background saving started"),
+        ("INCRBYFLOAT f +inf", "-ERR increment would produce NaN or Infinity"),
+        ("SET f text", "+OK"),
+        ("INCRBYFLOAT f -inf", "-ERR value is not a valid float"),
+        ("OBJECT IDLETIME f", ":0"),
+        ("MEMORY STATS", "$keys.count :1 "),
+        ("WATCH a b", "+OK"),
+        ("CLIENT INFO", " multi=-1 watch=2 qbuf="),
+        ("INFO commandstats", "cmdstat_incrbyfloat:calls=2,"),
+        ("CONFIG SET slowlog-log-slower-than 0", "+OK"),
+        ("AUTH app secret", "-WRONGPASS"),
+        ("ECHO local", "$local"),
+        ("SLOWLOG GET 1", "*[$ECHO $local]"),
+        ("SLOWLOG GET 3", "*[$AUTH $(redacted)]"),
+        ("CONFIG RESETSTAT", "+OK"),
+        ("INFO commandstats", "$# Commandstats\\r\\ncmdstat_config|resetstat:calls=1,"),
+        ("CONFIG SET notify-keyspace-events Ex", "+OK"),
+    ] {
+        let found = ask(wire, words);
+        assert!(found.contains(reply), "{words}: {found}");
+    }
+    cluster.nodes[0].wait_warning("sends no events");
+    let limit = ["CONFIG", "SET", "client-output-buffer-limit", "normal 2mb 0 0 pubsub 1 1 1"];
+    assert_eq!(wire.ask(&limit).text(), "+OK");
+    assert_eq!(wire.ask(&["SET", "large", &"x".repeat(3 << 20)]).text(), "+OK");
+    wire.send(b"GET large\r\n");
+    cluster.nodes[0].wait_log("more than 2097152 bytes of unread replies");
 }

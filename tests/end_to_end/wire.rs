@@ -199,3 +199,21 @@ fn join(opcode: u8, name: &str, peer_address: &str) -> Vec<u8> {
     }
     request
 }
+
+#[test]
+fn only_the_port_for_cashe_has_its_opcodes() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let address = cluster.nodes[0].address.replace(":3", ":5");
+    cluster.nodes[0].flags = vec![format!("--listen-cashe={address}")];
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    let mut cashe = Wire(TcpStream::connect(address).expect("the node accepts connections"));
+    cashe.assert_reply(SET_K_0, "01");
+    Wire::to(&cluster.nodes[0])
+        .assert_reply("14 09000000 00 00 03000000 4b5f30", "01 08000000 0100000000000000");
+    cashe.assert_reply("04 03000000 4b5f30", "01 01");
+    cashe.assert_reply("03 03000000 4b5f30", "01");
+    // LEAVE has no reply, so these bytes are the one to HAS.
+    cashe.assert_reply("06 01000000 78  04 03000000 4b5f30", "03 00");
+}

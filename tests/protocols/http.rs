@@ -199,6 +199,7 @@ impl Client for Http {
 
     fn reply_to_long_key(&self) -> &'static str {
         "HTTP/1.1 414 URI Too Long\r\n\
+         Cache-Control: no-cache\r\n\
          Content-Type: application/json\r\n\
          Content-Length: 141\r\n\
          Connection: close\r\n\r\n\
@@ -208,6 +209,7 @@ impl Client for Http {
 
     fn reply_to_long_value(&self) -> &'static str {
         "HTTP/1.1 413 Content Too Large\r\n\
+         Cache-Control: no-cache\r\n\
          Content-Type: application/json\r\n\
          Content-Length: 71\r\n\
          Connection: close\r\n\r\n\

@@ -49,6 +49,8 @@ pub struct Cluster {
     pub now_ms: u64,
     pub read_mode: ReadMode,
     pub memory: MemoryLimit,
+    /// Whether that limit is the default one, which no operator has chosen.
+    pub is_memory_default: bool,
     /// The journal's size at which nodes take snapshots. If it is not the default, nodes also keep
     /// no applied entries in memory.
     pub snapshot_log_bytes: u64,
@@ -130,6 +132,7 @@ impl Cluster {
             now_ms: 1000,
             read_mode: ReadMode::Lease,
             memory: MemoryLimit { bytes: 1 << 30, ..MemoryLimit::default() },
+            is_memory_default: false,
             snapshot_log_bytes: u64::MAX,
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
@@ -179,6 +182,7 @@ impl Cluster {
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
             memory: self.memory,
+            default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
             clock_note: self.clock_notes.get(&id(number)).copied(),

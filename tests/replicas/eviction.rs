@@ -329,3 +329,23 @@ fn no_key_is_evicted_while_expired_keys_free_memory() {
     let evicted = cluster.nodes[&leader].router.counts().evicted;
     assert_eq!(evicted, 0, "all keys had expired, or were about to");
 }
+
+/// Otherwise a client that stays with one follower would lose its hottest keys first.
+#[test]
+fn keys_that_are_read_only_on_a_follower_are_kept() {
+    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysLfu] {
+        let mut cluster = cluster(policy);
+        let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+        cluster.run_ms(1000);
+        cluster.call(leader, 1, Request::Upgrade { check: false });
+        fill(&mut cluster, leader, 0..50, 10);
+        let mut found = 0;
+        for first in (100..3000).step_by(100) {
+            let is_there = |i| value(&cluster.call(follower, 2, get(&format!("key{i}")))).is_some();
+            found = (0..50).map(is_there).filter(|&is_there| is_there).count();
+            cluster.run_ms(250);
+            fill(&mut cluster, leader, first..first + 100, 10);
+        }
+        assert!(found >= 48, "{policy:?} has kept {found} of 50");
+    }
+}

@@ -226,6 +226,22 @@ fn the_reserve_of_a_full_disk_is_used_if_another_disk_stalls() {
     assert!(cluster.nodes[&others[0]].room_bytes < 10_000);
 }
 
+/// Syncs that took longer than a heartbeat used to make most writes fail as "disk full".
+#[test]
+fn slow_syncs_beside_a_full_disk_refuse_no_write() {
+    let mut cluster = Cluster::new(3);
+    let (leader, full) = (cluster.leader().expect("a leader"), cluster.follower());
+    fill(&mut cluster, full.0, 10_000);
+    cluster.fsync_ms = 250;
+    let mut asked = Vec::new();
+    for connection in 0..200 {
+        asked.push(cluster.send(leader, connection, set("k", "v")));
+        cluster.run_ms(10);
+    }
+    assert!(asked.into_iter().all(|asked| is_stored(&cluster.wait_for(asked))));
+    assert_eq!(cluster.nodes[&full].room_bytes, 10_000, "the reserve was used");
+}
+
 /// A leader can send more entries than fit before it learns that a disk is full. There must still
 /// be space for terms and votes, so that the nodes can elect another leader.
 #[test]

@@ -13,6 +13,7 @@ mod eviction;
 mod failures;
 mod files;
 mod full_disk;
+mod health;
 mod lease_reads;
 mod long_entries;
 mod members;
@@ -407,6 +408,29 @@ fn a_key_expires_at_the_same_time_on_every_node_and_stays_away() {
     assert!(gone);
     for node in cluster.nodes.values() {
         assert_eq!(node.router.group().fsm().keys(), 1, "the key is only hidden, not deleted");
+    }
+}
+
+/// With one tick at a time, a million keys kept their memory for three minutes.
+#[test]
+fn many_expired_keys_are_removed_quickly_without_writes() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader().unwrap();
+    for first in (0..40_000).step_by(10_000) {
+        let (expiry, condition) = (Expiry::AfterMs(1000), Condition::Always);
+        let set = |i: u32| Command::Set {
+            key: Key::new(i.to_string()),
+            value: "v".into(),
+            expiry,
+            condition: condition.clone(),
+        };
+        cluster.call(leader, 1, together((first..first + 10_000).map(set).collect()));
+    }
+    cluster.run_ms(1300);
+    for node in cluster.nodes.values() {
+        let fsm = node.router.group().fsm();
+        assert_eq!(fsm.keys(), 0);
+        assert!(fsm.applied() < 2 * 40_000 / MAX_EXPIRED_PER_ENTRY as u64, "too many ticks");
     }
 }
 

@@ -80,6 +80,8 @@ fn http_offers_strangers_only_health_and_open_monitoring() {
                 let expected = match method {
                     _ if !public.split(' ').any(|it| it == path) => "401",
                     "GET" | "HEAD" => "200",
+                    "OPTIONS" if path == "/metrics" => "204",
+                    "OPTIONS" => "200",
                     _ => "405",
                 };
                 let route = format!("{method} {path}");

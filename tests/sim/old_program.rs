@@ -17,6 +17,7 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
         PeerMessage::Removed
         | PeerMessage::Report(_)
         | PeerMessage::RunQuestion(_)
+        | PeerMessage::ReadKeys(_)
         | PeerMessage::RunAnswer(_) => true,
         PeerMessage::Forward(forward) => {
             forward.claim.is_some() || matches!(forward.request, Request::Upgrade { .. })

@@ -1,7 +1,10 @@
 //! Tests of how a connection ends.
 
-use super::fake::Server;
+use std::time::Duration;
+
+use super::fake::{End, Server};
 use crate::frontend::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT};
+use crate::frontend::rounds::OVERFLOW_TIMEOUT;
 use crate::frontend::{CLOSES_PER_ROUND, ClientLimits, Output};
 
 /// A PING of the binary protocol, which is the shortest request.
@@ -125,16 +128,75 @@ fn only_the_client_that_exceeds_its_output_limit_is_disconnected() {
     assert_eq!(server.ask(&modest, "GET k").len(), (3 << 20) + 1);
 }
 
-#[test]
-fn a_client_that_grows_beyond_the_total_of_all_buffers_is_disconnected() {
+/// Starts a server with buffers of 1 MiB, and a client that holds 900,000 bytes of them.
+fn nearly_full() -> (Server, End) {
     let mut server =
         Server::with(ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() });
-    let partial = "*2\r\n$4\r\nECHO\r\n$900000\r\n".to_owned() + &"x".repeat(800_000);
-    let first = server.connect(&partial);
+    let client = begin_echo(&mut server, 900_000);
+    (server, client)
+}
+
+/// Connects a client that has sent all of an ECHO of this size but the last line end.
+fn begin_echo(server: &mut Server, bytes: usize) -> End {
+    let client = server.connect(format!("*2\r\n$4\r\nECHO\r\n${bytes}\r\n{}", "x".repeat(bytes)));
     server.settle();
-    let second = server.connect(&partial);
-    server.connect_resp();
-    assert!(!first.is_closed() && second.is_closed());
+    client
+}
+
+#[test]
+fn the_client_that_holds_most_is_paused_while_the_buffers_are_used_up() {
+    let (mut server, greedy) = nearly_full();
+    let modest = begin_echo(&mut server, 200_000);
+    assert_eq!(server.ask(&greedy, ""), "");
+    assert!(server.ask(&modest, "").len() > 200_000);
+    assert!(server.read_all(&greedy).len() > 900_000);
+    assert_eq!(server.frontend.wake_at(), None);
+}
+
+#[test]
+fn the_client_that_holds_most_is_closed_if_the_buffers_stay_used_up_or_grow() {
+    let (mut server, greedy) = nearly_full();
+    let modest = begin_echo(&mut server, 200_000);
+    server.assert_closes_after(&greedy, OVERFLOW_TIMEOUT);
+    assert!(!modest.is_closed());
+
+    let (mut server, greedy) = nearly_full();
+    let modest = begin_echo(&mut server, 400_000);
+    assert!(greedy.is_closed() && !modest.is_closed());
+}
+
+#[test]
+fn a_slow_upload_is_not_closed_while_it_makes_progress() {
+    let (mut server, timeout) = (Server::start(), ClientLimits::default().partial_request_timeout);
+    let client = server.connect("*2\r\n$4\r\nECHO\r\n$5\r\n");
+    for _ in 0..5 {
+        server.wait(timeout / 2);
+        client.write("x");
+    }
+    assert_eq!(server.ask(&client, ""), "$5\r\nxxxxx\r\n");
+}
+
+#[test]
+fn only_a_connection_without_requests_and_replies_is_idle() {
+    let mut server = Server::start();
+    let [idle, active, waiting] = [(); 3].map(|()| server.connect_resp());
+    server.ask(&waiting, "DEBUG SLEEP 100");
+    assert_eq!(server.ask(&active, "CONFIG SET timeout 10"), "+OK\r\n");
+    server.wait(Duration::from_secs(6));
+    server.ask(&active, "PING");
+    server.assert_closes_after(&idle, Duration::from_secs(4));
+    server.assert_closes_after(&active, Duration::from_secs(6));
+    assert!(!waiting.is_closed());
+}
+
+#[test]
+fn a_client_that_sends_nonsense_is_not_read_for_long() {
+    let mut server = Server::start();
+    let client = server.connect("*\0 nonsense\r\n");
+    assert!(server.read_to_close(&client).starts_with("-ERR Protocol error"));
+    server.wait(FAREWELL_TIMEOUT / 2);
+    client.write("x");
+    server.assert_closes_after(&client, FAREWELL_TIMEOUT / 2);
 }
 
 #[test]

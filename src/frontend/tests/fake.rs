@@ -15,7 +15,9 @@ use crate::frontend::{
 };
 use crate::fsm::{self, Action, Fsm, Proposal};
 use crate::group::{Input, ReadPermit, Ticket};
-use crate::request::{Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request};
+use crate::request::{
+    Availability, Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request,
+};
 
 /// A socket is full once its client has this many unread bytes.
 const SOCKET_BYTES: usize = 1 << 20;
@@ -142,6 +144,7 @@ impl Sockets for FakeSockets {
                 has_failed: wire.is_reset,
             };
             if std::mem::take(&mut wire.has_changed) {
+                drop(wire);
                 report(id, readiness);
             }
         }
@@ -167,6 +170,7 @@ pub struct FakeHost {
     /// Number of reads that came with a new permit.
     pub new_permits: usize,
     pub data: Fsm,
+    pub availability: Availability,
 }
 
 impl Host for FakeHost {
@@ -182,8 +186,8 @@ impl Host for FakeHost {
         true
     }
 
-    fn resident_bytes(&self) -> u64 {
-        0
+    fn availability(&self) -> Availability {
+        self.availability
     }
 
     fn read(
@@ -219,10 +223,18 @@ impl Server {
         Self::with(ClientLimits::default())
     }
 
+    /// The text protocol gets its lines without a wait, so that no time has to pass for them.
     pub fn with(limits: ClientLimits) -> Self {
+        let limits = ClientLimits { plain_lines_wait: Duration::ZERO, ..limits };
         let frontend = Frontend::new(FakeSockets::default(), limits, 1, MemoryLimit::default());
         let data = Fsm::new(fsm::Limits::default());
-        let host = FakeHost { now: Some(Instant::now()), has_lease: false, new_permits: 0, data };
+        let host = FakeHost {
+            now: Some(Instant::now()),
+            has_lease: false,
+            new_permits: 0,
+            data,
+            availability: Availability::Serving,
+        };
         Self { frontend, host, calls: Arc::default(), executed: 0 }
     }
 

@@ -4,11 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use super::fake::{RESP_PING, Server};
-use crate::frontend::{
-    ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, CONNECTIONS_PER_ROUND, ClientLimits, Frontend, Output,
-};
+use crate::frontend::refusal::REFUSAL_WAIT;
+use crate::frontend::rounds::CONNECTIONS_PER_ROUND;
+use crate::frontend::{ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, ClientLimits, Frontend, Output};
 use crate::group::Input;
-use crate::request::{Command, Request};
+use crate::request::{Availability, Command, Request};
 
 #[test]
 fn a_front_end_and_its_queues_can_move_to_another_thread() {
@@ -34,7 +34,17 @@ fn accepting_continues_after_an_error_and_after_a_full_round() {
 fn a_client_beyond_the_limit_is_refused_until_another_one_leaves() {
     let mut server = Server::with(ClientLimits { connections: 1, ..Default::default() });
     let first = server.connect_resp();
-    assert!(server.connect(RESP_PING).is_closed());
+    let error = "-ERR max number of clients reached\r\n";
+    for (sent, expected) in
+        [(RESP_PING, error), ("GET / HTTP/1.1\r\n", "HTTP/1.1 503 "), ("\x10\0\0\0\0", "\x0c")]
+    {
+        let refused = server.connect(sent);
+        assert!(refused.is_closed() && refused.read().starts_with(expected), "{sent:?}");
+    }
+    let silent: Vec<_> = (0..100).map(|_| server.connect("")).collect();
+    assert!(silent[0].is_closed(), "only some of them may wait");
+    server.assert_closes_after(&silent[99], REFUSAL_WAIT);
+    assert_eq!([silent[0].read(), silent[99].read()], [error; 2]);
     first.hang_up();
     server.connect_resp();
 }
@@ -190,6 +200,55 @@ fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
     server.reply_to(first);
     server.settle();
     assert_eq!(server.executed, 3);
+}
+
+/// Such a client would wait for the node to read, and the node for the client, until a timeout.
+#[test]
+fn a_client_may_send_its_whole_pipeline_before_it_reads() {
+    let limits = ClientLimits { buffers_total_bytes: 64 << 20, ..Default::default() };
+    let (large, long) = (format!("SET k {}\r\n", "v".repeat(100)), "ECHO 1234567890123\r\n");
+    // In one case the requests are larger than the client's share, in the other the replies.
+    for (pair, reply_bytes, count) in
+        [(large + long, 5 + 20, 130_000), ("GET a\r\n".into(), 1009, 30_000)]
+    {
+        let mut server = Server::with(limits.clone());
+        server.set("a", 1000);
+        let client = server.connect_resp();
+        client.write(pair.repeat(count));
+        client.hang_up();
+        server.settle();
+        assert!(client.wire().requests.is_empty(), "{pair:?}");
+        assert!(server.frontend.common.buffered_bytes < limits.buffers_per_client_bytes());
+        assert_eq!(server.read_to_close(&client).len(), count * reply_bytes);
+    }
+}
+
+#[test]
+fn a_client_that_never_reads_is_read_only_up_to_its_share() {
+    let limits = ClientLimits { buffers_total_bytes: 32 << 20, ..Default::default() };
+    let mut server = Server::with(limits.clone());
+    server.set("a", 1000);
+    let client = server.connect("GET a\n".repeat(2 << 20));
+    server.settle();
+    let held = server.frontend.common.buffered_bytes;
+    assert!((4 << 20..5 << 20).contains(&held), "{held}");
+    server.assert_closes_after(&client, limits.slow_reader_timeout);
+}
+
+#[test]
+fn ping_tells_whether_the_node_can_serve() {
+    let mut server = Server::start();
+    let clients = [server.connect_resp(), server.connect("")];
+    for (availability, expected) in [
+        (Availability::Loading, "-LOADING "),
+        (Availability::NoLeader, "-MASTERDOWN "),
+        (Availability::Serving, "+PONG"),
+    ] {
+        server.host.availability = availability;
+        for reply in clients.each_ref().map(|client| server.ask(client, "PING")) {
+            assert!(reply.starts_with(expected) && reply.ends_with("\r\n"), "{reply:?}");
+        }
+    }
 }
 
 #[test]

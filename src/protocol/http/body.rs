@@ -166,11 +166,12 @@ fn line(rest: &[u8]) -> Result<Option<&[u8]>, Response> {
     }
 }
 
-/// The size of a chunk: hexadecimal digits. An extension after `;` is ignored.
+/// The size of a chunk: hexadecimal digits. Spaces and tabs after them are ignored, and so is an
+/// extension after `;`.
 fn chunk_size(line: &[u8]) -> Option<u64> {
     let digits = line.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
     let (digits, rest) = line.split_at(digits);
-    let is_over = rest.first().is_none_or(|&byte| byte == b';');
+    let is_over = rest.iter().find(|byte| !b" \t".contains(byte)).is_none_or(|&byte| byte == b';');
     let digits = std::str::from_utf8(digits).ok().filter(|_| is_over)?;
     u64::from_str_radix(digits, 16).ok()
 }

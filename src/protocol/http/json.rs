@@ -8,7 +8,7 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
 use crate::format::{Format, VERSION};
-use crate::request::{self, MemberInfo, RoleName, Security, Status, operation};
+use crate::request::{self, Health, MemberInfo, Security, Status, operation};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
@@ -97,20 +97,20 @@ pub fn max_result_bytes(value: &request::Value) -> usize {
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.
-pub fn status(status: &Status, format: Format, security: &Security) -> Value {
+pub fn status(status: &Status, format: Format, security: &Security, health: &Health) -> Value {
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
-    let warnings: Vec<&str> =
-        status.warnings.iter().map(String::as_str).chain(no_leader_warning(status)).collect();
     let unknown = || json!({ "id": status.name, "address": "", "client_address": "" });
     json!({
         "me": me.map_or_else(unknown, member),
         "leader": leader.map(member),
         "followers": followers.map(member).collect::<Vec<_>>(),
         "role": status.role.name(),
-        "health": if warnings.is_empty() { "ok" } else { "warning" },
-        "warnings": warnings,
+        "health": if status.warnings.is_empty() { "ok" } else { "warning" },
+        "warnings": status.warnings,
+        "silent_members": health.silent_members,
+        "tolerated_failures": health.tolerated_failures,
         "cluster": format!("{:032x}", status.cluster),
         "node": format!("{:032x}", status.node),
         "version": VERSION,
@@ -132,18 +132,6 @@ pub fn status(status: &Status, format: Format, security: &Security) -> Value {
         "anonymous_clients": security.anonymous_clients,
         "nodes_require_tls": security.requires_tls,
         "certificate_days_left": security.certificate_days_left,
-    })
-}
-
-/// A node without a leader is alive, but it can't serve writes or linearizable reads.
-fn no_leader_warning(status: &Status) -> Option<&'static str> {
-    if status.members.iter().any(|member| member.leader) {
-        return None;
-    }
-    Some(if status.role == RoleName::Joining {
-        "this node has not joined a cluster yet: its log shows the attempts"
-    } else {
-        "no leader: a majority of the voters must be up and reach each other"
     })
 }
 

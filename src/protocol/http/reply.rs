@@ -2,11 +2,12 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
+use super::conditions::Versions;
 use super::json;
 use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
-use crate::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, Value};
+use crate::request::{Answer, Command, ErrorKind, Item, Reply, Request, TOO_LARGE_TO_SEND, Value};
 
 /// What has to be encoded in a segment of a path.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -31,6 +32,10 @@ pub enum ReplyFormat {
     Line,
     /// The plain value.
     Raw,
+    /// 304 if the key has one of these versions, and else its value in this format.
+    IfModified(Versions, Box<Self>),
+    /// 412 if the key has one of these versions. Otherwise this write follows.
+    WriteUnless(Versions, Box<Command>),
     /// The reply of an operation as JSON, or 400 if it is an error.
     Operation,
     /// The document of `/status`.
@@ -47,6 +52,19 @@ pub enum ReplyFormat {
 }
 
 impl ReplyFormat {
+    /// The write that has to follow a reply, if any, and the format of its own reply.
+    pub fn next_write(&self, reply: &Reply) -> Option<(Request, Self)> {
+        let (Self::WriteUnless(versions, write), Reply::Answers(answers)) = (self, reply) else {
+            return None;
+        };
+        let format = match (&answers[..], &**write) {
+            ([Answer::Item(Some(item))], _) if versions.contain(item.version) => return None,
+            (_, Command::Delete(_)) => Self::Deleted,
+            _ => Self::Stored { checks_version: false },
+        };
+        Some((Request::run((**write).clone()), format))
+    }
+
     /// The response to a request with this format.
     pub fn response(
         &self,
@@ -62,10 +80,13 @@ impl ReplyFormat {
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
             (Self::Status, Reply::Status(status)) => {
                 let (format, security) = (node_context.node_info().format, node_context.security());
-                Response::json(200, &json::status(status, format, &security))
+                Response::json(
+                    200,
+                    &json::status(status, format, &security, &node_context.health()),
+                )
             }
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
-                Response::metrics(node_context.metrics(status), *is_open_metrics)
+                Response::metrics(node_context.metrics(status, *is_open_metrics), *is_open_metrics)
             }
             (Self::Health, Reply::Pong) => Response::text("OK"),
             (Self::Done, Reply::Done) => Response::text(""),
@@ -83,6 +104,12 @@ impl ReplyFormat {
     fn answer_response(&self, answer: &Answer, limits: &Limits) -> Response {
         match (self, answer) {
             (_, Answer::Failed(failure)) => bad_request(&failure.to_string()),
+            (Self::IfModified(versions, _), Answer::Item(Some(item)))
+                if versions.contain(item.version) =>
+            {
+                Response::not_modified().with_version(item.version)
+            }
+            (Self::IfModified(_, format), _) => format.answer_response(answer, limits),
             (Self::Done, Answer::Stored { .. } | Answer::Integer(_)) => Response::text(""),
             (Self::Operation, Answer::Value(Value::Error(why))) => bad_request(why),
             (Self::Operation, Answer::Value(value)) => {
@@ -99,7 +126,7 @@ impl ReplyFormat {
                 let why = format!("the key has version {version}");
                 Response::error(409, &why)
             }
-            (Self::Stored { .. }, Answer::NotStored { .. }) => {
+            (Self::Stored { .. }, Answer::NotStored { .. }) | (Self::WriteUnless(..), _) => {
                 Response::error(412, "the condition does not hold")
             }
             (Self::Deleted, Answer::Integer(1)) => Response::no_content(),

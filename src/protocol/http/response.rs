@@ -1,6 +1,9 @@
 //! Responses: a status, some headers and a body.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use jiff::Timestamp;
+use jiff::fmt::StdFmtWrite;
+use jiff::fmt::rfc2822::DateTimePrinter;
 use serde_json::json;
 
 use super::MAX_REQUEST_LINE_BYTES;
@@ -8,6 +11,7 @@ use super::MAX_REQUEST_LINE_BYTES;
 const TEXT: &str = "text/plain; charset=utf-8";
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
+const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// What the response says about the connection.
@@ -57,7 +61,7 @@ impl Response {
 
     /// 200 with metrics. The content type of OpenMetrics is only for clients that accept it.
     pub fn metrics(body: String, is_open_metrics: bool) -> Self {
-        Self::new(200, if is_open_metrics { OPEN_METRICS } else { TEXT }, body)
+        Self::new(200, if is_open_metrics { OPEN_METRICS } else { METRICS }, body)
     }
 
     /// 200 with a plain value.
@@ -73,6 +77,11 @@ impl Response {
     /// 204 without a body.
     pub fn no_content() -> Self {
         Self::new(204, TEXT, Bytes::new())
+    }
+
+    /// 304, because the client has the value already.
+    pub fn not_modified() -> Self {
+        Self::new(304, TEXT, Bytes::new())
     }
 
     /// An error with a message for people.
@@ -109,12 +118,16 @@ impl Response {
         self.with_header("ETag", format!("\"{version}\""))
     }
 
-    /// Appends the response to `output`.
-    pub fn encode(&self, options: ResponseOptions, output: &mut BytesMut) {
+    /// Appends the response to `output`. `now_s` is the wall clock in seconds since 1970.
+    pub fn encode(&self, options: ResponseOptions, now_s: Option<u64>, output: &mut BytesMut) {
         let status = self.status;
-        let mut head = format!("HTTP/1.1 {status} {}\r\n", reason(status));
-        // A response with the status 204 has no body and no length.
-        if status != 204 {
+        // Without `no-cache`, a cache on the way would serve an old value after a write.
+        let mut head =
+            format!("HTTP/1.1 {status} {}\r\nCache-Control: no-cache\r\n", reason(status));
+        if let Some(date) = now_s.and_then(date) {
+            head += &format!("Date: {date}\r\n");
+        }
+        if !matches!(status, 204 | 304) {
             let length = self.body.len();
             head += &format!("Content-Type: {}\r\nContent-Length: {length}\r\n", self.content_type);
         }
@@ -133,9 +146,9 @@ impl Response {
     }
 
     /// The bytes of the response.
-    pub fn to_bytes(&self, options: ResponseOptions) -> Bytes {
+    pub fn to_bytes(&self, options: ResponseOptions, now_s: Option<u64>) -> Bytes {
         let mut output = BytesMut::new();
-        self.encode(options, &mut output);
+        self.encode(options, now_s, &mut output);
         output.freeze()
     }
 }
@@ -145,10 +158,18 @@ pub fn bad_request(why: &str) -> Response {
     Response::error(400, why)
 }
 
+/// A time in the form of HTTP, such as `Sun, 06 Nov 1994 08:49:37 GMT`.
+fn date(seconds: u64) -> Option<String> {
+    let (time, mut text) = (Timestamp::from_second(seconds.try_into().ok()?).ok()?, String::new());
+    DateTimePrinter::new().print_timestamp_rfc9110(&time, StdFmtWrite(&mut text)).ok()?;
+    Some(text)
+}
+
 fn reason(status: u16) -> &'static str {
     match status {
         200 => "OK",
         204 => "No Content",
+        304 => "Not Modified",
         400 => "Bad Request",
         401 => "Unauthorized",
         403 => "Forbidden",
@@ -159,6 +180,7 @@ fn reason(status: u16) -> &'static str {
         412 => "Precondition Failed",
         413 => "Content Too Large",
         414 => "URI Too Long",
+        415 => "Unsupported Media Type",
         417 => "Expectation Failed",
         431 => "Request Header Fields Too Large",
         501 => "Not Implemented",

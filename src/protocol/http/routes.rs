@@ -4,15 +4,18 @@
 //! without a route gets its response once its body has arrived, so that the connection can go on. If
 //! that body is large, the response is sent at once and the connection is closed.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
+use super::conditions::{self, Precondition, Versions, at_most_one};
 use super::head::Head;
 use super::json;
 use super::query::{Parameters, percent_decoded, percent_decoded_text};
 use super::reply::ReplyFormat;
 use super::response::{Response, bad_request};
 use super::{INDEX, MAX_SMALL_BODY_BYTES};
-use crate::protocol::{Limits, ProtocolError};
+use crate::protocol::{HTTP_METHODS, Limits, ProtocolError};
 use crate::request::{
     Batch, Command, Condition, Consistency, Expiry, Guard, Key, Operation, Request, operation,
 };
@@ -36,7 +39,7 @@ pub enum Route {
     /// Store all pairs in the body.
     SetAll,
     /// Store the body as a value.
-    Put { key: Key, expiry: Expiry, condition: Condition },
+    Put { key: Key, expiry: Expiry, condition: Precondition },
     /// Add the node that the body names. `id` is the field with its name.
     Join { id: &'static str, is_id_required: bool },
     /// Remove the node that the body names.
@@ -49,25 +52,29 @@ impl Route {
     /// Finds the route of a request, or its response if the head alone decides it.
     pub fn find(head: &Head, limits: &Limits) -> Result<Self, Response> {
         let (path, query) = path_and_query(head.target);
-        let allow = |methods: &'static str| {
-            if methods.split(", ").any(|method| method == head.method) {
-                return Ok(());
-            }
-            Err(Response::error(405, "this path does not support the method; see Allow")
-                .with_header("Allow", methods))
-        };
+        check_method_and_body(head)?;
+        let allow = |methods| allow(head, methods);
         let read = |request, format| allow("GET, HEAD").map(|()| Self::Request(request, format));
+        // HAProxy checks with OPTIONS by default, and has to learn what a GET would tell.
+        let check = |request, format| match head.method {
+            "OPTIONS" => Ok(Self::Request(request, format)),
+            _ => read(request, format),
+        };
         let write = |method| allow(method).and_then(|()| reject_options(head, query));
         let of_key = |methods, style, key| {
             allow(methods)?;
             route_of_key(head, query, style, self::key(key, limits)?)
         };
         let segments = path.strip_prefix('/').into_iter().flat_map(|path| path.split('/'));
-        let segments: Vec<_> = segments.collect();
+        let segments: Vec<_> = segments.map(normalised).collect();
+        let segments: Vec<&str> = segments.iter().map(Cow::as_ref).collect();
         match segments[..] {
+            [] if (head.method, path) == ("OPTIONS", "*") => {
+                Err(options("GET, HEAD, POST, PUT, DELETE"))
+            }
             [""] => allow("GET, HEAD").and(Err(Response::text(INDEX))),
-            ["health"] => read(Request::Ping, ReplyFormat::Health),
-            ["ready"] => read(Request::run(Command::Count { db: 0 }), ReplyFormat::Ready),
+            ["health"] => check(Request::Ping, ReplyFormat::Health),
+            ["ready"] => check(Request::run(Command::Count { db: 0 }), ReplyFormat::Ready),
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["metrics"] => {
                 let mut accepted = head.list_elements("Accept");
@@ -124,7 +131,12 @@ impl Route {
         match self {
             Self::Request(request, format) => Ok((request, format)),
             Self::SetAll => set_all(&body, limits),
-            Self::Put { key, expiry, condition } => {
+            Self::Put { key, expiry, condition: Precondition::IsNot(versions) } => {
+                let (value, condition) = (body, Condition::Always);
+                let set = Command::Set { key: key.clone(), value, expiry, condition };
+                Ok(write_unless(versions, key, set))
+            }
+            Self::Put { key, expiry, condition: Precondition::Holds(condition) } => {
                 // Another version means that another client has written the key, which is a
                 // conflict. The other conditions are expectations of this client.
                 let checks_version = matches!(condition, Condition::IfVersion(_));
@@ -153,6 +165,45 @@ impl Route {
     }
 }
 
+/// Returns an error for an unknown method, and for a body that isn't the whole, plain value. Storing
+/// a part or a compressed form as it is would replace the value by something that it never was.
+fn check_method_and_body(head: &Head) -> Result<(), Response> {
+    let has_body = matches!(head.method, "PUT" | "POST");
+    let is_coded = |coding: &[u8]| !coding.is_empty() && !coding.eq_ignore_ascii_case(b"identity");
+    if !HTTP_METHODS.contains(&head.method) {
+        Err(Response::error(501, "unknown method; GET / lists the routes"))
+    } else if has_body && head.list_elements("Content-Range").next().is_some() {
+        Err(bad_request("Content-Range is not supported: send the whole value"))
+    } else if has_body && head.list_elements("Content-Encoding").any(is_coded) {
+        let why = "Content-Encoding is not supported: without it, the bytes are stored as they are";
+        Err(Response::error(415, why).with_header("Accept-Encoding", "identity"))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the response to a request whose method isn't among those of its path.
+fn allow(head: &Head, methods: &str) -> Result<(), Response> {
+    match head.method {
+        method if methods.split(", ").any(|allowed| allowed == method) => Ok(()),
+        "OPTIONS" => Err(options(methods)),
+        _ => Err(Response::error(405, "this path does not support the method; see Allow")
+            .with_header("Allow", format!("{methods}, OPTIONS"))),
+    }
+}
+
+/// The response to OPTIONS.
+fn options(methods: &str) -> Response {
+    Response::no_content().with_header("Allow", format!("{methods}, OPTIONS"))
+}
+
+/// Decodes a segment that consists of letters and digits, so that `%6Beys` finds the route `keys`.
+fn normalised(segment: &str) -> Cow<'_, str> {
+    let decoded = segment.contains('%').then(|| percent_decoded_text(segment).ok()).flatten();
+    let is_word = |text: &String| text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    decoded.filter(is_word).map_or(Cow::Borrowed(segment), Cow::Owned)
+}
+
 /// Splits a target into path and query. A client that takes this node for a proxy sends a whole URL,
 /// of which only the part after the host counts.
 pub fn path_and_query(target: &str) -> (&str, &str) {
@@ -175,31 +226,10 @@ pub fn path_and_query(target: &str) -> (&str, &str) {
 /// neither, and would have another effect than the client expects if they ignored them.
 fn reject_options(head: &Head, query: &str) -> Result<(), Response> {
     Parameters::parse(query)?.check_all_used()?;
-    if conditions(head)?.is_empty() {
+    if conditions::of_write(head)?.is_empty() {
         return Ok(());
     }
     Err(bad_request("only /v1/keys supports conditions"))
-}
-
-/// The conditions in the headers.
-fn conditions(head: &Head) -> Result<Vec<Condition>, Response> {
-    let mut found = Vec::new();
-    match head.value("If-Match")? {
-        None => {}
-        Some("*") => found.push(Condition::IfPresent),
-        Some(tag) => {
-            let version = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
-            let version = version.and_then(|version| version.parse().ok());
-            let wrong = || bad_request("If-Match must be * or the ETag of a GET");
-            found.push(Condition::IfVersion(version.ok_or_else(wrong)?));
-        }
-    }
-    match head.value("If-None-Match")? {
-        None => {}
-        Some("*") => found.push(Condition::IfAbsent),
-        Some(_) => return Err(bad_request("If-None-Match must be *")),
-    }
-    Ok(found)
 }
 
 /// The route of a request for one key.
@@ -212,11 +242,11 @@ fn route_of_key(head: &Head, query: &str, style: Style, key: Key) -> Result<Rout
             reject_options(head, query)?;
             Ok(Route::Request(Request::run(Command::Delete(key)), ReplyFormat::Done))
         }
-        _ => get(style, key, parameters),
+        _ => get(head, style, key, parameters),
     }
 }
 
-fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
+fn get(head: &Head, style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let consistency = match parameters.take("consistency").as_deref() {
         None | Some("linearizable") => Consistency::Linearizable,
         Some("stale") => Consistency::Stale,
@@ -231,6 +261,10 @@ fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Resp
         Style::Line => ReplyFormat::Line,
         Style::Raw => ReplyFormat::Raw,
     };
+    let format = match Versions::excluded_by(head) {
+        Some(versions) => ReplyFormat::IfModified(versions, Box::new(format)),
+        None => format,
+    };
     let batch = Batch::of(Command::Get(key));
     Ok(Route::Request(Request::Run { batch, consistency, session: None }, format))
 }
@@ -238,40 +272,44 @@ fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Resp
 fn put(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let ttl_ms = parameters.take_ttl_ms()?;
     let expiry = ttl_ms.map_or(Expiry::Never, Expiry::AfterMs);
-    let mut conditions = conditions(head)?;
-    if parameters.take_flag("nx")? {
-        conditions.push(Condition::IfAbsent);
-    }
-    if parameters.take_flag("xx")? {
-        conditions.push(Condition::IfPresent);
-    }
-    conditions.extend(parameters.take_version()?.map(Condition::IfVersion));
+    let mut conditions = conditions::of_write(head)?;
+    let asked = [
+        parameters.take_flag("nx")?.then_some(Condition::IfAbsent),
+        parameters.take_flag("xx")?.then_some(Condition::IfPresent),
+        parameters.take_version()?.map(Condition::IfVersion),
+    ];
+    conditions.extend(asked.into_iter().flatten().map(Precondition::Holds));
     parameters.check_all_used()?;
-    let condition = at_most_one(conditions)?.unwrap_or(Condition::Always);
-    Ok(Route::Put { key, expiry, condition })
+    Ok(Route::Put { key, expiry, condition: at_most_one(conditions)? })
 }
 
 fn delete_if(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
-    let mut conditions = conditions(head)?;
-    conditions.extend(parameters.take_version()?.map(Condition::IfVersion));
+    let mut conditions = conditions::of_write(head)?;
+    let version = parameters.take_version()?.map(Condition::IfVersion);
+    conditions.extend(version.map(Precondition::Holds));
     parameters.check_all_used()?;
     let guards = match at_most_one(conditions)? {
-        Some(Condition::IfVersion(version)) => vec![Guard { key: key.clone(), version }],
-        Some(Condition::IfAbsent) => {
+        Precondition::Holds(Condition::IfVersion(version)) => {
+            vec![Guard { key: key.clone(), version }]
+        }
+        Precondition::Holds(Condition::IfAbsent) => {
             return Err(bad_request("a key that does not exist cannot be deleted"));
         }
-        _ => Vec::new(),
+        Precondition::Holds(_) => Vec::new(),
+        Precondition::IsNot(versions) => {
+            let (read, format) = write_unless(versions, key.clone(), Command::Delete(key));
+            return Ok(Route::Request(read, format));
+        }
     };
     let batch = Batch { guards, commands: vec![Command::Delete(key)] };
     let consistency = Consistency::Linearizable;
     Ok(Route::Request(Request::Run { batch, consistency, session: None }, ReplyFormat::Deleted))
 }
 
-fn at_most_one(conditions: Vec<Condition>) -> Result<Option<Condition>, Response> {
-    if conditions.len() > 1 {
-        return Err(bad_request("only one of nx, xx, version and their headers is allowed"));
-    }
-    Ok(conditions.into_iter().next())
+/// Reads a key, and then writes it unless it has one of these versions. A write of another client
+/// in between does no harm, because ETags name past versions, and a key never gets one back.
+fn write_unless(versions: Versions, key: Key, write: Command) -> (Request, ReplyFormat) {
+    (Request::run(Command::Get(key)), ReplyFormat::WriteUnless(versions, Box::new(write)))
 }
 
 fn over_limit(error: ProtocolError) -> Response {

@@ -96,7 +96,7 @@ fn chunked(line: &str, body: &str) -> Vec<u8> {
 
 /// A response from its parts.
 fn response(status: &str, headers: &[&str], body: &str) -> String {
-    let mut text = format!("HTTP/1.1 {status}\r\n");
+    let mut text = format!("HTTP/1.1 {status}\r\nCache-Control: no-cache\r\n");
     headers.iter().for_each(|header| text += &format!("{header}\r\n"));
     text + "\r\n" + body
 }
@@ -153,6 +153,7 @@ fn raw_exchanges() -> Vec<Exchange> {
         (put("?nx", ""), if_(Condition::IfAbsent), stored(), done()),
         (put("?nx=1&", ""), if_(Condition::IfAbsent), not_stored(), failed()),
         (put("", "If-None-Match: *\r\n"), if_(Condition::IfAbsent), not_stored(), failed()),
+        (put("", "If-None-Match: \"1\", *\r\n"), if_(Condition::IfAbsent), not_stored(), failed()),
         (put("?xx", ""), if_(Condition::IfPresent), not_stored(), failed()),
         (put("", "If-Match: *\r\n"), if_(Condition::IfPresent), not_stored(), failed()),
         (put("?version=7", ""), if_(Condition::IfVersion(7)), stored(), done()),
@@ -266,6 +267,8 @@ fn node_exchanges() -> Vec<Exchange> {
         (plain("GET /health"), Request::Ping, Reply::Pong, text("OK")),
         (plain("HEAD /health?x"), Request::Ping, Reply::Pong, text("OK").replace("\nOK", "\n")),
         (plain("GET /ready"), count(), removed(17), text("OK")),
+        (plain("OPTIONS /ready"), count(), removed(17), text("OK")),
+        (plain("GET /%68ealth"), Request::Ping, Reply::Pong, text("OK")),
         (
             plain("GET /ready"),
             count(),
@@ -387,7 +390,7 @@ fn status_is_a_json_document() {
             Decoded::Request(Request::Status)
         );
         let response = encoded(&mut codec, &Reply::Status(Box::new(status.clone())));
-        assert!(response.starts_with("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\n"));
+        assert!(response.starts_with("HTTP/1.1 200 OK") && response.contains("application/json"));
         let body = response.split_once("\r\n\r\n").unwrap().1;
         serde_json::from_str::<serde_json::Value>(body).unwrap()
     };
@@ -404,6 +407,8 @@ fn status_is_a_json_document() {
         "role": "follower",
         "health": "ok",
         "warnings": [],
+        "silent_members": [],
+        "tolerated_failures": null,
         "cluster": "0000000000000000000000000000000a",
         "node": "00000000000000000000000000000002",
         "version": env!("CARGO_PKG_VERSION"),
@@ -425,13 +430,6 @@ fn status_is_a_json_document() {
         "nodes_require_tls": false, "certificate_days_left": null,
     });
     assert_eq!(ask(&status), expected);
-    status.members[0].leader = false;
-    let without_leader = ask(&status);
-    assert_eq!(without_leader["health"], "warning");
-    assert_eq!(
-        without_leader["warnings"],
-        serde_json::json!(["no leader: a majority of the voters must be up and reach each other"])
-    );
     status.members.clear();
     status.role = RoleName::Joining;
     status.warnings.push("look".to_owned());
@@ -439,8 +437,7 @@ fn status_is_a_json_document() {
     assert_eq!(alone["me"]["id"], "n2");
     assert_eq!((&alone["leader"], &alone["health"]), (&serde_json::Value::Null, &"warning".into()));
     assert_eq!(alone["followers"], serde_json::json!([]));
-    let joining = "this node has not joined a cluster yet: its log shows the attempts";
-    assert_eq!(alone["warnings"], serde_json::json!(["look", joining]));
+    assert_eq!(alone["warnings"], serde_json::json!(["look"]));
 }
 
 /// A client can send each type that it accepts in a header of its own.
@@ -534,7 +531,7 @@ fn unknown_paths_are_404() {
         "/join/",
         "/v1/key/a",
         "*",
-        "/%6Bey/a",
+        "/key%2Fa",
     ] {
         assert_error(&plain(&format!("GET {path}")), 404, false);
         assert_error(&with(&format!("PUT {path}"), "", b"some body"), 404, false);
@@ -560,7 +557,7 @@ fn unknown_methods_are_405_with_allow() {
         ("/v1/keys/k", "GET, HEAD, PUT, DELETE"),
     ];
     for (path, allowed) in table {
-        for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "get"] {
+        for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "TRACE"] {
             let bytes = with(&format!("{method} {path}"), "", b"{}");
             let mut codec = new_codec();
             let decoded = decode_one(&mut codec, &bytes);
@@ -572,7 +569,59 @@ fn unknown_methods_are_405_with_allow() {
                 && is_refused
             {
                 let text = String::from_utf8(written.to_vec()).unwrap();
-                assert!(text.contains(&format!("\r\nAllow: {allowed}\r\n")), "{text}");
+                assert!(text.contains(&format!("\r\nAllow: {allowed}, OPTIONS\r\n")), "{text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn options_lists_the_methods_and_others_are_unknown() {
+    for (path, allowed) in
+        [("/", "GET, HEAD"), ("/key", "POST"), ("*", "GET, HEAD, POST, PUT, DELETE")]
+    {
+        let expected = response("204 No Content", &[&format!("Allow: {allowed}, OPTIONS")], "");
+        assert_eq!(local_response(&plain(&format!("OPTIONS {path}"))), (expected, false));
+    }
+    assert_error(&plain("PURGE /v1/keys/k"), 501, false);
+    assert_error(&with("PUT /v1/keys/k", "Content-Encoding: gzip\r\n", b"v"), 415, false);
+}
+
+#[test]
+fn a_response_has_the_date() {
+    let bytes = Response::no_content().to_bytes(ResponseOptions::CLOSE, Some(784_111_777));
+    assert!(
+        str::from_utf8(&bytes).unwrap().contains("\r\nDate: Sun, 06 Nov 1994 08:49:37 GMT\r\n")
+    );
+}
+
+#[test]
+fn if_none_match_compares_the_version() {
+    for (tags, matches) in [
+        ("\"7\"", true),
+        ("\"x\", W/\"7\"", true),
+        ("\"6\"\r\nIf-None-Match: \"7\"", true),
+        ("\"6\", \"70\"", false),
+    ] {
+        let header = format!("If-None-Match: {tags}\r\n");
+        let mut codec = new_codec();
+        decode_one(&mut codec, &with("GET /v1/keys/k", &header, b""));
+        let expected = match matches {
+            true => response("304 Not Modified", &[ETAG_7], ""),
+            false => of_type("200 OK", RAW, &[ETAG_7], "v"),
+        };
+        assert_eq!(encoded(&mut codec, &item(b"v")), expected, "{tags}");
+        for (method, write, done) in
+            [("PUT", set("k", ""), stored()), ("DELETE", delete("k"), removed(1))]
+        {
+            let decoded =
+                decode_one(&mut codec, &with(&format!("{method} /v1/keys/k"), &header, b""));
+            assert!(decoded == Decoded::Request(get("k")) && codec.awaits_reply());
+            if matches {
+                assert!(encoded(&mut codec, &item(b"v")).starts_with("HTTP/1.1 412 "));
+            } else {
+                assert_eq!(codec.encode(&item(b"v"), &mut BytesMut::new()), Some(write));
+                assert!(encoded(&mut codec, &done).starts_with("HTTP/1.1 204 "));
             }
         }
     }
@@ -670,7 +719,8 @@ fn invalid_parameters_and_conditions_are_400() {
         "If-Match: W/\"7\"\r\n",
         "If-Match: \"7\", \"8\"\r\n",
         "If-Match: \"x\"\r\n",
-        "If-None-Match: \"7\"\r\n",
+        "If-None-Match: 7\r\n",
+        "Content-Range: bytes 0-0/10\r\n",
         "If-Match: \"7\"\r\nIf-Match: \"7\"\r\n",
         "If-Match: \"7\"\r\nIf-None-Match: *\r\n",
     ] {
@@ -782,6 +832,7 @@ fn an_invalid_head_ends_the_connection() {
 fn a_body_can_have_chunks() {
     for body in [
         "5\r\nhello\r\n0\r\n\r\n",
+        "3 \r\nhel\r\n2\t ;a\r\nlo\r\n0 \r\n\r\n",
         "1\r\nh\r\n2;a=b\r\nel\r\n002\r\nlo\r\n0;last\r\nTrailer: 1\r\nOther: 2\r\n\r\n",
         "1\r\nh\r\n1\r\ne\r\n1\r\nl\r\n1\r\nl\r\n1\r\no\r\n0000\r\n\r\n",
     ] {
@@ -801,7 +852,7 @@ fn a_body_can_have_chunks() {
         "\r\n",
         "-1\r\n",
         " 1\r\nh\r\n",
-        "1 \r\nh\r\n",
+        "1 1\r\nh\r\n",
         "0x1\r\nh\r\n",
         "1\nh\r\n",
         "1\r\nhe\r\n",

@@ -8,6 +8,7 @@ use super::PeerError;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::clock::{ClockReading, WallReading};
+use crate::group::eviction::MAX_READ_KEYS;
 use crate::group::{
     Acknowledged, Evidence, Forward, LeaderReply, PeerMessage, Report, Run, SnapshotMessage,
     StateMessage,
@@ -42,6 +43,7 @@ const WALL_CLOCK: u8 = 40;
 const REPORT: u8 = 41;
 const RUN_QUESTION: u8 = 42;
 const RUN_ANSWER: u8 = 43;
+const READ_KEYS: u8 = 44;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -151,6 +153,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         }
         PeerMessage::RunQuestion(number) => (RUN_QUESTION, *number).encode(buffer),
         PeerMessage::RunAnswer(number) => (RUN_ANSWER, *number).encode(buffer),
+        PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -246,6 +249,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         REPORT => PeerMessage::Report(Box::new(Wire::decode(reader)?)),
         RUN_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
         RUN_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
+        READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
@@ -294,7 +298,7 @@ wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
     Acknowledged { entry, run }
-    Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes }
+    Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes, silent = decode_nodes }
 }
 
 impl Wire for Evidence {
@@ -310,9 +314,13 @@ impl Wire for Evidence {
 
 /// Reads a list with one item for each node.
 fn decode_nodes<T: Wire>(reader: &mut Reader) -> Result<Vec<T>, Malformed> {
+    decode_list(reader, Evidence::LIMIT)
+}
+
+fn decode_list<T: Wire>(reader: &mut Reader, limit: usize) -> Result<Vec<T>, Malformed> {
     match reader.u32()? as usize {
-        count @ 0..=Evidence::LIMIT => (0..count).map(|_| T::decode(reader)).collect(),
-        _ => Err(Malformed("a report names too many nodes")),
+        count if count <= limit => (0..count).map(|_| T::decode(reader)).collect(),
+        _ => Err(Malformed("a list is too long")),
     }
 }
 

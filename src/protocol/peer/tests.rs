@@ -215,13 +215,23 @@ fn the_bytes_of_format_2_do_not_change() {
     let acknowledged = [(TO, Acknowledged { entry: EntryId::new(2, 3), run: Run(4) })].into();
     let (evidence, runs) = (Evidence { acknowledged, is_lost: true }, vec![(TO, Run(5))]);
     let (witnesses, last, voters) = (vec![NodeId(6)], EntryId::new(2, 7), vec![TO]);
-    let report =
-        Report { term, leads: false, wants_reply: true, evidence, witnesses, last, voters, runs };
+    let report = Report {
+        term,
+        leads: false,
+        wants_reply: true,
+        evidence,
+        witnesses,
+        last,
+        voters,
+        runs,
+        silent: vec![NodeId(3)],
+    };
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
         ("question to a run", PeerMessage::RunQuestion(7)),
         ("answer of a run", PeerMessage::RunAnswer(7)),
+        ("keys that were read", PeerMessage::ReadKeys(vec![7, 8])),
         ("forward with a login", PeerMessage::Forward(forward)),
         ("password tag", PeerMessage::PasswordTag(7)),
         ("removed", PeerMessage::Removed),

@@ -120,7 +120,7 @@ pub(super) enum Continuation {
     /// INFO needs the node's status, and then the number of keys.
     Info(Box<WriteInfo>, Option<Box<Status>>),
     /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
-    Status(fn(&Status, &mut Writer<'_>)),
+    Status(WriteStatus),
 }
 
 /// A request, and what to do with its reply.
@@ -128,6 +128,8 @@ pub(super) type Step = (Request, Continuation);
 
 /// Writes the reply of a command from the answers to its last request, or returns the next step.
 type Resume = dyn FnOnce(&[Answer], &mut Writer<'_>) -> Option<Step> + Send;
+
+pub(super) type WriteStatus = fn(&Status, &dyn NodeContext, &mut Writer<'_>);
 
 type WriteInfo = dyn Fn(&Status, &[Answer], &mut Writer<'_>) + Send;
 

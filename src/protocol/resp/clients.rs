@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::call::{Call, PlanResult, commands};
 use crate::encoding::parse_i64;
-use crate::protocol::node_context::{ClientInfo, Pause};
+use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
 use crate::request::syntax::{CommandError, SYNTAX};
 
 commands! {
@@ -54,20 +54,22 @@ fn client_list(call: &mut Call<'_>) -> PlanResult {
     call.reply(|out| out.verbatim(&text))
 }
 
+/// The fields of Redis, in its order. Those about buffers that don't exist here are 0.
 pub(super) fn client_line(client: &ClientInfo) -> String {
-    let ClientInfo { id, address, local_address, age_s, idle_s, command, user, description } =
-        client;
-    let multi = description.queued.map_or("-1".to_owned(), |count| count.to_string());
+    let ClientInfo { id, address, local_address, descriptor, age_s, idle_s, user, .. } = client;
+    let ClientDescription { name, db, resp, queued, queued_bytes, watched, .. } =
+        &client.description;
+    let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
+    let (flags, multi) = queued.map_or(("N", -1), |count| ("x", count as i64));
+    let events = if output_bytes > 0 { "rw" } else { "r" };
+    let command = if client.command.is_empty() { "NULL" } else { client.command };
     format!(
-        "id={id} addr={address} laddr={local_address} name={} age={age_s} idle={idle_s} flags=N \
-         db={} sub=0 psub=0 ssub=0 multi={multi} cmd={} user={user} redir=-1 resp={} lib-name={} \
-         lib-ver={}",
-        description.name,
-        description.db,
-        if command.is_empty() { "NULL" } else { command },
-        description.resp,
-        description.library,
-        description.library_version,
+        "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \
+         idle={idle_s} flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} watch={watched} \
+         qbuf={input_bytes} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
+         oll=0 omem={output_bytes} tot-mem={total_bytes} events={events} cmd={command} \
+         user={user} redir=-1 resp={resp} lib-name={} lib-ver={}",
+        client.description.library, client.description.library_version,
     )
 }
 

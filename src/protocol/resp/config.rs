@@ -6,7 +6,9 @@
 use std::time::Duration;
 
 use super::call::{Call, PlanResult, commands};
+use super::settings;
 use crate::encoding::parse_i64;
+use crate::protocol::node_context::ClientSettings;
 use crate::protocol::slow_log::LatencySettings;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
@@ -26,23 +28,9 @@ commands! {
     /// Fails, because there is no configuration file.
     "config|rewrite" 2 LOCAL [Admin] =>
         |_| Err("ERR The server is running without a config file".into());
-    /// Changes the memory limit and the settings of SLOWLOG and LATENCY.
+    /// Changes settings of the node.
     "config|set" -4 NODE [Admin] => config_set;
 }
-
-/// Settings that have no effect here, and their defaults. Tools set them, and expect to read the
-/// values that they have set.
-const IGNORED_SETTINGS: [(&str, &str); 9] = [
-    ("activerehashing", "yes"),
-    ("hash-max-listpack-entries", "128"),
-    ("hash-max-listpack-value", "64"),
-    ("hash-max-ziplist-entries", "128"),
-    ("hash-max-ziplist-value", "64"),
-    ("list-max-listpack-size", "-2"),
-    ("notify-keyspace-events", ""),
-    ("set-max-intset-entries", "512"),
-    ("zset-max-listpack-entries", "128"),
-];
 
 /// Returns all settings and their values.
 fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
@@ -52,9 +40,11 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
     let is_open = call.node.users().default_user().needs_no_password;
+    let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
+        node_info.client_settings;
+    let output_limit = format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 0 0 0");
     let effective = [
-        ("appendfsync", "always".to_owned()),
-        ("appendonly", "yes".to_owned()),
+        ("client-output-buffer-limit", output_limit),
         ("databases", DATABASES.to_string()),
         ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
         ("maxclients", node_info.clients_limit.to_string()),
@@ -62,18 +52,17 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", node_info.memory.eviction.name().to_owned()),
         ("port", node_info.port.to_string()),
         ("proto-max-bulk-len", call.limits.value_bytes.to_string()),
-        ("replica-read-only", "no".to_owned()),
         ("requirepass", if is_open { "" } else { "(hidden)" }.to_owned()),
-        ("save", String::new()),
-        ("slave-read-only", "no".to_owned()),
         ("slowlog-log-slower-than", slowlog_threshold_us.to_string()),
         ("slowlog-max-len", latency.slowlog_length.to_string()),
-        ("timeout", "0".to_owned()),
+        ("tcp-keepalive", keepalive_s.to_string()),
+        ("timeout", idle_timeout_s.to_string()),
     ];
-    let ignored = IGNORED_SETTINGS.map(|(name, default)| {
+    let ignored = settings::ignored().map(|(name, default)| {
         (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned()))
     });
-    effective.into_iter().chain(ignored).collect()
+    let fixed = settings::fixed().map(|(name, value)| (name, value.to_owned()));
+    effective.into_iter().chain(fixed).chain(ignored).collect()
 }
 
 fn config_get(call: &mut Call<'_>) -> PlanResult {
@@ -109,8 +98,12 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
-    let old_memory = call.node.node_info().memory;
-    let (mut memory, mut latency) = (old_memory, call.node.slow_log().settings);
+    let node_info = call.node.node_info();
+    let mut changed = Changeable {
+        memory: node_info.memory,
+        latency: call.node.slow_log().settings,
+        clients: node_info.client_settings,
+    };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let (word, value) = (call.text(i), call.text(i + 1));
@@ -122,12 +115,12 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
             let what = "Unknown option or number of arguments for CONFIG SET";
             return Err(format!("ERR {what} - '{word}'").into());
         };
-        if IGNORED_SETTINGS.iter().any(|(ignored, _)| ignored == name) {
+        if settings::ignored().any(|(ignored, _)| ignored == *name) {
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
             ignored.push((*name, value.into_owned()));
-        } else if !change(name, &value, &mut memory, &mut latency).map_err(|why| failed(&why))?
+        } else if !change(name, &value, &mut changed).map_err(|why| failed(&why))?
             && !call.is(i + 1, old)
         {
             let way = if *name == "requirepass" { "ACL SETUSER" } else { "the flags of cached" };
@@ -137,10 +130,13 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
     for (name, value) in ignored {
         call.node.set_ignored_setting(name, value);
     }
-    if memory != old_memory {
-        call.node.set_memory_limit(memory);
+    if changed.memory != node_info.memory {
+        call.node.set_memory_limit(changed.memory);
     }
-    call.node.slow_log_mut().set_settings(latency);
+    if changed.clients != node_info.client_settings {
+        call.node.set_client_settings(changed.clients);
+    }
+    call.node.slow_log_mut().set_settings(changed.latency);
     call.ok()
 }
 
@@ -150,13 +146,16 @@ const MAX_SETTING_BYTES: usize = 256;
 /// The maximum number of slow requests that are kept. Each takes a few kilobytes at most.
 const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
-/// Changes a setting in `memory` or `latency`. Returns false if it can't be changed.
-fn change(
-    name: &str,
-    value: &str,
-    memory: &mut MemoryLimit,
-    latency: &mut LatencySettings,
-) -> Result<bool, String> {
+/// The settings that can be changed and have an effect.
+struct Changeable {
+    memory: MemoryLimit,
+    latency: LatencySettings,
+    clients: ClientSettings,
+}
+
+/// Changes a setting. Returns false if it can't be changed.
+fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
+    let Changeable { memory, latency, clients } = settings;
     let number = |least, most| match parse_i64(value.as_bytes()) {
         Some(number) if (least..=most).contains(&number) => Ok(number),
         Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
@@ -182,9 +181,36 @@ fn change(
         "latency-monitor-threshold" => {
             latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
         }
+        "timeout" => clients.idle_timeout_s = number(0, i32::MAX.into())? as u32,
+        "client-output-buffer-limit" => set_output_limit(value, clients)?,
         _ => return Ok(false),
     }
     Ok(true)
+}
+
+/// Takes the hard limit of normal clients from a list of classes, each with its hard limit, its soft
+/// limit and its seconds. There are no other clients, and no soft limits.
+fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'static str> {
+    const MAX_WORDS: usize = 16;
+    let words: Vec<&str> = list.splitn(MAX_WORDS + 1, ' ').collect();
+    let (classes, []) = words.as_chunks() else {
+        return Err("Wrong number of arguments in buffer limit configuration.");
+    };
+    for [class, hard, soft, seconds] in classes {
+        let (Ok(hard), Ok(_), Ok(_)) =
+            (units::bytes(hard), units::bytes(soft), seconds.parse::<u32>())
+        else {
+            return Err(
+                "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
+            );
+        };
+        match &class.to_lowercase()[..] {
+            "normal" => clients.output_limit_bytes = usize::try_from(hard).unwrap_or(usize::MAX),
+            "slave" | "replica" | "pubsub" => {}
+            _ => return Err("Invalid client class specified in buffer limit configuration."),
+        }
+    }
+    Ok(())
 }
 
 fn set_failed(name: &str, why: &str) -> CommandError {

@@ -25,7 +25,7 @@ commands! {
     /// Returns the connection's number.
     "client|id" 2 LOCAL [Connection] =>
         |call| call.reply(|out| out.integer(call.session.id.cast_signed()));
-    /// Has no effect, because clients are never evicted.
+    /// Has no effect.
     "client|no-evict" 3 LOCAL [Admin Connection] => client_switch;
     /// Has no effect.
     "client|no-touch" 3 LOCAL [Connection] => client_switch;
@@ -62,12 +62,13 @@ commands! {
     "echo" 2 LOCAL [Fast Connection] => |call| call.reply(|out| out.bulk(call.get(1)));
     /// Chooses the version of the protocol, and logs in.
     "hello" -1 NO_MULTI [Fast Connection] => hello;
-    /// Returns PONG.
+    /// Returns PONG if the node can serve clients.
     "ping" -1 LOCAL [Fast Connection] => |call| {
-        match call.count() {
-            1 => Ok(Plan::Reply(Bytes::from_static(b"+PONG\r\n"))),
-            2 => call.reply(|out| out.bulk(call.get(1))),
-            _ => Err(wrong_arity("ping")),
+        match (call.count(), call.node.availability().error()) {
+            (3.., _) => Err(wrong_arity("ping")),
+            (_, Some(error)) => Err(error.into()),
+            (2, _) => call.reply(|out| out.bulk(call.get(1))),
+            _ => Ok(Plan::Reply(Bytes::from_static(b"+PONG\r\n"))),
         }
     };
     /// Closes the connection.
@@ -207,8 +208,8 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
     })
 }
 
-/// CLIENT NO-EVICT and NO-TOUCH have no effect: clients are never evicted, and their commands
-/// always count as uses of a key.
+/// CLIENT NO-EVICT and NO-TOUCH have no effect: the limits on buffers hold for every client, and
+/// its commands always count as uses of a key.
 fn client_switch(call: &mut Call<'_>) -> PlanResult {
     if call.is(2, "ON") || call.is(2, "OFF") { call.ok() } else { Err(SYNTAX) }
 }

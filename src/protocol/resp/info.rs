@@ -4,11 +4,12 @@ use std::fmt::{self, Display, Write as _};
 
 use super::call::{Call, Continuation, Plan, PlanResult, commands};
 use super::format::integer;
+use super::server::host_and_port;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
 use crate::protocol::node_context::NodeInfo;
 use crate::request::syntax::SYNTAX;
-use crate::request::{Answer, Command, DATABASES, Request, Status};
+use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status};
 
 commands! {
     group "server"
@@ -16,23 +17,61 @@ commands! {
     "info" -1 NODE [Dangerous] => info;
 }
 
-/// The names and values in a section. Only those of the wanted sections are formatted.
-type Fields<'a> = &'a [(&'a str, &'a dyn Display)];
-
 /// The maximum number of words of INFO.
 const MAX_SECTIONS: usize = 64;
+
+/// Everything that INFO shows.
+struct Facts<'a> {
+    node: &'a NodeInfo,
+    availability: Availability,
+    health: &'a Health,
+    command_counts: &'a [(&'static str, u64)],
+    status: &'a Status,
+    /// The answers to [`count_keys`].
+    key_counts: &'a [Answer],
+}
+
+/// The title of each section, and the function that appends its fields.
+type Section = (&'static str, fn(&Facts<'_>, &mut String));
+
+const SECTIONS: [Section; 12] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Modules", |_, _| ()),
+    ("Commandstats", command_stats),
+    ("Cluster", |_, text| put(text, &[("cluster_enabled", &0)])),
+    ("Raftcache", raftcache),
+    ("Keyspace", keyspace),
+];
 
 fn info(call: &mut Call<'_>) -> PlanResult {
     if call.count() > MAX_SECTIONS {
         return Err(SYNTAX);
     }
-    let mut sections: Vec<_> = (1..call.count()).map(|i| call.text(i).to_lowercase()).collect();
-    if sections.iter().any(|name| matches!(&name[..], "all" | "everything" | "default")) {
-        sections.clear();
-    }
-    let node_info = call.node.node_info();
-    let write = move |status: &_, counts: &_, out: &mut Writer<'_>| {
-        out.verbatim(&describe(&sections, &node_info, status, counts));
+    let is_named = |name| (1..call.count()).any(|i| call.is(i, name));
+    let is_default = call.count() == 1 || is_named("default");
+    let is_wanted = |(title, _): &Section| {
+        let is_usual = *title != "Commandstats";
+        is_named(title) || is_named("all") || is_named("everything") || (is_default && is_usual)
+    };
+    let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
+    let (node, availability) = (call.node.node_info(), call.node.availability());
+    let (health, command_counts) = (call.node.health(), call.node.command_counts());
+    let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
+        let (node, health, command_counts) = (&node, &health, &command_counts[..]);
+        let facts = Facts { node, availability, health, command_counts, status, key_counts };
+        let mut text = String::new();
+        for (title, append_fields) in &sections {
+            let gap = if text.is_empty() { "" } else { "\r\n" };
+            let _ = write!(text, "{gap}# {title}\r\n");
+            append_fields(&facts, &mut text);
+        }
+        out.verbatim(&text);
     };
     Ok(Plan::Request((Request::Status, Continuation::Info(Box::new(write), None))))
 }
@@ -43,75 +82,139 @@ pub(super) fn count_keys() -> Vec<Command> {
     (0..DATABASES).flat_map(counts).collect()
 }
 
-/// Returns the `wanted` sections, or all if none is named: those of Redis that apply to this node,
-/// and `raftcache`.
-fn describe(wanted: &[String], node_info: &NodeInfo, status: &Status, counts: &[Answer]) -> String {
-    let is_wanted =
-        |title| wanted.is_empty() || wanted.iter().any(|name| name.eq_ignore_ascii_case(title));
-    let mut text = String::new();
-    let mut section = |title, fields: Fields<'_>| {
-        if is_wanted(title) {
-            let gap = if text.is_empty() { "" } else { "\r\n" };
-            let _ = write!(text, "{gap}# {title}\r\n");
-            for (name, value) in fields {
-                let _ = write!(text, "{name}:{value}\r\n");
-            }
-        }
-    };
-    let others = status.members.iter().filter(|member| member.name != status.name);
-    let server: Fields<'_> = &[
+fn put(text: &mut String, fields: &[(&str, &dyn Display)]) {
+    for (name, value) in fields {
+        let _ = write!(text, "{name}:{value}\r\n");
+    }
+}
+
+/// Appends each size twice: in bytes, and for people.
+fn put_sizes(text: &mut String, sizes: &[(&str, u64)]) {
+    for &(name, bytes) in sizes {
+        put(text, &[(name, &bytes), (&format!("{name}_human"), &Human(bytes))]);
+    }
+}
+
+/// Appends counts of things that raftcache doesn't have. Dashboards expect the fields all the same.
+fn put_zeros(text: &mut String, names: &str) {
+    names.split(' ').for_each(|name| put(text, &[(name, &0)]));
+}
+
+fn server(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
         ("redis_version", &REDIS_VERSION),
         ("redis_mode", &"standalone"),
         ("raftcache_version", &env!("CARGO_PKG_VERSION")),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),
-        ("process_id", &node_info.process_id),
+        ("process_id", &node.process_id),
         // Some tools check that the id has 40 digits, as in Redis.
-        ("run_id", &format_args!("{:032x}{:08x}", status.node, node_info.process_id)),
-        ("tcp_port", &node_info.port),
-        ("uptime_in_seconds", &node_info.uptime_s),
-        ("uptime_in_days", &(node_info.uptime_s / 86_400)),
+        ("run_id", &format_args!("{:032x}{:08x}", status.node, node.process_id)),
+        ("tcp_port", &node.port),
+        ("server_time_usec", &status.log_time_ms.saturating_mul(1000)),
+        ("uptime_in_seconds", &node.uptime_s),
+        ("uptime_in_days", &(node.uptime_s / 86_400)),
+        ("config_file", &""),
     ];
-    section("Server", server);
-    let clients: Fields<'_> = &[
-        ("connected_clients", &node_info.clients),
-        ("maxclients", &node_info.clients_limit),
-        ("blocked_clients", &node_info.blocked_clients),
+    put(text, fields);
+}
+
+fn clients(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("connected_clients", &node.clients),
+        ("maxclients", &node.clients_limit),
+        ("blocked_clients", &node.blocked_clients),
     ];
-    section("Clients", clients);
-    let memory: Fields<'_> = &[
-        ("used_memory", &status.memory_bytes),
-        ("used_memory_human", &Human(status.memory_bytes)),
-        ("used_memory_rss", &node_info.resident_bytes),
-        ("used_memory_rss_human", &Human(node_info.resident_bytes)),
-        ("maxmemory", &node_info.memory.bytes),
-        ("maxmemory_human", &Human(node_info.memory.bytes)),
-        ("maxmemory_policy", &node_info.memory.eviction.name()),
+    put(text, fields);
+    put_zeros(text, "tracking_clients pubsub_clients");
+}
+
+fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
+    let (used_bytes, resident_bytes) = (status.memory_bytes, node.usage.resident_bytes);
+    let sizes = [
+        ("used_memory", used_bytes),
+        ("used_memory_rss", resident_bytes),
+        ("used_memory_peak", node.peak_memory_bytes.max(used_bytes)),
+        ("total_system_memory", node.usage.system_bytes),
+        ("used_memory_lua", 0),
+        ("maxmemory", node.memory.bytes),
     ];
-    section("Memory", memory);
-    let persistence: Fields<'_> =
-        &[("loading", &"0"), ("aof_enabled", &"1"), ("aof_current_size", &status.log_bytes)];
-    section("Persistence", persistence);
-    let stats: Fields<'_> = &[
-        ("total_connections_received", &node_info.connections),
-        ("total_commands_processed", &node_info.requests),
-        ("keyspace_hits", &node_info.hits),
-        ("keyspace_misses", &node_info.misses),
-        ("expired_keys", &node_info.expired),
-        ("evicted_keys", &node_info.evicted),
+    put_sizes(text, &sizes);
+    // An empty data set takes no memory at all, so it has no ratio.
+    let ratio = if used_bytes == 0 { 1.0 } else { resident_bytes as f64 / used_bytes as f64 };
+    let fields: &[(_, &dyn Display)] = &[
+        ("maxmemory_policy", &node.memory.eviction.name()),
+        ("used_memory_dataset", &used_bytes),
+        ("mem_fragmentation_ratio", &format_args!("{ratio:.2}")),
+        ("mem_fragmentation_bytes", &resident_bytes.saturating_sub(used_bytes)),
+        ("mem_clients_normal", &node.buffered_bytes),
     ];
-    section("Stats", stats);
-    // Every node accepts writes, so each reports itself as a master with the other nodes as
-    // replicas.
-    let replication: Fields<'_> = &[
-        ("role", &"master"),
-        ("connected_slaves", &others.count()),
-        ("master_replid", &format_args!("{:032x}00000000", status.cluster)),
-        ("master_repl_offset", &status.commit),
+    put(text, fields);
+}
+
+/// Every acknowledged write is on disk, so the last save is now, and no change is unsaved.
+fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("loading", &u8::from(*availability == Availability::Loading)),
+        ("rdb_last_save_time", &(status.log_time_ms / 1000)),
+        ("rdb_last_bgsave_status", &"ok"),
+        ("aof_enabled", &1),
+        ("aof_last_bgrewrite_status", &"ok"),
+        // A node ends if a write to its journal fails.
+        ("aof_last_write_status", &"ok"),
+        ("aof_current_size", &status.log_bytes),
     ];
-    section("Replication", replication);
-    section("Cluster", &[("cluster_enabled", &"0")]);
-    let raftcache: Fields<'_> = &[
+    put(text, fields);
+    put_zeros(text, "async_loading rdb_changes_since_last_save rdb_bgsave_in_progress");
+    put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
+}
+
+fn stats(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("total_connections_received", &node.connections),
+        ("total_commands_processed", &node.requests),
+        ("instantaneous_ops_per_sec", &node.requests_per_s),
+        ("total_net_input_bytes", &node.received_bytes),
+        ("total_net_output_bytes", &node.sent_bytes),
+        ("rejected_connections", &node.refused_connections),
+        ("keyspace_hits", &node.hits),
+        ("keyspace_misses", &node.misses),
+        ("expired_keys", &node.expired),
+        ("evicted_keys", &node.evicted),
+        ("evicted_clients", &node.evicted_clients),
+    ];
+    put(text, fields);
+    put_zeros(text, "pubsub_channels pubsub_patterns total_forks latest_fork_usec");
+}
+
+/// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
+fn replication(Facts { health, status, .. }: &Facts<'_>, text: &mut String) {
+    put(text, &[("role", &"master"), ("connected_slaves", &health.replicas.len())]);
+    for (number, replica) in health.replicas.iter().enumerate() {
+        let ((ip, port), offset) = (host_and_port(&replica.client_address), replica.durable);
+        // The lag is the seconds since the last response. After a second, a replica isn't listed.
+        let state = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
+        put(text, &[(&format!("slave{number}"), &state)]);
+    }
+    let id = format!("{:032x}00000000", status.cluster);
+    put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
+}
+
+fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+    let [system, user] =
+        [node.usage.system_time, node.usage.user_time].map(|it| format!("{:.6}", it.as_secs_f64()));
+    put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
+}
+
+/// The time of each command isn't measured, but tools read a line only if it has these fields.
+fn command_stats(facts: &Facts<'_>, text: &mut String) {
+    for (name, calls) in facts.command_counts {
+        let _ = write!(text, "cmdstat_{name}:calls={calls},usec=0,usec_per_call=0.00\r\n");
+    }
+}
+
+fn raftcache(Facts { status, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
         ("raft_leader", &status.leader.as_deref().unwrap_or_default()),
@@ -120,15 +223,16 @@ fn describe(wanted: &[String], node_info: &NodeInfo, status: &Status, counts: &[
         ("raft_applied", &status.applied),
         ("raft_members", &status.members.len()),
     ];
-    section("Raftcache", raftcache);
-    section("Keyspace", &[]);
-    for (db, pair) in counts.chunks_exact(2).enumerate() {
+    put(text, fields);
+}
+
+fn keyspace(facts: &Facts<'_>, text: &mut String) {
+    for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
         let (keys, expiring) = (integer(&pair[0]), integer(&pair[1]));
-        if keys > 0 && is_wanted("Keyspace") {
+        if keys > 0 {
             let _ = write!(text, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
         }
     }
-    text
 }
 
 /// A number of bytes, formatted as Redis does.

@@ -57,7 +57,7 @@ commands! {
         |call| get(call, 2, Format::of_value(|value, out| out.bulk(encoding_of(value))));
     /// Says how often a key is used, if the node has an LFU policy.
     "object|freq" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, true);
-    /// Says how long a key hasn't been used, if the node has an LRU policy.
+    /// Says how long a key hasn't been used, unless the node has an LFU policy.
     "object|idletime" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, false);
     /// Returns 1 if the key exists.
     "object|refcount" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
@@ -328,19 +328,17 @@ fn encoding_of(value: &[u8]) -> &'static str {
     }
 }
 
-/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs an LRU policy.
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another.
 fn usage(call: &Call<'_>, frequency: bool) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
     let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
     let node_info = call.node.node_info();
     match (frequency, node_info.memory.eviction.order()) {
-        (true, Some(EvictionOrder::Lfu)) | (false, Some(EvictionOrder::Lru)) => {}
+        (true, Some(EvictionOrder::Lfu)) => {}
         (true, _) => return refuse("not selected, access frequency not tracked"),
         (false, Some(EvictionOrder::Lfu)) => return refuse("selected, idle time not tracked"),
-        _ => {
-            return Err("ERR An LRU maxmemory policy is not selected, idle time not tracked".into());
-        }
+        (false, _) => {}
     }
     let (key, consistency) = (call.key(2), call.session.settings.consistency);
     // The node doesn't know when the key was used before it started.

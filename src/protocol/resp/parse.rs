@@ -14,7 +14,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use crate::encoding::parse_i64;
-use crate::protocol::{Limits, ProtocolError};
+use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -182,6 +182,9 @@ impl Parser {
         let line = input.split_to(end + 1);
         *self = Self::default();
         let line = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
+        if is_cross_protocol(line) {
+            return Err(ProtocolError::Resp("a browser sent this line"));
+        }
         split_words(line).map(Some)
     }
 }

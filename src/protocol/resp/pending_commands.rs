@@ -44,11 +44,23 @@ impl PendingCommands {
         (self.bytes.len() - before) as Length
     }
 
-    /// Adds a subcommand without its arguments, which may be passwords.
-    pub(super) fn push_redacted(&mut self, words: &Words) -> Length {
+    /// Adds only the first words of a command, because the others may be passwords.
+    pub(super) fn push_redacted(&mut self, words: &Words, shown: usize) -> Length {
         let before = self.bytes.len();
-        [words.get(0), words.get(1), b"(redacted)"].iter().for_each(|word| self.push_word(word));
+        (0..shown).for_each(|i| self.push_word(words.get(i)));
+        self.push_word(b"(redacted)");
         (self.bytes.len() - before) as Length
+    }
+
+    /// Returns a single call of the command `name` in the form that [`shown_words`] reads.
+    pub(super) fn shown(name: &str, words: &Words) -> Box<[u8]> {
+        let mut single = Self::default();
+        match name {
+            "auth" | "hello" => single.push_redacted(words, 1),
+            "acl|setuser" | "acl|dryrun" | "config|set" => single.push_redacted(words, 2),
+            _ => single.push(words),
+        };
+        single.bytes.into()
     }
 
     #[inline(always)]

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::call::{Call, Continuation, Plan, PlanResult, Step, commands, mismatch};
+use super::call::{Call, Continuation, Plan, PlanResult, Step, WriteStatus, commands, mismatch};
 use super::clients;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
-use crate::request::syntax::CommandError;
+use crate::protocol::node_context::NodeContext;
+use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{Answer, Request, Status};
 
 commands! {
@@ -24,6 +25,14 @@ commands! {
     "function|list" -2 LOCAL [Scripting] => |call| call.reply(|out| out.array(0));
 
     group "server"
+    /// Has no effect, because the journal is compacted by itself.
+    "bgrewriteaof" 1 LOCAL [Admin] =>
+        |call| call.reply(|out| out.simple("Background append only file rewriting started"));
+    /// Has no effect, because every acknowledged write is saved already.
+    "bgsave" -1 LOCAL [Admin] => |call| {
+        let is_valid = call.count() == 1 || (call.count() == 2 && call.is(1, "SCHEDULE"));
+        if is_valid { call.reply(|out| out.simple("Background saving started")) } else { Err(SYNTAX) }
+    };
     /// Fails, because this isn't a Redis Cluster.
     "cluster|countkeysinslot" 3 LOCAL [] => cluster;
     /// Fails, because this isn't a Redis Cluster.
@@ -40,6 +49,9 @@ commands! {
     "cluster|shards" 2 LOCAL [] => cluster;
     /// Fails, because this isn't a Redis Cluster.
     "cluster|slots" 2 LOCAL [] => cluster;
+    /// Returns the cluster's time, because every acknowledged write is saved.
+    "lastsave" 1 NODE [Admin Fast] =>
+        |_| about_node(|status, _, out| out.integer((status.log_time_ms / 1000).cast_signed()));
     /// Returns the address of the leader for clients.
     "leader" 1 NODE [Fast] => |_| about_node(write_leader);
     /// Returns the version.
@@ -47,8 +59,21 @@ commands! {
         let text = format!("raftcache {}\nRedis ver. {REDIS_VERSION}\n", env!("CARGO_PKG_VERSION"));
         call.reply(|out| out.verbatim(&text))
     };
-    /// Returns the node's role and the other nodes.
+    /// Says how full the memory is.
+    "memory|doctor" 2 NODE [] => |_| about_node(write_memory_report);
+    /// Says that the allocator has no statistics.
+    "memory|malloc-stats" 2 LOCAL [] =>
+        |call| call.reply(|out| out.verbatim("Stats not supported for the current allocator"));
+    /// Has no effect, because the node returns unused memory by itself.
+    "memory|purge" 2 LOCAL [] => |call| call.ok();
+    /// Returns figures about the memory.
+    "memory|stats" 2 NODE [] => |_| about_node(write_memory_stats);
+    /// Returns an empty list, because there are no modules.
+    "module|list" 2 LOCAL [Admin] => |call| call.reply(|out| out.array(0));
+    /// Returns the node's role, and the other nodes that work.
     "role" 1 NODE [Admin Fast] => |_| about_node(write_role);
+    /// Has no effect, because every acknowledged write is saved already.
+    "save" 1 NO_MULTI [Admin] => |call| call.ok();
     /// Returns the cluster's time.
     "time" 1 NODE [Fast] => |_| about_node(write_time);
     /// Waits until followers have the writes of this connection on disk.
@@ -70,31 +95,64 @@ commands! {
 }
 
 /// Requests the node's status, of which `write` makes the reply.
-fn about_node(write: fn(&Status, &mut Writer<'_>)) -> PlanResult {
+fn about_node(write: WriteStatus) -> PlanResult {
     Ok(Plan::Request((Request::Status, Continuation::Status(write))))
 }
 
 /// TIME returns the cluster's time, because keys expire by it.
-fn write_time(status: &Status, out: &mut Writer<'_>) {
+fn write_time(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
     out.array(2);
     out.bulk((status.log_time_ms / 1000).to_string());
     out.bulk((status.log_time_ms % 1000 * 1000).to_string());
 }
 
 /// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
-fn write_role(status: &Status, out: &mut Writer<'_>) {
-    let others = status.members.iter().filter(|member| member.name != status.name);
+fn write_role(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    let replicas = node.health().replicas;
     out.array(3);
     out.bulk("master");
     out.integer(status.applied.cast_signed());
-    out.array(others.clone().count());
-    for member in others {
-        let (host, port) = member.client_address.rsplit_once(':').unwrap_or_default();
-        out.list(&[host, port, &status.commit.to_string()]);
+    out.array(replicas.len());
+    for replica in replicas {
+        let (host, port) = host_and_port(&replica.client_address);
+        out.list(&[host, port, &replica.durable.to_string()]);
     }
 }
 
-fn write_leader(status: &Status, out: &mut Writer<'_>) {
+/// Splits an address as Redis shows it: an IPv6 address has no brackets.
+pub(super) fn host_and_port(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    (host.trim_matches(['[', ']']), port)
+}
+
+fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    out.verbatim(&format!(
+        "The data set takes {} of at most {} bytes. The process occupies {} bytes.\n",
+        status.memory_bytes,
+        status.memory_limit_bytes,
+        node.node_info().usage.resident_bytes
+    ));
+}
+
+fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    let node_info = node.node_info();
+    let figures = [
+        ("peak.allocated", node_info.peak_memory_bytes),
+        ("total.allocated", status.memory_bytes),
+        ("clients.normal", node_info.buffered_bytes),
+        ("keys.count", status.keys),
+        ("keys.bytes-per-key", status.memory_bytes.checked_div(status.keys).unwrap_or(0)),
+        ("dataset.bytes", status.memory_bytes),
+        ("fragmentation.bytes", node_info.usage.resident_bytes.saturating_sub(status.memory_bytes)),
+    ];
+    out.map(figures.len());
+    for (name, figure) in figures {
+        out.bulk(name);
+        out.integer(figure.cast_signed());
+    }
+}
+
+fn write_leader(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
     match status.members.iter().find(|member| member.leader) {
         Some(leader) => out.bulk(&leader.client_address),
         None => out.null(),

@@ -141,6 +141,8 @@ impl Session {
             db: self.settings.db,
             resp: if self.resp3 { 3 } else { 2 },
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
+            queued_bytes: self.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
+            watched: self.watched.len(),
         });
     }
 

@@ -35,6 +35,8 @@ commands! {
     };
     /// Explains the recorded latency events.
     "latency|doctor" 2 NODE [Admin] => latency_doctor;
+    /// Returns nothing, because times aren't kept for each command.
+    "latency|histogram" -2 LOCAL [Admin] => |call| call.reply(|out| out.map(0));
     /// Returns the recorded times of an event.
     "latency|history" 3 NODE [Admin] => latency_history;
     /// Returns the latest time of each event.

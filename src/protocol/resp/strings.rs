@@ -5,10 +5,12 @@ use bytes::Bytes;
 use super::call::{Call, Plan, PlanResult, commands, execute};
 use super::format::{Format, value};
 use super::lcs::Lcs;
+use super::write::Writer;
 use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
+use crate::request::decimal::Decimal;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
-use crate::request::{Access, Command, Condition, Expiry, Failure, Key, Test};
+use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test};
 
 commands! {
     group "string"
@@ -64,9 +66,7 @@ commands! {
     /// Adds a number to an integer.
     "incrby" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, call.integer(2)?);
     /// Adds a decimal number to a number.
-    "incrbyfloat" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
-        execute(Command::IncrementFloat { key: call.key(1), by: call.bytes(2) }, Format::Bulk)
-    };
+    "incrbyfloat" 3 GROWS [Write String Fast] [MODIFY.at(1)] => increment_float;
     /// Finds the longest common subsequence of two strings.
     "lcs" -3 PLAIN [Read String] [READ.several(1, 2)] => lcs;
     /// Returns several values.
@@ -295,4 +295,22 @@ fn lcs(call: &mut Call<'_>) -> PlanResult {
     }
     let commands = vec![Command::Get(call.key(1)), Command::Get(call.key(2))];
     Ok(Plan::Execute(commands, Format::Lcs(lcs)))
+}
+
+fn increment_float(call: &mut Call<'_>) -> PlanResult {
+    let infinities = ["inf", "+inf", "-inf", "infinity", "+infinity", "-infinity"];
+    if !infinities.iter().any(|word| call.is(2, word)) {
+        return execute(
+            Command::IncrementFloat { key: call.key(1), by: call.bytes(2) },
+            Format::Bulk,
+        );
+    }
+    // The command fails in any case, but as in Redis, a value that is no number is the first reason.
+    let write = |answer: &Answer, out: &mut Writer<'_>| match answer {
+        Answer::Item(Some(item)) if Decimal::parse(&item.value).is_none() => {
+            out.error("ERR value is not a valid float")
+        }
+        _ => out.error("ERR increment would produce NaN or Infinity"),
+    };
+    get(call, 1, Format::of(write))
 }

@@ -12,6 +12,7 @@ use super::unknown::unknown_command;
 use super::write::Writer;
 use super::{acl, clients, config, connection, eval, info, keys, server, slow, strings};
 use crate::request::declaration::{Extent, KeySpec};
+use crate::request::glob::Pattern;
 use crate::request::operation::{self, Definition};
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
@@ -49,10 +50,7 @@ commands! {
     /// Describes some commands.
     "command|info" -2 LOCAL [Connection] => command_info;
     /// Lists the names of the commands.
-    "command|list" -2 LOCAL [Connection] => |call| {
-        let names: Vec<_> = ALL.iter().map(|spec| spec.name).collect();
-        if call.count() > 2 { Err(SYNTAX) } else { call.reply(|out| out.list(&names)) }
-    };
+    "command|list" -2 LOCAL [Connection] => command_list;
 }
 
 /// All commands in the order of their names, each with its subcommands.
@@ -152,6 +150,26 @@ fn named_or_all(call: &Call<'_>) -> Result<Vec<Option<&'static Spec>>, CommandEr
         3..=MAX_WORDS => Ok((2..call.count()).map(|i| find(call.get(i))).collect()),
         _ => Err(SYNTAX),
     }
+}
+
+fn command_list(call: &mut Call<'_>) -> PlanResult {
+    const MAX_PATTERN_BYTES: usize = 256;
+    let mut specs: Vec<_> = ALL.iter().chain(ALL.iter().flat_map(|it| it.subcommands)).collect();
+    let filters_by = |kind| call.count() == 5 && call.is(2, "FILTERBY") && call.is(3, kind);
+    if filters_by("MODULE") {
+        specs.clear();
+    } else if filters_by("ACLCAT") {
+        let category = Category::find(call.get(4));
+        specs.retain(|spec| category.is_some_and(|category| spec.is_in(category)));
+    } else if filters_by("PATTERN") && call.get(4).len() <= MAX_PATTERN_BYTES {
+        let lower = call.get(4).to_ascii_lowercase();
+        let mut pattern = Pattern::new(&lower);
+        specs.retain(|spec| pattern.matches(spec.name.as_bytes()));
+    } else if call.count() > 2 {
+        return Err(SYNTAX);
+    }
+    let names: Vec<_> = specs.iter().map(|spec| spec.name).collect();
+    call.reply(|out| out.list(&names))
 }
 
 fn command_info(call: &mut Call<'_>) -> PlanResult {

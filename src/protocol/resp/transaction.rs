@@ -63,6 +63,7 @@ pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
     }
     transaction.commands.extend(batch.commands);
     transaction.queued.push(queued);
+    call.session.publish_description(call.node);
     Ok(Plan::Reply(Bytes::from_static(b"+QUEUED\r\n")))
 }
 
@@ -103,7 +104,7 @@ pub(super) fn write_exec(
                 match spec.plan(&mut Call { words, session, node, limits, name: spec.name }) {
                     Plan::Reply(bytes) => out.bytes.extend_from_slice(&bytes),
                     Plan::Request((_, Continuation::Info(write, _))) => write(status, &counts, out),
-                    Plan::Request((_, Continuation::Status(write))) => write(status, out),
+                    Plan::Request((_, Continuation::Status(write))) => write(status, node, out),
                     _ => unreachable!("the command is about the node"),
                 }
             }

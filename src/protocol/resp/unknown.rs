@@ -51,16 +51,14 @@ const MISSING_TYPES: [(&str, &str); 10] = [
 
 /// The other commands and subcommands that only Redis has.
 const MISSING_COMMANDS: &str = "\
-    asking bgrewriteaof bgsave client|caching client|getredir client|tracking client|trackinginfo \
-    client|unblock cluster|addslots cluster|addslotsrange cluster|bumpepoch \
-    cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|failover \
-    cluster|flushslots cluster|forget cluster|links cluster|meet cluster|myshardid \
-    cluster|replicas cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch \
-    cluster|setslot cluster|slaves dump failover fcall fcall_ro function|delete function|dump \
-    function|kill function|load function|restore function|stats lastsave latency|graph \
-    latency|histogram memory|doctor memory|malloc-stats memory|purge memory|stats migrate module \
-    monitor psync replconf replicaof restore restore-asking save script|debug script|kill \
-    shutdown slaveof swapdb sync";
+    asking client|caching client|getredir client|tracking client|trackinginfo client|unblock \
+    cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports \
+    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget \
+    cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
+    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves dump failover fcall \
+    fcall_ro function|delete function|dump function|kill function|load function|restore \
+    function|stats latency|graph migrate module|load module|loadex module|unload monitor psync \
+    replconf replicaof restore restore-asking script|debug script|kill shutdown slaveof swapdb sync";
 
 /// Whether only Redis has this command, or the command that this subcommand belongs to.
 pub(super) fn is_only_in_redis(name: &str) -> bool {

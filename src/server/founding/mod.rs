@@ -37,7 +37,8 @@ use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::config::{ServerConfig, parse_join_address};
+use super::address_flags::parse_join_address;
+use super::config::ServerConfig;
 use super::dial::explain_failure;
 use super::join::Joiner;
 use super::journal::Journal;

@@ -1,0 +1,63 @@
+//! What the front end knows about a client, apart from its requests.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use super::gate::Gate;
+use super::sockets::Socket;
+use crate::acl::Users;
+use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo};
+
+/// A connected client.
+pub struct Client {
+    /// The address of the client.
+    pub address: SocketAddr,
+    /// The address of the node that it has connected to.
+    pub local_address: SocketAddr,
+    descriptor: i32,
+    connected_at: Instant,
+    /// When the client last sent something.
+    pub last_active_at: Instant,
+    /// The name of its last command, if it speaks RESP.
+    pub command: &'static str,
+    /// The memory that its connection took at the end of its last round.
+    pub buffers: Buffers,
+    /// The name, library and state of the client.
+    pub description: ClientDescription,
+    /// The login of the client.
+    pub gate: Gate,
+}
+
+impl Client {
+    /// Creates the client of a socket that was just accepted.
+    pub fn new(socket: &dyn Socket, now: Instant) -> Self {
+        let (address, local_address) = socket.addresses();
+        Self {
+            address,
+            local_address,
+            descriptor: socket.descriptor(),
+            connected_at: now,
+            last_active_at: now,
+            command: "",
+            buffers: Buffers::default(),
+            description: ClientDescription::default(),
+            gate: Gate::default(),
+        }
+    }
+
+    /// The client as CLIENT LIST shows it.
+    pub fn info(&self, id: u64, users: &Users, now: Instant) -> ClientInfo {
+        ClientInfo {
+            id,
+            address: self.address.to_string(),
+            local_address: self.local_address.to_string(),
+            descriptor: self.descriptor,
+            buffers: self.buffers,
+            age_s: (now - self.connected_at).as_secs(),
+            idle_s: (now - self.last_active_at).as_secs(),
+            command: self.command,
+            user: users.get(self.gate.login.user).map(|user| user.name.clone()).unwrap_or_default(),
+            description: self.description.clone(),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Creates the codec of a connection, and checks the rights to the requests that it decodes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
+use super::context::Context;
+use crate::acl::{Calls, User};
+use crate::protocol::binary::{BinaryCodec, CasheCodec};
+use crate::protocol::http::HttpCodec;
+use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
+use crate::protocol::resp::RespCodec;
+use crate::protocol::text::TextCodec;
+use crate::protocol::{Codec, Protocol};
+use crate::request::security::DEFAULT_USER;
+use crate::request::{Reply, Request};
+
+/// Creates the codec for a client that speaks this protocol.
+pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
+    let (limits, local) = (cx.common.limits.protocol, cx.client().local_address);
+    cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
+    let is_reached = |bound: &SocketAddr| {
+        bound.port() == local.port() && (bound.ip() == local.ip() || bound.ip().is_unspecified())
+    };
+    match protocol {
+        Protocol::Binary if cx.common.cashe_addresses.iter().any(is_reached) => {
+            Box::new(CasheCodec::new(limits))
+        }
+        Protocol::Binary => Box::new(BinaryCodec::new(limits)),
+        Protocol::Resp => {
+            let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
+            Box::new(RespCodec::new(limits, cx.id, seed))
+        }
+        Protocol::Http => {
+            let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
+            Box::new(HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback))
+        }
+        Protocol::Text => Box::new(TextCodec::new(limits)),
+    }
+}
+
+/// Checks the rights to a request. Returns its reply if it is denied, or is for the front end.
+pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<Reply>> {
+    let check = &|user: &User| user.check_request(calls, request);
+    let verdict = match request {
+        _ if matches!(calls, Calls::Exempt) => return Poll::Ready(None),
+        Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
+        Request::Login { user, password } => {
+            let user = if user.is_empty() { DEFAULT_USER } else { user };
+            cx.log_in(user.as_bytes(), &password.0, LoginScope::Connection)
+        }
+        Request::Security => cx.authorize(Judgement::Admin, check),
+        _ => cx.authorize(Judgement::Final, check),
+    };
+    Poll::Ready(match (ready!(verdict), request) {
+        (Err(denial), _) => Some(denial.into()),
+        (Ok(()), Request::Login { .. }) => Some(Reply::Done),
+        (Ok(()), Request::Security) => {
+            // Counting the anonymous clients visits all of them.
+            cx.spend(cx.common.clients.len() / 64, 0);
+            Some(Reply::Security(Box::new(cx.security())))
+        }
+        (Ok(()), _) => None,
+    })
+}

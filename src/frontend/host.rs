@@ -1,0 +1,49 @@
+//! What a front end needs of the thread on which it runs.
+
+use std::time::Instant;
+
+use crate::acl::Claim;
+use crate::group::ReadPermit;
+use crate::protocol::node_context::ProcessUsage;
+use crate::request::{Availability, Expected, Health, Reply, Request};
+
+/// The services that a front end borrows from the thread on which it runs.
+pub trait Host {
+    /// Reads the clock for timeouts and statistics. Leases don't depend on it.
+    fn now(&self) -> Instant;
+
+    /// Returns a random number that is fit for secrets.
+    fn seed(&self) -> u64;
+
+    /// What the process uses of its machine.
+    fn usage(&self) -> ProcessUsage {
+        ProcessUsage::default()
+    }
+
+    /// Whether clients should use the node.
+    fn availability(&self) -> Availability {
+        Availability::Serving
+    }
+
+    /// What the node knows about the other members.
+    fn health(&self) -> Health {
+        Health::default()
+    }
+
+    /// Serves a read of connection `id` without a turn, or returns `None` if it has to wait for
+    /// one. No other request of the connection is pending. A `permit` is shared only by requests
+    /// that had arrived before its first use, and never lasts until a turn.
+    fn read(
+        &mut self,
+        permit: &mut ReadPermit,
+        id: u64,
+        request: &Request,
+        claim: &Claim,
+    ) -> Option<Reply>;
+
+    /// Whether the node is sure that it has applied all committed entries.
+    fn is_caught_up(&self) -> bool;
+
+    /// Loads keys into the processor's caches, because the next requests will use them.
+    fn prefetch(&self, _keys: &Expected) {}
+}

@@ -1,0 +1,202 @@
+//! The open connections: the order in which a round serves them, and the limit on all their buffers.
+
+use std::collections::{BTreeSet, BinaryHeap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::connection::{Connection, earlier};
+use super::context::{ByConnection, Common, Context};
+use super::replies::SlotReply;
+use super::sockets::Socket;
+use crate::acl::Users;
+use crate::group::{Input, Ticket};
+use crate::protocol::Protocol;
+use crate::request::Reply;
+
+/// Maximum number of sockets that are closed in one round.
+pub const CLOSES_PER_ROUND: usize = 128;
+
+/// Serving this many connections in one round uses up the budget. Each of them takes system calls,
+/// even if it has sent only one byte or has disconnected.
+pub const CONNECTIONS_PER_ROUND: usize = 1024;
+
+/// For how long the buffers may exceed their total, while the connection that holds most is paused.
+pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Times at which connections are woken, at most one for each.
+type Timers = BTreeSet<(Instant, u64)>;
+
+/// The open connections, and the order in which they are served.
+#[derive(Default)]
+pub struct Connections {
+    pub open: ByConnection<Box<Connection>>,
+    /// Connections that have work left, the first deferred one first.
+    deferred: VecDeque<u64>,
+    /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
+    ended: VecDeque<Box<dyn Socket>>,
+    timers: Timers,
+    /// While the buffers exceed their total: the time at which a pause is no longer enough.
+    overflow_ends_at: Option<Instant>,
+}
+
+impl Connections {
+    /// Number of sockets that are open.
+    pub fn count(&self) -> usize {
+        self.open.len() + self.ended.len()
+    }
+
+    /// Whether a connection waits for a new budget, or a socket has to be closed.
+    pub fn have_work(&self) -> bool {
+        !self.deferred.is_empty() || !self.ended.is_empty()
+    }
+
+    /// The time at which a round is needed even if nothing happens.
+    pub fn wake_at(&self) -> Option<Instant> {
+        earlier(self.timers.first().map(|&(at, _)| at), self.overflow_ends_at)
+    }
+
+    /// Closes the connections of deleted users after their last replies, as Redis does.
+    pub fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
+        for (id, client) in &common.clients {
+            if users.get(client.gate.login.user).is_none()
+                && let Some(connection) = self.open.get_mut(id)
+                // The next request over HTTP may be of another user.
+                && !matches!(connection.pipeline.codec, Some((Protocol::Http, _)))
+            {
+                connection.pipeline.is_closing = true;
+                common.woken.push(*id);
+            }
+        }
+        common.logins.set_users(users);
+    }
+
+    pub fn set_replies(&mut self, replies: Vec<(Ticket, Reply)>, common: &mut Common) {
+        for (ticket, mut reply) in replies {
+            if ticket.connection == Ticket::CATCH_UP {
+                if let Some(client) = common.clients.get_mut(&ticket.number) {
+                    client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
+                    common.woken.push(ticket.number);
+                }
+                continue;
+            }
+            if let Reply::Status(status) = &mut reply {
+                status.warnings.extend(common.warning().map(str::to_owned));
+            }
+            common.count_reply(&reply);
+            // The client may have disconnected.
+            if let Some(connection) = self.open.get_mut(&ticket.connection) {
+                connection.pipeline.set_reply(ticket, SlotReply::Reply(reply), common);
+                common.woken.push(ticket.connection);
+            }
+        }
+        common.woken.dedup();
+    }
+
+    /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
+    /// budget, those only check their limits and are deferred.
+    pub fn serve(&mut self, cx: &mut Context) {
+        let mut round: Vec<u64> = cx.common.woken.drain(..).collect();
+        round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
+        let (woken, mut served) = (round.len(), 0);
+        let mut begin_round = |connection: &mut Connection, cx: &mut Context| {
+            let result = connection.begin_round(cx);
+            served += 1;
+            if served == CONNECTIONS_PER_ROUND {
+                cx.common.budget = 0;
+            }
+            result
+        };
+        while cx.has_budget()
+            && let Some(id) = self.deferred.pop_front()
+        {
+            round.push(id);
+            self.visit(id, cx, |connection, cx| {
+                connection.is_deferred = false;
+                begin_round(connection, cx)
+            });
+        }
+        for &id in &round[..woken] {
+            self.visit(id, cx, &mut begin_round);
+        }
+        for id in round {
+            let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };
+            let connection = self.open.get_mut(&id).expect("the connection wasn't closed");
+            set_timer(&mut self.timers, id, connection, timer);
+            if connection.has_work(cx) && !std::mem::replace(&mut connection.is_deferred, true) {
+                self.deferred.push_back(id);
+            }
+        }
+        self.limit_buffers(cx);
+        self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND));
+        if std::mem::take(&mut cx.common.is_unpaused) {
+            cx.common.woken.extend(&cx.common.blocked);
+        }
+    }
+
+    /// Pauses the connection that holds most while all buffers together exceed their total. Closes
+    /// it if that lasts, or if the others grow by a further share meanwhile.
+    fn limit_buffers(&mut self, cx: &mut Context) {
+        let limits = &cx.common.limits;
+        let (total, share) = (limits.buffers_total_bytes, limits.buffers_per_client_bytes());
+        if cx.common.buffered_bytes <= total && self.overflow_ends_at.is_none() {
+            return;
+        }
+        let mut holders: BinaryHeap<_> =
+            self.open.iter().map(|(&id, it)| (it.buffered_bytes, id)).collect();
+        let mut paused = None;
+        while paused.is_none()
+            && cx.common.buffered_bytes > total
+            && let Some((_, id)) = holders.pop()
+        {
+            let ends_at = *self.overflow_ends_at.get_or_insert(cx.now + OVERFLOW_TIMEOUT);
+            if cx.now < ends_at && cx.common.buffered_bytes <= total + share {
+                paused = Some(id);
+                continue;
+            }
+            self.visit(id, cx, |connection, cx| {
+                log::warn!(
+                    "closing the connection of {cx}: it holds most while the requests and replies \
+                     of all clients together exceed {} MiB",
+                    total >> 20
+                );
+                cx.common.info.evicted_clients += 1;
+                connection.has_ended = true;
+                Ok(())
+            });
+        }
+        self.overflow_ends_at.take_if(|_| paused.is_none());
+        let before = std::mem::replace(&mut cx.common.paused, paused);
+        cx.common.woken.extend(before.filter(|_| before != paused));
+    }
+
+    /// Lets a connection take a step, and closes it if it was killed, has failed or has ended.
+    /// Returns `None` if it is closed.
+    fn visit<T>(
+        &mut self,
+        id: u64,
+        cx: &mut Context,
+        step: impl FnOnce(&mut Connection, &mut Context) -> io::Result<T>,
+    ) -> Option<T> {
+        let connection = self.open.get_mut(&id)?;
+        cx.id = id;
+        match cx.common.clients.contains_key(&id).then(|| step(connection, cx)) {
+            Some(Ok(result)) if !connection.has_ended => return Some(result),
+            Some(Err(error)) => log::debug!("lost the connection of {cx}: {error}"),
+            _ => {}
+        }
+        set_timer(&mut self.timers, id, connection, None);
+        cx.common.buffered_bytes -= connection.buffered_bytes;
+        cx.common.remove_client(id);
+        cx.common.inputs.push(Input::ConnectionClosed { connection: id });
+        self.ended.push_back(self.open.remove(&id)?.socket);
+        None
+    }
+}
+
+fn set_timer(timers: &mut Timers, id: u64, connection: &mut Connection, at: Option<Instant>) {
+    if let Some(old) = std::mem::replace(&mut connection.timer, at) {
+        timers.remove(&(old, id));
+    }
+    timers.extend(at.map(|at| (at, id)));
+}

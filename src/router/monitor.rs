@@ -1,0 +1,142 @@
+//! Watches whether this node can serve clients, and which members work. This decides nothing about
+//! requests: it is what PING, `/status` and the metrics tell balancers and operators.
+
+use std::time::Duration;
+
+use super::peers::Peers;
+use crate::group::{Group, PeerMessage};
+use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
+use crate::request::{Availability, Health, Replica};
+
+/// A node without a leader counts as available for this long. Otherwise a balancer could take all
+/// nodes out during an ordinary election.
+const ELECTION_GRACE: Duration = Duration::from_secs(2);
+
+/// The age of the commit index that a starting node has to reach: one heartbeat. Under a steady
+/// load, it may never have the very latest one.
+const COMMIT_AGE: Duration = Duration::from_millis(50);
+
+/// Two commit indexes that leaders have sent, at least [`COMMIT_AGE`] apart.
+#[derive(Debug, Clone, Copy)]
+struct Commits {
+    earlier: Index,
+    later: Index,
+    later_at: Time,
+}
+
+/// What this node has seen of its leaders.
+#[derive(Debug, Default)]
+pub struct Monitor {
+    /// The time since which this node knows no leader.
+    pub leaderless_since: Option<Time>,
+    /// Whether it has caught up since its start.
+    has_caught_up: bool,
+    commits: Option<Commits>,
+    /// The latest term whose leader has named its silent members, and those members.
+    reported: (Term, Vec<NodeId>),
+}
+
+impl Monitor {
+    /// Notes what a message of a leader tells.
+    pub fn on_message(&mut self, raft: &Raft, now: Time, message: &PeerMessage) {
+        match message {
+            PeerMessage::Report(report) if report.leads && report.term >= self.reported.0 => {
+                self.reported = (report.term, report.silent.clone());
+            }
+            PeerMessage::Raft { envelope, .. }
+                if !self.has_caught_up && envelope.term >= raft.term() =>
+            {
+                match &envelope.message {
+                    Message::Heartbeat(heartbeat) => self.note_commit(now, heartbeat.commit),
+                    Message::Append(append) => self.note_commit(now, append.commit),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_commit(&mut self, now: Time, commit: Index) {
+        if self.commits.is_none_or(|known| now >= known.later_at + COMMIT_AGE) {
+            let earlier = self.commits.map_or(commit, |known| known.later);
+            self.commits = Some(Commits { earlier, later: commit, later_at: now });
+        }
+    }
+
+    /// Notes the state in which a turn has left the group. Returns whether it has just caught up.
+    pub fn end_turn(&mut self, group: &Group, now: Time) -> bool {
+        let raft = group.raft();
+        let since = self.leaderless_since.unwrap_or(now);
+        self.leaderless_since = raft.leader().is_none().then_some(since);
+        if self.has_caught_up || !group.is_current() {
+            return false;
+        }
+        let held = raft.applied().index.min(raft.durable_index());
+        self.has_caught_up = raft.leader() == Some(raft.id())
+            || self.commits.is_some_and(|commits| held >= commits.earlier);
+        self.has_caught_up
+    }
+
+    /// Whether clients should use this node.
+    pub fn availability(&self, group: &Group, now: Time) -> Availability {
+        match self.leaderless_since {
+            _ if !group.serves() => Availability::NotServing,
+            _ if !self.has_caught_up => Availability::Loading,
+            Some(since) if now.since(since) >= ELECTION_GRACE => Availability::NoLeader,
+            _ => Availability::Serving,
+        }
+    }
+
+    /// What this node knows about the other members.
+    pub fn health(&self, group: &Group, peers: &Peers, now: Time) -> Health {
+        let (raft, members) = (group.raft(), group.raft().membership());
+        let known_silent = match raft.leader() {
+            None => Some(peers.unreachable().collect()),
+            Some(leader) if leader == raft.id() => Some(group.silent_members(now)),
+            Some(_) => (self.reported.0 == raft.term()).then(|| self.reported.1.clone()),
+        };
+        let silent: &[NodeId] = known_silent.as_deref().unwrap_or_default();
+        let works = |node: &NodeId| {
+            raft.leader().is_some() && !silent.contains(node) && !raft.has_rolled_back(*node)
+        };
+        let mut health = Health::default();
+        for (node, member) in members.iter() {
+            if silent.contains(&node) {
+                health.silent_members.push(member.name.clone());
+            } else if node != raft.id() && works(&node) {
+                let told = || Some(group.evidence().acknowledged.get(&node)?.entry.index);
+                let durable = raft.durable_at(node).or_else(told).map_or(0, |index| index.0);
+                let client_address = member.client_address.clone();
+                health.replicas.push(Replica { client_address, durable });
+            }
+        }
+        health.silent_members.sort();
+        health.replicas.sort_by(|a, b| a.client_address.cmp(&b.client_address));
+        let majority = members.voters().count() / 2 + 1;
+        let spare = members.voters().filter(works).count().saturating_sub(majority);
+        health.tolerated_failures = known_silent.is_some().then_some(spare);
+        health
+    }
+}
+
+/// The warning for a node without a leader, or with members that aren't heard.
+pub fn warning(raft: &Raft, health: &Health) -> Option<String> {
+    const NO_LEADER: &str = "no leader: a majority of the voters must be up and reach each other";
+    let names = health.silent_members.join(" and ");
+    Some(match (raft.leader(), names.is_empty()) {
+        (Some(_), true) => return None,
+        (Some(_), false) => {
+            let voters = match health.tolerated_failures.unwrap_or(0) {
+                0 => "no further voter".to_owned(),
+                1 => "1 more voter".to_owned(),
+                count => format!("{count} more voters"),
+            };
+            format!("the leader doesn't hear {names}, so {voters} may fail")
+        }
+        (None, _) if raft.membership().is_empty() => {
+            "this node has not joined a cluster yet: its log shows the attempts".to_owned()
+        }
+        (None, true) => NO_LEADER.to_owned(),
+        (None, false) => format!("{NO_LEADER}, but this node doesn't hear {names}"),
+    })
+}

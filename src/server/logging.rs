@@ -1,0 +1,218 @@
+//! The node's log. A thread of its own writes it, so a full pipe or a hanging disk never stops a node.
+//!
+//! A line usually is written before the call that logs it returns, so that a crash doesn't lose it.
+//! If that takes too long, lines wait in a queue, and beyond that they are dropped and counted. As in
+//! syslog, a line that repeats the one before it is only counted.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use env_logger::Target;
+use log::LevelFilter;
+
+use super::os;
+
+/// Maximum size of the lines that wait to be written.
+const MAX_QUEUED_BYTES: usize = 1 << 20;
+
+/// How long the other threads together wait for their lines to be written, in each second.
+const WAIT_PER_SECOND: Duration = Duration::from_millis(20);
+
+/// How long a process that ends waits for its last lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest time until SIGHUP is noticed, if nothing is logged.
+const TICK: Duration = Duration::from_millis(200);
+
+/// The longest time until the number of repetitions of a line is written.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The lines on their way to the thread. An empty line makes it write the number of repetitions.
+struct Queue {
+    /// The first line stays here while it is written.
+    lines: VecDeque<String>,
+    bytes: usize,
+    dropped: u64,
+}
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0 });
+static CHANGED: Condvar = Condvar::new();
+
+fn queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Begins to log to the end of a file, or else to standard error.
+pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
+    let output = open(path.as_deref())?;
+    std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output, path))?;
+    let target = Target::Pipe(Box::new(ToQueue { since: Instant::now(), waited: Duration::ZERO }));
+    env_logger::Builder::new().filter_level(level).format_target(false).target(target).init();
+    Ok(())
+}
+
+fn open(path: Option<&Path>) -> io::Result<Box<dyn Write + Send>> {
+    Ok(match path {
+        Some(path) => Box::new(File::options().create(true).append(true).mode(0o640).open(path)?),
+        None => Box::new(io::stderr()),
+    })
+}
+
+/// Number of lines that were dropped since the start.
+pub fn dropped_lines() -> u64 {
+    queue().dropped
+}
+
+/// Writes a last line, which may be empty, and waits a moment until the log is complete.
+pub fn finish(last_line: String) {
+    submit(queue(), last_line, FLUSH_TIMEOUT);
+}
+
+/// Queues a line, and waits at most this long until it is written.
+fn submit(mut queue: MutexGuard<'_, Queue>, line: String, timeout: Duration) {
+    queue.bytes += line.len();
+    queue.lines.push_back(line);
+    CHANGED.notify_all();
+    drop(CHANGED.wait_timeout_while(queue, timeout, |queue| !queue.lines.is_empty()));
+}
+
+/// Takes the formatted lines of `env_logger`, one in each call.
+struct ToQueue {
+    /// The beginning of the current second, and the time that was spent waiting in it.
+    since: Instant,
+    waited: Duration,
+}
+
+impl Write for ToQueue {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let (mut queue, begun) = (queue(), Instant::now());
+        if begun >= self.since + Duration::from_secs(1) {
+            (self.since, self.waited) = (begun, Duration::ZERO);
+        }
+        if queue.bytes + line.len() > MAX_QUEUED_BYTES {
+            queue.dropped += 1;
+        } else {
+            let timeout = WAIT_PER_SECOND.saturating_sub(self.waited);
+            submit(queue, String::from_utf8_lossy(line).into_owned(), timeout);
+            self.waited += begun.elapsed();
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
+    let (mut repeats, mut reported_drops) = (Repeats::default(), 0);
+    loop {
+        let waited = CHANGED.wait_timeout_while(queue(), TICK, |queue| queue.lines.is_empty());
+        let waited = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let (line, dropped) = (waited.lines.front().cloned(), waited.dropped);
+        drop(waited);
+        let mut text = repeats.text_for(line.as_deref(), Instant::now());
+        if os::HANGUP.swap(false, Ordering::Relaxed) {
+            match open(path.as_deref()) {
+                Ok(reopened) => output = reopened,
+                Err(error) => text += &own_line(&format!("cannot open --log-file anew: {error}")),
+            }
+        }
+        let is_idle = line.as_ref().is_none_or(String::is_empty);
+        let reports_drops = is_idle && dropped > reported_drops;
+        if reports_drops {
+            let count = dropped - reported_drops;
+            text +=
+                &own_line(&format!("{count} lines were dropped, because the log didn't take them"));
+        }
+        let is_written = output.write_all(text.as_bytes()).is_ok();
+        if reports_drops && is_written {
+            reported_drops = dropped;
+        }
+        if let Some(line) = line {
+            let mut queue = queue();
+            queue.lines.pop_front();
+            queue.bytes -= line.len();
+            queue.dropped += u64::from(!is_written);
+            CHANGED.notify_all();
+        }
+    }
+}
+
+/// A warning of the log about itself, in the form of all other lines.
+fn own_line(message: &str) -> String {
+    let now = jiff::Timestamp::from_second((os::now().wall_ms / 1000).cast_signed());
+    format!("[{} WARN ] {message}\n", now.unwrap_or_default())
+}
+
+/// Counts the repetitions of the last line.
+#[derive(Default)]
+struct Repeats {
+    /// The last line, without the parts that may differ between repetitions.
+    event: String,
+    /// The number of repetitions that aren't written yet, the time of the first, and the last one.
+    unwritten: Option<(u64, Instant, String)>,
+}
+
+impl Repeats {
+    /// Returns what to write for a line, or now that some time has passed without one.
+    fn text_for(&mut self, line: Option<&str>, now: Instant) -> String {
+        let mut text = String::new();
+        match line.map(|line| (line, event_of(line))) {
+            Some((line, event)) if event == self.event && !line.is_empty() => {
+                let (count, since, _) = self.unwritten.take().unwrap_or((0, now, String::new()));
+                self.unwritten = Some((count + 1, since, line.to_owned()));
+            }
+            Some((line, event)) => (text, self.event) = (self.take_count() + line, event),
+            None => {}
+        }
+        if self.unwritten.as_ref().is_some_and(|&(_, since, _)| now >= since + REPEAT_INTERVAL) {
+            text += &self.take_count();
+        }
+        text
+    }
+
+    fn take_count(&mut self) -> String {
+        match self.unwritten.take() {
+            Some((1, _, line)) => line,
+            Some((count, _, line)) => format!("{} (repeated {count} times)\n", line.trim_end()),
+            None => String::new(),
+        }
+    }
+}
+
+/// A line without its time, and without the address and the number of a client. A thousand clients
+/// that make the same mistake are one event.
+fn event_of(line: &str) -> String {
+    let message = line.split_once(' ').map_or(line, |(_, message)| message);
+    let without_client = || {
+        let (before, rest) = message.split_once(" client ")?;
+        Some([before, rest.split_once(" (id=")?.1.split_once(')')?.1].concat())
+    };
+    without_client().unwrap_or_else(|| message.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repetitions_become_one_line_with_their_number() {
+        let (mut repeats, now) = (Repeats::default(), Instant::now());
+        let line = |n: u32, why| format!("[{n} INFO ] closing client [::1]:{n} (id={n}): {why}\n");
+        let mut text = |line: &str| repeats.text_for(Some(line), now);
+        assert_eq!(text(&line(0, "a")), line(0, "a"));
+        assert!((1..1000).all(|n| text(&line(n, "a")).is_empty()));
+        assert_eq!(text(&line(7, "b")), line(999, "a (repeated 999 times)") + &line(7, "b"));
+        assert_eq!([text(&line(8, "b")), text("")], [String::new(), line(8, "b")]);
+        assert_eq!(text(&line(9, "b")) + &text(&line(9, "b")), line(9, "b"));
+        assert_eq!(repeats.text_for(None, now + REPEAT_INTERVAL / 2), "");
+        assert_eq!(repeats.text_for(None, now + REPEAT_INTERVAL), line(9, "b"));
+    }
+}

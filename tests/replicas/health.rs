@@ -1,0 +1,159 @@
+//! What a node tells balancers and operators: whether it can serve, which members are silent, and
+//! how full its memory is.
+
+use raftcache::raft::NodeId;
+use raftcache::request::{
+    Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Reply, Request,
+};
+
+use crate::cluster::{Cluster, id, remaining_node};
+use crate::{get, is_stored, set, warnings};
+
+fn availability(cluster: &Cluster, node: NodeId) -> Availability {
+    cluster.nodes[&node].router.availability(cluster.now().time)
+}
+
+fn health(cluster: &Cluster, node: NodeId) -> Health {
+    cluster.nodes[&node].router.health(cluster.now().time)
+}
+
+#[test]
+fn a_node_is_available_during_an_election_but_not_without_a_majority() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    let journal = cluster.kill(leader);
+    cluster.kill(remaining_node(leader, follower));
+    cluster.run_until("the leader to be missed", |it| {
+        it.nodes[&follower].router.group().raft().leader().is_none()
+    });
+    cluster.run_ms(1990);
+    assert_eq!(availability(&cluster, follower), Availability::Serving);
+    cluster.run_ms(20);
+    assert_eq!(availability(&cluster, follower), Availability::NoLeader);
+    assert!(warnings(&mut cluster, follower).contains("no leader"));
+    assert_eq!(health(&cluster, follower).replicas, []);
+    cluster.start(leader.0, journal);
+    assert_eq!(availability(&cluster, leader), Availability::Loading);
+    cluster.run_until("both nodes to be available", |it| {
+        [leader, follower].map(|node| availability(it, node)) == [Availability::Serving; 2]
+    });
+}
+
+/// Otherwise a rolling restart would stop the next node while this one can't take its part.
+#[test]
+fn a_node_is_loading_until_its_disk_has_the_committed_entries() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    let journal = cluster.kill_after_writes(follower);
+    assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+    cluster.stuck_disks.insert(follower);
+    cluster.start(follower.0, journal);
+    cluster.run_ms(1000);
+    assert!(cluster.nodes[&follower].router.group().is_current());
+    assert_eq!(availability(&cluster, follower), Availability::Loading);
+    cluster.stuck_disks.clear();
+    cluster.run_until("the node to be available", |it| {
+        availability(it, follower) == Availability::Serving
+    });
+}
+
+#[test]
+fn every_node_names_the_silent_members_and_how_many_more_may_fail() {
+    let mut cluster = Cluster::new(5);
+    let leader = cluster.leader().unwrap();
+    cluster.run_ms(1000);
+    cluster.call(leader, 1, Request::Upgrade { check: false });
+    let followers: Vec<_> = (1..=5).map(id).filter(|&node| node != leader).collect();
+    let (silent, name) = (followers[0], format!("node{}", followers[0].0));
+    for is_paused in [true, false] {
+        cluster.paused = is_paused.then_some(silent).into_iter().collect();
+        cluster.run_ms(2000);
+        for node in [leader, followers[1]] {
+            let (health, failed) = (health(&cluster, node), usize::from(is_paused));
+            assert_eq!(health.silent_members, vec![name.clone(); failed]);
+            assert_eq!(health.tolerated_failures, Some(2 - failed));
+            assert_eq!(health.replicas.len(), 4 - failed);
+            assert!(health.replicas.iter().all(|replica| replica.durable > 1), "{health:?}");
+            let warning = format!("the leader doesn't hear {name}, so 1 more voter may fail");
+            assert_eq!(warnings(&mut cluster, node), warning.repeat(failed));
+        }
+    }
+}
+
+#[test]
+fn a_follower_in_format_1_does_not_guess_how_many_voters_may_fail() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(1000);
+    assert_eq!(health(&cluster, cluster.follower()).tolerated_failures, None);
+    assert_eq!(health(&cluster, cluster.leader().unwrap()).tolerated_failures, Some(1));
+}
+
+#[test]
+fn memory_that_is_nearly_full_is_a_warning_unless_any_key_may_be_evicted() {
+    for (eviction, warns) in
+        [(EvictionPolicy::NoEviction, true), (EvictionPolicy::AllKeysLru, false)]
+    {
+        let mut cluster =
+            Cluster::with(1, |it| it.memory = MemoryLimit { bytes: 100_000, eviction });
+        assert!(is_stored(&cluster.call(id(1), 1, set("a", &"x".repeat(89_000)))));
+        assert_eq!(warnings(&mut cluster, id(1)), "");
+        assert!(is_stored(&cluster.call(id(1), 1, set("b", &"x".repeat(2000)))));
+        assert_eq!(warnings(&mut cluster, id(1)).starts_with("memory is 91 % full"), warns);
+    }
+}
+
+/// Otherwise the first start of a version that knows the container's limit would evict keys.
+#[test]
+fn only_a_limit_that_the_operator_has_set_evicts_keys_at_a_start() {
+    for is_default in [true, false] {
+        let mut cluster = Cluster::new(1);
+        for number in 0..100 {
+            cluster.call(id(1), 1, set(&number.to_string(), &"x".repeat(1000)));
+        }
+        let held_bytes = cluster.nodes[&id(1)].router.group().fsm().memory_bytes();
+        cluster.memory = MemoryLimit { bytes: 50_000, eviction: EvictionPolicy::AllKeysRandom };
+        (cluster.is_memory_default, cluster.applied_bytes_per_turn) = (is_default, 5000);
+        cluster.restart(id(1));
+        cluster.run_ms(2000);
+        assert_eq!(cluster.nodes[&id(1)].router.group().fsm().keys() == 100, is_default);
+        // The limit doesn't go on growing with the data.
+        assert!(is_stored(&cluster.call(id(1), 1, set("more", &"x".repeat(5000)))));
+        let limit = cluster.nodes[&id(1)].router.group().memory_limit();
+        assert_eq!(limit.bytes, if is_default { held_bytes + 1 } else { 50_000 });
+    }
+}
+
+/// The commit index on a follower's disk may be old, and so is the data that it first applies.
+#[test]
+fn a_default_limit_covers_the_entries_that_a_follower_applies_late() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    assert!(is_stored(&cluster.call(leader, 1, set("a", "v"))));
+    cluster.run_ms(200);
+    let mut journal = cluster.kill_after_writes(follower);
+    journal.hard_state.commit = journal.entries.last().unwrap().id.index;
+    assert!(is_stored(&cluster.call(leader, 1, set("b", &"x".repeat(90_000)))));
+    (cluster.memory.bytes, cluster.is_memory_default) = (50_000, true);
+    cluster.start(follower.0, journal);
+    cluster.run_ms(1000);
+    assert!(cluster.nodes[&follower].router.group().memory_limit().bytes > 90_000);
+}
+
+#[test]
+fn without_an_eviction_policy_idle_times_count_from_the_first_question() {
+    let mut cluster = Cluster::new(1);
+    let idle_s = |cluster: &mut Cluster| match cluster.call(id(1), 1, Request::Usage(Key::new("k")))
+    {
+        Reply::Answers(answers) => answers[0].clone(),
+        other => panic!("{other:?}"),
+    };
+    cluster.call(id(1), 1, set("k", "v"));
+    assert_eq!(idle_s(&mut cluster), Answer::Integer(0));
+    cluster.run_ms(3000);
+    assert_eq!(idle_s(&mut cluster), Answer::Integer(3));
+    cluster.call(id(1), 1, get("k"));
+    assert_eq!(idle_s(&mut cluster), Answer::Integer(0));
+}
