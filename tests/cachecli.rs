@@ -5,7 +5,7 @@
 #[expect(dead_code, reason = "the tests of the client use the rest")]
 mod fake;
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
 use fake::{Fake, Mode, cluster, unused_address};
@@ -337,12 +337,24 @@ fn bench_prints_latencies_and_a_histogram() {
 fn bench_verifies_the_values_that_it_reads() {
     let fakes = cluster(1);
     for number in 0..50 {
-        let key = format!("key:{number:012}");
+        let key = format!("bench:{number:012}");
         prints(&fakes, &["set", &key, "something else"], 0);
     }
     let only_reads = ["--read-share", "1", "--no-prepare"];
     let printed = prints(&fakes, &[&BENCH[..], &only_reads].concat(), 1);
     assert!(printed.contains("wrong values: "), "{printed}");
+}
+
+/// `bench` used to write over the keys of `seed`, which `read` then reported as damaged.
+#[test]
+fn bench_has_keys_of_its_own_and_removes_them() {
+    let fakes = cluster(1);
+    prints(&fakes, &["seed", "--keys", "50"], 0);
+    for (more, exit) in [(&["--keep-keys"][..], 0), (&[], 1)] {
+        prints(&fakes, &[&BENCH[..], more].concat(), 0);
+        prints(&fakes, &["exists", "bench:000000000049"], exit);
+    }
+    prints(&fakes, &["read", "--keys", "50"], 0);
 }
 
 #[test]
@@ -381,6 +393,14 @@ fn a_key_may_be_any_bytes() {
     };
     assert_eq!(run(&["set".as_ref(), key, "1".as_ref()]).code, 0);
     assert_eq!(run(&["get".as_ref(), key]).stdout, "1\n");
+    assert_eq!(run(&["mget".as_ref(), key]).stdout, "key       value\n\\xff\\xfe  1\n");
+    assert_eq!(prints(&fakes, &["get", "--key-hex", "ffFE"], 0), "1\n");
+    for wrong in ["fff", "+f", "zz"] {
+        prints(&fakes, &["get", "--key-hex", wrong], 2);
+    }
+    let lines = b"set \xff\x01 2\nget --key-hex ff01\nget ff01\n";
+    let ran = run_with(command(&fakes[0].address, &[]), lines);
+    assert_eq!((ran.code, &*ran.stdout), (1, "OK\n2\n"));
 }
 
 #[test]
@@ -419,7 +439,10 @@ fn another_server_at_the_address_is_recognised() {
         assert!(ran.code == 3 && ran.stderr.contains(text), "{ran:?}");
     };
     says(&stranger(b"-ERR unknown command\r\n"), "is a Redis server");
-    says(&stranger(b""), "use the one for clients (--listen)");
+    // A port for nodes closes the connection. In version 0.1, it gives no reason.
+    for reply in [raftcache::protocol::peer::NOT_FOR_CLIENTS, ""] {
+        says(&stranger(reply.as_bytes()), "use the one for clients (--listen)");
+    }
 }
 
 /// Editors on Windows put an invisible byte order mark in front of a file.
@@ -439,14 +462,38 @@ fn the_prompt_takes_the_same_commands() {
     let home = tempfile::tempdir().unwrap();
     let mut command = command(&fakes[0].address, &[]);
     command.env("HOME", home.path());
-    let ran = run_with(command, b"set a 'two words'\n\nget a\nhelp\nget no\nset \"\nquit\nget a\n");
+    let ran = run_with(
+        command,
+        b"set a 'two words'\n\nget a\nhelp\nget no\nset \"\nget a\nquit\ndel a\n",
+    );
     assert!(ran.stdout.contains("OK\n") && ran.stdout.contains("two words\n"), "{ran:?}");
     assert!(ran.stdout.contains("Remove a member for good"), "{ran:?}");
     assert!(ran.stderr.contains("no such key: no"), "{ran:?}");
     assert!(ran.stderr.contains("a quote is not closed"), "{ran:?}");
-    assert_eq!(ran.code, 2, "the exit code of the last command");
-    let history = std::fs::read_to_string(home.path().join(".cachecli_history")).unwrap();
-    assert!(history.contains("get a\n"), "{history}");
+    assert!(ran.stderr.contains("line 5 has ended with exit code 1\n"), "{ran:?}");
+    assert_eq!(ran.code, 2, "the highest exit code");
+    assert!(!home.path().join(".cachecli_history").exists(), "piped lines have no history");
+    prints(&fakes, &["get", "a"], 0);
+}
+
+#[test]
+fn the_prompt_goes_on_with_another_member_of_the_same_cluster() {
+    let fakes = cluster(3);
+    let mut prompt = command(&fakes[0].address, &[]);
+    let mut child = prompt.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let (mut stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut lines = BufReader::new(stdout).lines();
+    stdin.write_all(b"set a 1\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "OK");
+    fakes[0].set_mode(Mode::Hang);
+    fakes[1].set_cluster(0xabc);
+    // A node that hangs shows only when a command gets no reply.
+    stdin.write_all(b"get a\nget a\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "1");
+    fakes[1].set_mode(Mode::Refuse(ErrorKind::Busy));
+    stdin.write_all(b"incr a\nquit\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "2");
+    assert_eq!(child.wait().unwrap().code(), Some(3));
 }
 
 #[test]
@@ -470,11 +517,17 @@ fn the_history_is_private_and_has_no_passwords() {
     let (fakes, home) = (cluster(1), tempfile::tempdir().unwrap());
     let file = home.path().join(".cachecli_history");
     std::fs::write(&file, "").unwrap();
-    let mut prompt = command(&fakes[0].address, &[]);
+    // Only typed lines have a history, so `script` gives the prompt a terminal.
+    let mut prompt = Command::new("script");
+    prompt.args(["--quiet", "--command", env!("CARGO_BIN_EXE_cachecli"), "/dev/null"]);
+    prompt.env_clear().env("CACHECLI_ADDR", &fakes[0].address).env("TERM", "dumb");
     prompt.env("HOME", home.path());
     let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
-                 get a --password pw\npasswd\nget a\nstatus -a pw\n";
-    assert!(run_with(prompt, lines.as_bytes()).stderr.contains("standard input holds commands"));
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\npasswd\nget a\n");
+                 get a --password pw\nget a\nstatus -a pw\nquit\n";
+    run_with(prompt, lines.as_bytes());
+    let mut piped = command(&fakes[0].address, &[]);
+    piped.env("HOME", home.path());
+    assert!(run_with(piped, b"passwd\nget b\n").stderr.contains("standard input holds commands"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\nget a\n");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }

@@ -39,7 +39,7 @@ measure() {
     local name=$1 requests instructions before
     shift
     control --instr=on
-    requests=$(cli --output json bench --protocol resp --no-prepare --duration 3s "$@" |
+    requests=$(cli --output json bench --protocol resp --no-prepare --keep-keys --duration 3s "$@" |
         grep -o '"count":[0-9]*' | awk -F : '{ sum += $2 } END { print sum }')
     ((requests > 0)) || { echo "$name: nothing was answered" >&2; return 1; }
     control --instr=off

@@ -28,7 +28,8 @@ Exit codes:
   4  refused, for example: no leader, out of memory, a wrong password, a failed condition
   5  outcome unknown: the write may or may not have taken effect
 
-Without a command, cachecli is an interactive prompt that takes the same commands.";
+Without a command, cachecli is an interactive prompt that takes the same commands. If it reads
+them from a pipe or a file, the exit code is the highest of theirs.";
 
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
@@ -60,7 +61,7 @@ pub fn without_tls_scheme(text: &str) -> Option<&str> {
     text.strip_prefix("rediss://").or(text.strip_prefix("https://"))
 }
 
-/// Reads `HOST:PORT`, `HOST`, `:PORT`, or a URL of one of them.
+/// Reads `HOST:PORT`, `HOST`, `:PORT`, `PORT`, or a URL of one of them.
 fn address(text: &str) -> Result<String, String> {
     if let Some(rest) = without_tls_scheme(text) {
         return Ok(format!("rediss://{}", address(rest)?));
@@ -73,6 +74,7 @@ fn address(text: &str) -> Result<String, String> {
     let has_none = !host.is_empty() && (!host.contains(':') || host.ends_with(']'));
     match (has_port, has_none) {
         (true, _) => Ok(text.to_owned()),
+        _ if host.parse::<u16>().is_ok() => Ok(format!("127.0.0.1:{host}")),
         (_, true) => Ok(format!("{host}:{DEFAULT_PORT}")),
         _ => Err("write HOST:PORT, like 127.0.0.1:3001".to_owned()),
     }
@@ -87,7 +89,7 @@ fn raw_bytes() -> impl TypedValueParser<Value = Bytes> {
 #[derive(Debug, Clone, Group)]
 pub struct Options {
     /// Client addresses of nodes, separated by commas. Any node serves any command; if one
-    /// fails, the next is tried. Without a port it is 3001
+    /// fails, the next is tried. Without a port it is 3001; a port alone is on this machine
     #[arg(
         long,
         global = true,
@@ -106,6 +108,9 @@ pub struct Options {
     /// The database, 0 to 15
     #[arg(long, global = true, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..16))]
     pub db: u8,
+    /// Keys are given in hexadecimal digits, such as ff00
+    #[arg(long, global = true)]
+    pub key_hex: bool,
     /// Use TLS, and trust the authorities of this system. rediss:// or https:// implies it
     #[arg(long, global = true, env = "CACHECLI_TLS", value_parser = FalseyValueParser::new())]
     pub tls: bool,
@@ -136,6 +141,9 @@ pub enum Output {
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true)]
 pub struct Line {
+    /// Keys are given in hexadecimal digits, such as ff00
+    #[arg(long, global = true)]
+    pub key_hex: bool,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -149,7 +157,7 @@ pub enum Command {
         /// The value, or - to read it from standard input
         #[arg(allow_hyphen_values = true, value_parser = raw_bytes())]
         value: Bytes,
-        /// Delete the key after this time, for example 500ms, 10s, 2h or 1d; a number alone is
+        /// Delete the key after this time, for example 500ms, 10s, 1h30m or 1d; a number alone is
         /// seconds
         #[arg(long, value_parser = duration, conflicts_with = "keep_ttl", allow_hyphen_values = true)]
         ttl: Option<Duration>,
@@ -201,7 +209,7 @@ pub enum Command {
     Expire {
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
-        /// For example 500ms, 10s, 2h or 1d; a number alone is seconds
+        /// For example 500ms, 10s, 1h30m or 1d; a number alone is seconds
         #[arg(value_parser = duration, allow_hyphen_values = true)]
         after: Duration,
     },
@@ -406,6 +414,9 @@ pub struct Bench {
     /// Do not write every key once before measuring reads
     #[arg(long)]
     pub no_prepare: bool,
+    /// Do not remove the keys afterwards. Their names are bench: and twelve digits
+    #[arg(long)]
+    pub keep_keys: bool,
 }
 
 /// Reads the size of generated values. The smallest has room for its checksum, the largest is
@@ -463,6 +474,7 @@ mod tests {
             ("[::1]", "[::1]:3001"),
             ("http://cache1/", "cache1:3001"),
             (":3002", ":3002"),
+            ("3002", "127.0.0.1:3002"),
             ("http://cache1:80/", "http://cache1:80/"),
         ] {
             assert_eq!(address(text), Ok(expected.to_owned()), "{text}");

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Error, dialled};
 use raftcache::protocol::{Limits, binary::encode_request};
-use raftcache::request::{ErrorKind, Request};
+use raftcache::request::{Command, ErrorKind, Key, Request};
 use raftcache::server::os;
 use raftcache::tls::Session;
 use serde_json::{Value, json};
@@ -20,9 +20,15 @@ use crate::commands::{Failure, Outcome};
 use crate::load::binary::Binary;
 use crate::load::resp::{Resp, put_command};
 use crate::load::wire::{Reply, Wire};
-use crate::load::{self, BeginTls, Cipher, Order, Plan, Tally, Work, histogram, values};
+use crate::load::{self, BeginTls, Cipher, Order, Plan, Tally, Work, histogram};
 use crate::login::Login;
 use crate::output::Shown;
+
+/// The beginning of the names of all keys that a benchmark uses. `seed` has another one.
+const PREFIX: &str = "bench:";
+
+/// Removing the keys tries each name. Beyond this number, that is done only if many were written.
+const MAX_REMOVED_KEYS: u64 = 1_000_000;
 
 /// `bench`
 pub fn run(options: &Options, plan: &Bench) -> Outcome {
@@ -51,7 +57,7 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
             idle: 0,
             pipeline: plan.pipeline as usize,
             keys: 0..plan.keys,
-            prefix: values::PREFIX,
+            prefix: PREFIX,
             order: Order::Random,
             value_bytes: plan.value_bytes as usize,
             read_share: plan.read_share,
@@ -61,11 +67,30 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     if logged_in.is_some() {
         check_login(&load)?;
     }
-    if plan.read_share > 0.0 && !plan.no_prepare {
-        prepare(&load)?;
+    let prepares = plan.read_share > 0.0 && !plan.no_prepare;
+    let measured = measure(plan, &load, prepares);
+    // A run that only reads has no keys of its own, and one that reached no node has written none.
+    let writes = measured.as_ref().map_or(0, |tally| tally.writes.len());
+    let written = if prepares { plan.keys } else { writes };
+    let is_unreachable = measured.as_ref().is_err_and(Failure::is_unreachable);
+    let removes = written > 0 && !is_unreachable && !plan.keep_keys;
+    if removes && plan.keys > MAX_REMOVED_KEYS.max(10 * written) {
+        eprintln!("cachecli: warning: too many names to try, so the keys {PREFIX}* are left");
+    } else if removes {
+        let wire = &Removing { wire, protocol: plan.protocol, db };
+        if let Err(error) = write_each_key(&Plan { wire, ..load.clone() }) {
+            eprintln!("cachecli: warning: some of the keys {PREFIX}* were not removed: {error}");
+        }
+    }
+    Ok(report(plan, &measured?))
+}
+
+fn measure(plan: &Bench, load: &Plan<'_>, prepares: bool) -> Result<Tally, Failure> {
+    if prepares {
+        write_each_key(load)?;
     }
     let bar = progress(plan.duration);
-    let tally = load::run(&load, |elapsed, done| {
+    let tally = load::run(load, |elapsed, done| {
         bar.set_position(elapsed.as_millis() as u64);
         bar.set_message(format!("{:.0} ops/s", done as f64 / elapsed.as_secs_f64().max(1e-3)));
     });
@@ -73,7 +98,42 @@ pub fn run(options: &Options, plan: &Bench) -> Outcome {
     let tally = tally.map_err(no_sockets)?;
     match &tally.last_error {
         Some(error) if tally.done() == 0 => Err(Failure::Load(error.clone())),
-        _ => Ok(report(plan, &tally)),
+        _ => Ok(tally),
+    }
+}
+
+/// A protocol whose writes delete their keys.
+struct Removing<'a> {
+    wire: &'a dyn Wire,
+    protocol: Protocol,
+    db: u8,
+}
+
+impl Wire for Removing<'_> {
+    fn put_setup(&self, output: &mut Vec<u8>) -> usize {
+        self.wire.put_setup(output)
+    }
+
+    fn put_get(&self, key: &[u8], output: &mut Vec<u8>) {
+        self.wire.put_get(key, output);
+    }
+
+    fn put_set(&self, key: &[u8], _: &[u8], output: &mut Vec<u8>) {
+        if self.protocol == Protocol::Resp {
+            return put_command(&[b"DEL", key], output);
+        }
+        let delete = Request::run(Command::Delete(Key { db: self.db, name: key.to_vec().into() }));
+        let mut bytes = BytesMut::new();
+        encode_request(&delete, &Limits::default(), &mut bytes).expect("the key is short");
+        output.extend_from_slice(&bytes);
+    }
+
+    fn parse<'a>(
+        &self,
+        reads: bool,
+        input: &'a [u8],
+    ) -> Result<Option<(Reply<'a>, usize)>, String> {
+        self.wire.parse(reads, input)
     }
 }
 
@@ -146,9 +206,9 @@ impl Cipher for Session {
 }
 
 /// Writes every key once, in the words of the server that is measured.
-fn prepare(load: &Plan<'_>) -> Result<(), Failure> {
+fn write_each_key(load: &Plan<'_>) -> Result<(), Failure> {
     let keys = load.work.keys.clone();
-    let work = load::filling(keys.clone(), load.work.value_bytes);
+    let work = Work { prefix: PREFIX, ..load::filling(keys.clone(), load.work.value_bytes) };
     let filled = load::run(&Plan { work, ..load.clone() }, |_, _| ()).map_err(no_sockets)?;
     match filled.last_error {
         Some(error) if filled.done() < keys.end - keys.start => Err(Failure::Load(error)),

@@ -1,7 +1,6 @@
 //! The commands: each sends requests to the cluster and shows the result.
 
 use std::io::{IsTerminal, Read};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,11 +8,12 @@ use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
-    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
+    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl, operation,
 };
 use serde_json::{Value, json};
 
 use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
+use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{backup, bench, cert, diagnosis, load, login, passwd, seed, status, upgrade};
 
@@ -63,6 +63,11 @@ impl Failure {
         }
     }
 
+    /// Whether no node was reached, so that nothing took effect.
+    pub fn is_unreachable(&self) -> bool {
+        self.exit() == 3
+    }
+
     /// The `error` field of JSON output.
     fn name(&self) -> &str {
         match self {
@@ -76,7 +81,7 @@ impl Failure {
     }
 
     /// Prints the error on standard error. JSON goes to standard output, where programs read.
-    pub fn print(&self, output: Output) -> ExitCode {
+    pub fn print(&self, output: Output) -> u8 {
         if output == Output::Json {
             let json = json!({ "error": self.name(), "message": self.to_string() });
             output::write(|stdout| writeln!(stdout, "{json}"));
@@ -87,7 +92,7 @@ impl Failure {
             };
             eprintln!("cachecli: {}{self}", word.map_or(String::new(), |word| format!("{word} ")));
         }
-        self.exit().into()
+        self.exit()
     }
 }
 
@@ -110,23 +115,68 @@ pub struct Session {
     pub client: Client,
     /// Whether standard input holds the commands.
     pub is_prompt: bool,
+    known: KnownMembers,
 }
 
 impl Session {
     /// Creates the client. It connects when the first command needs a connection.
     pub fn new(options: &Options) -> Self {
-        let client = options.client(&options.addr);
-        Self { options: options.clone(), client: client.with_session(), is_prompt: false }
+        let client = options.client(&options.addr).with_session();
+        Self { options: options.clone(), client, is_prompt: false, known: KnownMembers::default() }
     }
 
-    fn key(&self, name: &Bytes) -> Key {
-        Key { db: self.options.db, name: name.clone() }
+    fn key(&self, name: &Bytes) -> Result<Key, Failure> {
+        let name = if self.options.key_hex { from_hex(name)? } else { name.clone() };
+        Ok(Key { db: self.options.db, name })
+    }
+
+    fn keys(&self, names: &[Bytes]) -> Result<Vec<Key>, Failure> {
+        names.iter().map(|name| self.key(name)).collect()
+    }
+
+    /// Goes on with another member, if one is known that answers. Returns whether there is one.
+    async fn change_node(&mut self) -> bool {
+        let current = self.client.address().to_owned();
+        let Some(address) = self.known.find_living(&self.options, &current).await else {
+            return false;
+        };
+        if address != current {
+            eprintln!("cachecli: {current} doesn't answer; going on with {address}");
+            self.options.addr.retain(|known| *known != address);
+            self.options.addr.insert(0, address);
+            self.client = self.options.client(&self.options.addr).with_session();
+        }
+        true
+    }
+
+    /// Executes a command at the node of the session, or at another member if that one is dead.
+    async fn execute_anywhere(&mut self, command: Command) -> Outcome {
+        // These commands take long, and do no harm if they are repeated.
+        let again = match &command {
+            Command::Seed(many) => Some(Command::Seed(many.clone())),
+            Command::Read(many) => Some(Command::Read(many.clone())),
+            _ => None,
+        };
+        if self.is_prompt || again.is_some() {
+            match self.client.reach().await {
+                Err(Error::Unreachable(_)) => _ = self.change_node().await,
+                _ => self.known.refresh(&mut self.client).await,
+            }
+        }
+        let outcome = self.execute(command).await;
+        if matches!(outcome, Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))))
+            && self.change_node().await
+            && let Some(command) = again
+        {
+            return self.execute(command).await;
+        }
+        outcome
     }
 
     /// Executes a command. If no node answers, a line on standard error says what is at the address
     /// instead, as far as that can be found out.
     pub async fn run(&mut self, command: Command) -> Outcome {
-        let outcome = self.execute(command).await;
+        let outcome = self.execute_anywhere(command).await;
         if let Err(Failure::Client(Error::Unreachable(_) | Error::Unknown(_))) = outcome
             && let Some(tip) =
                 diagnosis::explain_silence(&self.options, self.client.address()).await
@@ -164,23 +214,26 @@ impl Session {
             Command::Mget { keys, stale } => self.mget(keys, stale).await,
             Command::Del { keys } => self.del(keys).await,
             Command::Exists { key } => {
-                let exists = self.client.exists(self.key(&key)).await?;
+                let exists = self.client.exists(self.key(&key)?).await?;
                 let exit = u8::from(!exists);
                 Ok(Shown::text(yes(exists), json!({ "exists": exists })).exiting(exit))
             }
             Command::Ttl { key } => self.ttl(key).await,
             Command::Expire { key, after: wait } => {
-                match self.client.expire(self.key(&key), after(wait)).await? {
+                match self.client.expire(self.key(&key)?, after(wait)).await? {
                     true => Ok(done("OK")),
                     false => Err(missing(&key)),
                 }
             }
             Command::Persist { key } => self.persist(key).await,
             Command::Incr { key, by } => {
-                let number = self.client.increment(self.key(&key), by).await?;
+                let number = self.client.increment(self.key(&key)?, by).await?;
                 Ok(Shown::text(number.to_string(), json!({ "value": number })))
             }
-            Command::Operation(Words(words)) => {
+            Command::Operation(Words(mut words)) => {
+                for position in key_positions(&words) {
+                    words[position] = self.key(&words[position])?.name;
+                }
                 let usage = |why| Failure::Usage(format!("{why}; see {} --help", text(&words[0])));
                 let operation = Operation::parse(self.options.db, &words).map_err(usage)?;
                 Ok(Shown::result(&self.client.run_operation(operation).await?))
@@ -256,7 +309,7 @@ impl Session {
             eprintln!("cachecli: warning: the key is empty; is a shell variable unset?");
         }
         let shown_name = text(name);
-        match self.client.set_with(self.key(name), value, expiry, condition).await? {
+        match self.client.set_with(self.key(name)?, value, expiry, condition).await? {
             SetOutcome::Stored { version } => Ok(Shown::text("OK", json!({ "version": version }))),
             SetOutcome::NotStored { version: 0 } => {
                 Err(Failure::Condition(format!("not stored: {shown_name} is absent")))
@@ -268,13 +321,13 @@ impl Session {
     }
 
     async fn get(&mut self, name: Bytes, stale: bool) -> Outcome {
-        let item = self.client.get_with(self.key(&name), consistency(stale)).await?;
+        let item = self.client.get_with(self.key(&name)?, consistency(stale)).await?;
         item.map(|item| Shown::value(&item)).ok_or_else(|| missing(&name))
     }
 
     /// Shows a line for each key; raw output leaves missing keys out.
     async fn mget(&mut self, names: Vec<Bytes>, stale: bool) -> Outcome {
-        let keys = names.iter().map(|name| self.key(name)).collect();
+        let keys = self.keys(&names)?;
         let items = self.client.get_many(keys, consistency(stale)).await?;
         let missing = items.iter().any(Option::is_none);
         let json: serde_json::Map<String, Value> = names
@@ -286,8 +339,8 @@ impl Session {
         let raw = found.clone().filter_map(|(name, item)| Some((name, item.as_ref()?)));
         let raw = raw.flat_map(|(name, item)| [&name[..], b"\t", &item.value, b"\n"].concat());
         let row = |(name, item): (&Bytes, &Option<Item>)| {
-            let value = item.as_ref().map_or("(missing)".to_owned(), |item| text(&item.value));
-            vec![text(name), value]
+            let value = item.as_ref().map_or("(missing)".to_owned(), |item| escaped(&item.value));
+            vec![escaped(name), value]
         };
         let rows: Vec<Vec<String>> = found.clone().map(row).collect();
         let shown = Shown::rows(&["key", "value"], &rows, json.into()).with_raw(raw.collect());
@@ -295,7 +348,7 @@ impl Session {
     }
 
     async fn del(&mut self, names: Vec<Bytes>) -> Outcome {
-        let commands = names.iter().map(|name| request::Command::Delete(self.key(name))).collect();
+        let commands = self.keys(&names)?.into_iter().map(request::Command::Delete).collect();
         let batch = Batch::all(commands);
         let answers = self.client.run_batch(batch, Consistency::Linearizable).await?;
         let removed = |answer: &Answer| matches!(answer, Answer::Integer(1));
@@ -305,7 +358,7 @@ impl Session {
     }
 
     async fn ttl(&mut self, name: Bytes) -> Outcome {
-        match self.client.ttl(self.key(&name)).await? {
+        match self.client.ttl(self.key(&name)?).await? {
             Ttl::Absent => Err(missing(&name)),
             Ttl::Never => Ok(Shown::text("no deadline", json!({ "ttl_ms": null }))),
             Ttl::Ms(ms) => Ok(Shown::text(format!("{ms} ms"), json!({ "ttl_ms": ms }))),
@@ -313,10 +366,10 @@ impl Session {
     }
 
     async fn persist(&mut self, name: Bytes) -> Outcome {
-        if self.client.persist(self.key(&name)).await? {
+        if self.client.persist(self.key(&name)?).await? {
             return Ok(done("OK"));
         }
-        match self.client.exists(self.key(&name)).await? {
+        match self.client.exists(self.key(&name)?).await? {
             true => Ok(done("it had no deadline")),
             false => Err(missing(&name)),
         }
@@ -379,6 +432,26 @@ fn done(text: &str) -> Shown {
 /// A key or value as text. Bytes that are no UTF-8 become replacement characters.
 fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A key or value for people. If it is no UTF-8, its bytes are escaped, such as `\xff`.
+fn escaped(bytes: &Bytes) -> String {
+    str::from_utf8(bytes).map_or_else(|_| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+fn from_hex(digits: &Bytes) -> Result<Bytes, Failure> {
+    let digit = |byte: u8| char::from(byte).to_digit(16);
+    let byte = |pair: &[u8]| Some((digit(pair[0])? << 4 | digit(*pair.get(1)?)?) as u8);
+    let wrong =
+        || Failure::Usage(format!("--key-hex: write {:?} as pairs of hex digits", text(digits)));
+    digits.chunks(2).map(byte).collect::<Option<Bytes>>().ok_or_else(wrong)
+}
+
+/// The positions of the keys among the words of an operation.
+fn key_positions(words: &[Bytes]) -> Vec<usize> {
+    let found = operation::find(&words[0]).map(|definition| definition.declaration);
+    let Some(declaration) = found.filter(|it| it.fits(words.len())) else { return Vec::new() };
+    declaration.keys_of(words.len(), |i| &words[i]).map(|(position, _)| position).collect()
 }
 
 fn missing(name: &Bytes) -> Failure {

@@ -11,6 +11,7 @@ mod bench;
 mod cert;
 mod commands;
 mod diagnosis;
+mod failover;
 mod load;
 mod login;
 mod output;
@@ -32,16 +33,16 @@ fn main() -> ExitCode {
     if !matches!(args.command, Some(args::Command::Cert(_)))
         && let Err(failure) = args.options.prepare()
     {
-        return failure.print(args.options.output);
+        return failure.print(args.options.output).into();
     }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("a runtime with one thread can always be built");
     let mut session = commands::Session::new(&args.options);
-    let Some(command) = args.command else { return prompt::run(&runtime, &mut session) };
+    let Some(command) = args.command else { return prompt::run(&runtime, &mut session).into() };
     match runtime.block_on(session.run(command)) {
-        Ok(shown) => shown.print(args.options.output),
-        Err(failure) => failure.print(args.options.output),
+        Ok(shown) => shown.print(args.options.output).into(),
+        Err(failure) => failure.print(args.options.output).into(),
     }
 }

@@ -1,7 +1,6 @@
 //! Prints results: as tables for people, as JSON for programs, or as raw bytes.
 
 use std::io::{self, IsTerminal, Write};
-use std::process::ExitCode;
 
 use raftcache::protocol::http::result_json;
 use raftcache::request::{self, Item};
@@ -90,14 +89,14 @@ impl Shown {
     }
 
     /// Prints the result and returns the exit code.
-    pub fn print(&self, output: Output) -> ExitCode {
+    pub fn print(&self, output: Output) -> u8 {
         let written = write(|stdout| match output {
             Output::Table if io::stdout().is_terminal() => {
                 stdout.write_all(&for_terminal(&self.table))
             }
             _ => stdout.write_all(&self.to_bytes(output)),
         });
-        if written { self.exit.into() } else { NOT_WRITTEN.into() }
+        if written { self.exit } else { NOT_WRITTEN }
     }
 }
 
@@ -177,8 +176,11 @@ fn columns(header: &[&str], rows: &[Vec<String>]) -> String {
     };
     let widths: Vec<usize> = (0..header.len()).map(width).collect();
     let line = |row: &Vec<String>| {
-        let cells = row.iter().zip(&widths);
-        let line: Vec<String> = cells.map(|(cell, &width)| format!("{cell:width$}")).collect();
+        // `format!` panics if it has to pad to more than 65,535 characters.
+        let pad = |(cell, width): (&String, usize)| {
+            cell.clone() + &" ".repeat(width - cell.chars().count())
+        };
+        let line: Vec<String> = row.iter().zip(widths.iter().copied()).map(pad).collect();
         line.join("  ").trim_end().to_owned() + "\n"
     };
     all().map(line).collect()
@@ -204,6 +206,8 @@ mod tests {
     fn columns_are_as_wide_as_their_widest_cell() {
         let rows = [vec!["a".to_owned(), "1".to_owned()], vec!["long".to_owned(), "2".to_owned()]];
         assert_eq!(columns(&["id", "n"], &rows), "id    n\na     1\nlong  2\n");
+        let long = "x".repeat(70_000);
+        assert!(columns(&["value"], &[vec![long.clone()]]) == format!("value\n{long}\n"));
     }
 
     #[test]

@@ -22,6 +22,9 @@ use crate::upgrade::version_at;
 /// How long to wait for a node's status. A healthy node answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+/// The exit code if no node knows a leader, which is that of a refused write.
+const NO_MAJORITY: u8 = 4;
+
 const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
 
@@ -128,7 +131,9 @@ pub async fn show(session: &mut Session) -> Outcome {
     let reports: Vec<_> =
         own.filter_map(|node| Some((&*node.member.name, node.security?))).collect();
     let note = security::summary(&reports) + &warnings;
-    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note))
+    let has_leader = nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
+    let exit = if has_leader { 0 } else { NO_MAJORITY };
+    Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
 }
 
 /// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get

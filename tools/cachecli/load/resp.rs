@@ -1,4 +1,4 @@
-//! Redis' protocol, as far as GET and SET need it.
+//! Redis' protocol, as far as GET, SET and DEL need it.
 
 use super::values::put_digits;
 use super::wire::{Reply, Wire, text};
@@ -62,7 +62,7 @@ impl Wire for Resp {
         };
         let begin = end + 1;
         match kind {
-            b'+' => Ok(Some((Reply::Done, begin))),
+            b'+' | b':' => Ok(Some((Reply::Done, begin))),
             b'-' => {
                 let (kind, message) = text(line).split_once(' ').unwrap_or((text(line), ""));
                 Ok(Some((Reply::Failed { kind, message }, begin)))
