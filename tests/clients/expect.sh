@@ -25,3 +25,24 @@ expect_like() {
     found=$("$@") || fail "failed: $*" "$found"
     [[ $found == $pattern ]] || fail "asked:    $*" "expected: $pattern" "found:    $found"
 }
+
+# serve COMMAND…: starts a server that runs until the script ends.
+serve() {
+    "$@" >"$work/server.log" 2>&1 &
+    trap "kill $!; wait; rm -rf \"\$work\"" EXIT
+}
+
+# Prints a port of HOST on which no program listens.
+free_port() {
+    local port=$((10000 + RANDOM % 20000))
+    if (: <>"/dev/tcp/$HOST/$port") 2>/dev/null; then free_port; else echo "$port"; fi
+}
+
+# soon COMMAND…: repeats the command until it succeeds, for at most 30 seconds.
+soon() {
+    local until=$((SECONDS + 30))
+    until "$@" &>/dev/null; do
+        ((SECONDS < until)) || fail "never succeeded: $*" "$(cat "$work/server.log")"
+        sleep 0.1
+    done
+}

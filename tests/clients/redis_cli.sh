@@ -47,6 +47,9 @@ done >"$work/sets"
 expect_like '*errors: 0, replies: 10000' from "$work/sets" -n 3 --pipe
 expect 10000 cli -n 3 GET pipe:10000
 expect 10005 cli -n 3 DBSIZE
+printf '%s\n' 'SELECT 3' 'SET a "two words" EX 100' >"$work/lines"
+expect_like '*errors: 0, replies: 2' from "$work/lines" --pipe
+expect 'two words' cli -n 3 GET a
 
 # Scans all keys.
 expect 10000 eval "cli -n 3 --scan --pattern 'pipe:*' | sort -u | wc -l"

@@ -279,6 +279,9 @@ program redis_benchmark "redis-benchmark"        bash "$here/redis_benchmark.sh"
 program curl            "curl"                   bash "$here/curl.sh"
 program nc              ""                       bash "$here/nc.sh"
 program wrk             "wrk"                    bash "$here/wrk.sh"
+program haproxy         "haproxy redis-cli"      bash "$here/haproxy.sh"
+program promtool        "promtool curl"          bash "$here/promtool.sh"
+program redis_exporter  "prometheus-redis-exporter curl" bash "$here/redis_exporter.sh"
 if can_run shell_login "redis-cli curl"; then log_in shell_login bash "$here/login.sh"; fi
 
 python_library redis_py_7    ""                redis-7    redis_py
@@ -314,7 +317,7 @@ walk hraftd     "curl redis-cli redis-benchmark"
 walk raft_cache "curl"
 walk cached     "nc"
 walk y3cache    "make"
-walk cashe      ""
+walk cashe      "nc"
 
 for name in ${wanted[@]+"${wanted[@]}"}; do
     [[ $known == *" $name "* ]] && continue

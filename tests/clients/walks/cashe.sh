@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Cashe: writes to each of three nodes, reads from another, then kills the leader.
-source "$(dirname "$0")/walk.sh" Cashe 3000 4000
+source "$(dirname "$0")/walk.sh" Cashe 5000 4000 3000
 
 follow_page
 for number in 1 2 3; do

@@ -2,10 +2,12 @@
 # another program start our nodes in place of theirs. The walks source this file. The ports
 # of the page are replaced by free ones. HOME and the current directory are a temporary directory.
 #
-#   walk.sh SECTION CLIENT_PORT PEER_PORT   the ports are those of the first node on the page
+#   walk.sh SECTION CLIENT_PORT PEER_PORT [THIRD_PORT]
+#
+# The ports are those of the first node on the page.
 set -euo pipefail
 
-section=$1 client_port=$2 peer_port=$3
+section=$1 client_port=$2 peer_port=$3 third_port=${4:-}
 NODES=3 HOST=127.0.0.1 PORT_BASE=1 PEER_BASE=1
 DATA=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-walk.XXXXXX")
 root=$(cd "$(dirname "$0")/../../.." && pwd)
@@ -13,7 +15,8 @@ bin=$(cd "$(dirname "$CACHED")" && pwd)
 source "$root/tools/nodes.sh"
 source "$root/tests/clients/expect.sh" "$HOST" "$PORT_BASE"
 trap 'stop_everything; rm -rf "$DATA" "$work"' EXIT
-find_ports
+# The third ports follow those for peers.
+NODES=5 find_ports
 # The variables of the make that runs this must not reach the make of a walk.
 unset MAKEFLAGS MFLAGS MAKELEVEL MAKEOVERRIDES
 # The command that starts each node, by its number.
@@ -30,10 +33,12 @@ commands() {
             for number in 1 2 3; do
                 line=${line//$((client_port + number - 1))/@client$number}
                 line=${line//$((peer_port + number - 1))/@peer$number}
+                if [[ -n $third_port ]]; then line=${line//$((third_port + number - 1))/@third$number}; fi
             done
             for number in 1 2 3; do
                 line=${line//@client$number/$((PORT_BASE + number - 1))}
                 line=${line//@peer$number/$((PEER_BASE + number - 1))}
+                line=${line//@third$number/$((PEER_BASE + number + 2))}
             done
             echo "$line"
         done
