@@ -24,7 +24,7 @@ expect_like 'raftcache*|200' answer /
 expect_like '{*"followers":*"health":"ok"*"leader":*"me":*"term":*}|200' answer /status
 expect_like '{*"status":404}|404' answer /nowhere
 expect_like '{*"status":405}|405' answer /status -X DELETE
-expect 'GET, HEAD' header Allow -X DELETE "$base/status"
+expect 'GET, HEAD, OPTIONS' header Allow -X DELETE "$base/status"
 
 # Plain values.
 keys=/v1/keys/curl%2Fkey
