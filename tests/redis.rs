@@ -41,6 +41,8 @@ const COMMANDS_PER_STREAM: u64 = 2000;
 struct Redis {
     process: Child,
     address: String,
+    /// Its working directory, because commands such as SAVE write files all the same.
+    _directory: tempfile::TempDir,
 }
 
 impl Redis {
@@ -52,14 +54,16 @@ impl Redis {
         let id = std::process::id();
         let host = format!("127.{}.{}.255", 16 + id / 256 % 224, id % 256);
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let directory = tempfile::tempdir().unwrap();
         let process = Command::new("redis-server")
+            .current_dir(&directory)
             .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
             // The limit for values is the same as that of a node.
             .args(["--proto-max-bulk-len", "16777216"])
             .stdout(Stdio::null())
             .spawn()
             .ok()?;
-        let redis = Self { process, address: format!("{host}:{port}") };
+        let redis = Self { process, address: format!("{host}:{port}"), _directory: directory };
         eventually("redis-server answers", || {
             std::net::TcpStream::connect(&redis.address).map_err(|error| error.to_string())
         });
