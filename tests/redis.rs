@@ -196,8 +196,10 @@ fn compare(seed: u64, ours: &str, theirs: &str) -> bool {
         let pipeline: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
         ours.send(&pipeline);
         theirs.send(&pipeline);
-        for words in commands {
-            let (our, their) = (ours.receive(), theirs.receive());
+        // Take all replies first. If the stream ends early, none of its writes may still be under
+        // way, or they would be applied after the FLUSHALL of the next stream.
+        let replies: Vec<_> = commands.iter().map(|_| (ours.receive(), theirs.receive())).collect();
+        for (words, (our, their)) in commands.into_iter().zip(replies) {
             let shown: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
             before.push(format!("{} -> {}", shown.join(" "), their.text()));
             if is_watch_deviation(&words, &our, &their) {
