@@ -257,10 +257,11 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
         node.join = vec![addresses[0].clone()];
         node.restart();
     }
-    cluster.nodes[3].start();
     assert_eq!(wait_one_cluster(&cluster.nodes[..2]), id);
     assert_ne!(wait_warning(&cluster.nodes[2], "--rebuild").cluster, id);
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "mine");
+    // Both clusters answer by now. A node that finds only one of them joins that one.
+    cluster.nodes[3].start();
     assert_eq!(wait_warning(&cluster.nodes[3], "joins neither").cluster, 0);
 }
 
