@@ -971,6 +971,34 @@ fn only_the_last_segments_are_open() {
 }
 
 #[test]
+fn segments_begin_small_and_double_up_to_their_limit() {
+    let (disk, config) = (FaultyDisk::default(), Config { segment_bytes: 12 << 20, ..config() });
+    let mut wal = Wal::open(disk.clone(), config.clone()).unwrap().0;
+    while wal.do_idle_work().unwrap() {}
+    assert_eq!(disk.used_bytes(), 6 << 20);
+    let mut sizes_mib = Vec::new();
+    for index in 1..=30 {
+        wal.write_and_sync(&[write(index, index..=index, 1_000_000)]).unwrap();
+        sizes_mib.push(wal.disk_bytes() >> 20);
+    }
+    sizes_mib.dedup();
+    assert_eq!(sizes_mib, [2, 2 + 4, 2 + 4 + 8, 2 + 4 + 8 + 12, 2 + 4 + 8 + 12 + 12]);
+    drop(wal);
+    assert_eq!(Wal::open(disk, config).unwrap().1.entries.len(), 30);
+}
+
+/// The last bytes of a seal are zeros. If they are all that a sector holds, it may be a hole.
+#[test]
+fn a_batch_that_ends_in_a_hole_is_complete() {
+    for bytes in 3800..4100 {
+        let (disk, mut wal) = new_journal();
+        wal.write_and_sync(&[write(1, 1..=1, bytes)]).unwrap();
+        drop(wal);
+        assert_eq!(open(&disk).unwrap().1.entries.len(), 1, "{bytes}");
+    }
+}
+
+#[test]
 fn a_pin_keeps_the_log_up_to_a_limit() {
     let (_disk, mut wal) = new_journal();
     let mut index = 0;

@@ -155,8 +155,8 @@ pub struct Flags {
     #[command(flatten)]
     pub clients: ClientFlags,
 
-    /// The size of a segment, which is one file of the log. The log needs the disk space of
-    /// at least two segments. From 64kb to 1gb.
+    /// The size that a segment, which is one file of the log, grows to. The log needs the disk
+    /// space of at least two segments. From 64kb to 1gb.
     #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
           value_parser = size(64 << 10..=1 << 30))]
     pub segment_bytes: u64,

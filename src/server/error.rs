@@ -83,7 +83,7 @@ pub enum StartError {
 fn advice(error: &WalError) -> &'static str {
     match error {
         WalError::Full { .. } => {
-            " (the log needs two segments: 128 MiB by default, less with a smaller --segment-bytes)"
+            " (the log needs two segments: 6 MiB at first, later up to --segment-bytes each)"
         }
         _ => "",
     }

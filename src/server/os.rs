@@ -266,7 +266,7 @@ pub fn file_calls() -> SystemCalls {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::OpenOptionsExt;
 
-    use rustix::fs::{FallocateFlags, OFlags, fallocate};
+    use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
     use rustix::io::{Errno, retry_on_intr};
 
     /// Opens the file by its descriptor, because its name may have changed.
@@ -284,7 +284,18 @@ pub fn file_calls() -> SystemCalls {
         }
     }
 
-    SystemCalls { open_direct, reserve, discard, in_parallel }
+    /// Finds the end of the last part with data. Space that is only reserved counts as a hole.
+    fn zeros_from(file: &File) -> Option<u64> {
+        let mut end = 0;
+        loop {
+            match seek(file, SeekFrom::Data(end)) {
+                Ok(data) => end = seek(file, SeekFrom::Hole(data)).ok().filter(|&it| it > end)?,
+                Err(error) => return (error == Errno::NXIO).then_some(end),
+            }
+        }
+    }
+
+    SystemCalls { open_direct, reserve, zeros_from, discard, in_parallel }
 }
 
 /// Other systems use only portable calls.
@@ -308,6 +319,18 @@ mod tests {
             let mut bytes = vec![1; 5000];
             file.read_at(10, &mut bytes).unwrap();
             assert!(file.size().unwrap() == 5010 && bytes.iter().all(|&byte| byte == 0));
+        }
+    }
+
+    #[test]
+    fn the_zeros_at_the_end_begin_behind_the_last_write() {
+        let temp = tempfile::tempdir().unwrap();
+        let file = StdDisk::open_with(temp.path(), file_calls()).unwrap().create("a").unwrap();
+        file.reserve(0, 8 << 20).unwrap();
+        for at in [0, 1 << 20, 3 << 20] {
+            file.write_uncached_at(at, &[1; SECTOR_BYTES]).unwrap();
+            file.write_at(at + 100_000, &[1]).unwrap();
+            assert!(file.zeros_from().is_none_or(|zeros| zeros > at + 100_000), "{at}");
         }
     }
 

@@ -469,13 +469,9 @@ mod tests {
     fn a_full_disk_is_explained() {
         let error = StartError::from(WalError::Full { file: "data/journal-next.tmp".to_owned() });
         let error = error.to_string();
-        for part in [
-            "disk is full",
-            "data/journal-next.tmp",
-            "some disk space",
-            "128 MiB",
-            "--segment-bytes",
-        ] {
+        for part in
+            ["disk is full", "data/journal-next.tmp", "some disk space", "6 MiB", "--segment-bytes"]
+        {
             assert!(error.contains(part), "no {part:?} in {error:?}");
         }
     }

@@ -327,7 +327,7 @@ mod tests {
     #[test]
     fn free_space_is_used_without_a_pause() {
         let disk = FaultyDisk::default();
-        let config = Config { segment_bytes: 5 << 20, ..config(true) };
+        let config = Config { segment_bytes: 4 << 20, ..config(true) };
         let mut worker = JournalWorker::new(Wal::open(disk.clone(), config).unwrap().0);
         disk.set_capacity(Some(disk.used_bytes()));
         for _ in 0..3 {
@@ -342,7 +342,7 @@ mod tests {
             worker.do_idle_work().unwrap();
             steps += 1;
         }
-        assert_eq!((steps, worker.full_retry), (5, FULL_RETRY));
+        assert_eq!((steps, worker.full_retry), (4, FULL_RETRY));
     }
 
     #[test]

@@ -236,7 +236,7 @@ impl<D: Disk> Wal<D> {
     /// file.
     pub fn prepare_next(&mut self) -> Result<bool> {
         self.check_running()?;
-        let result = self.prepare_piece(segment_file_bytes(self.config.segment_bytes));
+        let result = self.prepare_piece(segment_file_bytes(self.next_segment_bytes()));
         self.stop_on_error(result)
     }
 
@@ -289,11 +289,11 @@ impl<D: Disk> Wal<D> {
     /// up the reserve while the next segment is ready. Once that is given up, the node could
     /// otherwise neither vote nor list the snapshot that frees space.
     fn restore_reserve(&mut self) -> Result<()> {
-        let reserve_bytes = self.config.reserve_bytes.min(self.config.segment_bytes / 4);
+        let reserve_bytes = self.config.reserve_bytes.min(self.next_segment_bytes() / 4);
         if self.current().header.size - self.end >= reserve_bytes {
             return Ok(());
         }
-        let started = self.start_segment(self.config.segment_bytes / 2);
+        let started = self.start_segment(self.next_segment_bytes() / 2);
         // There is still no room for a whole segment, so Raft has to hold back entries.
         self.disk_full = true;
         match started {
@@ -311,7 +311,7 @@ impl<D: Disk> Wal<D> {
             return self.rotate(bytes);
         }
         if free - bytes < self.config.reserve_bytes && !self.disk_full {
-            match self.prepare(self.config.segment_bytes) {
+            match self.prepare(self.next_segment_bytes()) {
                 Err(WalError::Full { .. }) => {}
                 other => return other,
             }
@@ -328,7 +328,7 @@ impl<D: Disk> Wal<D> {
     /// Starts the next segment, with room for a batch of `bytes`, in the steps that [`segment`]
     /// lists. On a full disk, this fails before it changes anything in the journal.
     pub(super) fn rotate(&mut self, bytes: u64) -> Result<()> {
-        self.start_segment(self.config.segment_bytes.max(DATA_START + bytes))
+        self.start_segment(self.next_segment_bytes().max(DATA_START + bytes))
     }
 
     fn start_segment(&mut self, size: u64) -> Result<()> {

@@ -55,6 +55,10 @@ pub trait Disk: Clone + Send + 'static {
 pub trait DiskFile: Send {
     /// The size of the file.
     fn size(&self) -> io::Result<u64>;
+    /// An offset from which the file holds only zeros, if the file system knows one without reading.
+    fn zeros_from(&self) -> Option<u64> {
+        None
+    }
     /// Fills `into`. It is an error if the file ends before.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()>;
     /// Writes all of `bytes`; writing past the end grows the file.
@@ -85,6 +89,8 @@ pub struct SystemCalls {
     pub open_direct: fn(&File) -> Option<File>,
     /// See [`DiskFile::reserve`].
     pub reserve: fn(&File, end: u64, bytes: u64) -> io::Result<bool>,
+    /// See [`DiskFile::zeros_from`].
+    pub zeros_from: fn(&File) -> Option<u64>,
     /// Closes a removed file in the background, because freeing its space can take long.
     pub discard: fn(File),
     /// Runs each function once; see [`Disk::in_parallel`].
@@ -97,7 +103,13 @@ impl Default for SystemCalls {
             aside();
             here();
         };
-        Self { open_direct: |_| None, reserve: |_, _, _| Ok(false), discard: drop, in_parallel }
+        Self {
+            open_direct: |_| None,
+            reserve: |_, _, _| Ok(false),
+            zeros_from: |_| None,
+            discard: drop,
+            in_parallel,
+        }
     }
 }
 
@@ -280,6 +292,10 @@ impl Disk for StdDisk {
 impl DiskFile for StdFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn zeros_from(&self) -> Option<u64> {
+        (self.calls.zeros_from)(&self.file)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {

@@ -111,6 +111,9 @@ use error::Context;
 use record::Position;
 use segment::{Segment, Spare};
 
+/// The size of the first segment. It is small, so that a node with little data takes little space.
+const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
+
 /// The settings of a journal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
@@ -121,8 +124,9 @@ pub struct Config {
     /// Whether to create the journal if the directory has none. This is only set until the node's
     /// first journal is complete: later, a missing journal means that the disk has lost data.
     pub create: bool,
-    /// The size of a segment. A segment is larger if a single batch needs more space, and smaller
-    /// if the identity had to be marked on a full disk.
+    /// The size that segments grow to. The first one has at most 2 MiB, and each is twice as large
+    /// as the one before. A segment is larger if a single batch needs more space, and smaller if the
+    /// identity had to be marked on a full disk.
     pub segment_bytes: u64,
     /// The part of the current segment that is kept free for the writes that a node needs even when
     /// the disk is full.
@@ -314,12 +318,18 @@ impl<D: Disk> Wal<D> {
     /// and 0 after a failure. On a full disk, it is the free part of the current segment, without a
     /// reserve for hard states, which the node needs to vote.
     pub fn room_bytes(&self) -> u64 {
-        let kept = (self.config.reserve_bytes / 2).min(self.config.segment_bytes / 4);
+        let kept = (self.config.reserve_bytes / 2).min(self.next_segment_bytes() / 4);
         match self.has_room() {
             true => u64::MAX,
             false if self.stopped => 0,
             false => (self.current().header.size - self.end).saturating_sub(kept),
         }
+    }
+
+    /// The size of the next segment, unless a batch needs more.
+    fn next_segment_bytes(&self) -> u64 {
+        let last_bytes = self.segments.back().map_or(0, |segment| segment.header.size);
+        (2 * last_bytes).max(FIRST_SEGMENT_BYTES).min(self.config.segment_bytes)
     }
 
     fn current(&self) -> &Segment<D::File> {

@@ -64,7 +64,7 @@ use super::contents::{Contents, KeptSnapshots};
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::mark::Mark;
-use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch};
+use super::record::{Kind, Position, Record, SECTOR_BYTES, SealedBatch, round_up};
 use super::segment::{self, DATA_START, Header, Segment};
 use super::snapshot_file::{self, SnapshotReader};
 use crate::encoding::{Malformed, Reader};
@@ -205,14 +205,19 @@ fn open_segment<D: Disk>(disk: &D, config: &Config, number: u64) -> Result<Segme
     Ok(Segment { file: Some(file), header })
 }
 
-/// Reads a whole segment that was just opened. Its bytes are stored in `memory`.
+/// Reads a segment that was just opened, without the space at its end that was never written. Its
+/// bytes are stored in `memory`.
 fn read_segment<D: Disk>(
     disk: &D,
     segment: &Segment<D::File>,
     mut memory: BytesMut,
 ) -> Result<Bytes> {
     let file = segment.file.as_ref().expect("the segment was just opened");
-    memory.resize(segment.header.size as usize, 0);
+    let size = segment.header.size;
+    // A file system may turn written zeros into a hole. The end of the last seal can be such zeros,
+    // so one more sector is read.
+    let held = file.zeros_from().unwrap_or(size).max(DATA_START);
+    memory.resize((round_up(held as usize) + SECTOR_BYTES).min(size as usize), 0);
     if file.read_at(0, &mut memory).is_ok() {
         return Ok(memory.freeze());
     }

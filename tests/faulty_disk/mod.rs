@@ -434,6 +434,15 @@ impl DiskFile for FaultyFile {
         Ok(self.disk.machine().state.inodes[self.inode].cache.len() as u64)
     }
 
+    /// Half of the files report the earliest offset that is true, even if the zeros were written.
+    fn zeros_from(&self) -> Option<u64> {
+        let machine = self.disk.machine();
+        let is_readable = machine.unreadable.iter().all(|(inode, _)| *inode != self.inode);
+        let content = &machine.state.inodes[self.inode].cache;
+        let end = || content.iter().rposition(|&byte| byte != 0).map_or(0, |at| at as u64 + 1);
+        (is_readable && self.inode % 4 < 2).then(end)
+    }
+
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let machine = self.disk.machine();
         let content = &machine.state.inodes[self.inode].cache;
