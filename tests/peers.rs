@@ -23,7 +23,7 @@ use raftcache::protocol::peer::{
 };
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
-use raftcache::request::{Answer, Item, Reply};
+use raftcache::request::{Answer, Item, Reply, max_answer_bytes};
 use raftcache::server::access::Access;
 use raftcache::server::config::PeerLimits;
 use raftcache::server::conversation::Stream;
@@ -636,11 +636,14 @@ fn a_full_queue_drops_messages_and_reports_it_once() {
 #[test]
 fn a_reply_that_does_not_fit_is_replaced_by_an_error() {
     run(async {
-        let limits = PeerLimits { entries_queue_bytes: 4 << 20, ..PeerLimits::default() };
+        let limits = PeerLimits { replies_queue_bytes: 140 << 20, ..PeerLimits::default() };
         let (a, b) = (Node::start_with(A, limits).await, Node::start(B, CLUSTER).await);
         a.set_peers(&[&b]);
         let answer = |id: u64| {
-            let item = Item { value: vec![0; 3 << 20].into(), version: id };
+            // The second is the largest reply that there can be.
+            let largest_bytes = max_answer_bytes(Format::NEWEST) - size_of::<Answer>();
+            let size_bytes = if id == 2 { largest_bytes } else { 8 << 20 };
+            let item = Item { value: vec![0; size_bytes].into(), version: id };
             let reply = Reply::Answers(vec![Answer::Item(Some(item))]);
             (
                 B,
@@ -659,7 +662,7 @@ fn a_reply_that_does_not_fit_is_replaced_by_an_error() {
             };
             assert_eq!(id, expected);
             let is_whole = matches!(answer.reply, Reply::Answers(_));
-            assert_eq!(is_whole, id == 1, "{id}");
+            assert_eq!(is_whole, id < 3, "{id}");
         }
         assert!(a.take_inputs().is_empty(), "no message was lost");
     });

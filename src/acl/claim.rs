@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::user::{Denial, User};
 use super::users::{Login, Users};
 use crate::request::security::{KeyAccess, SecurityChange};
-use crate::request::{Access, Batch, Category, Command, Declaration, Expiry, Request};
+use crate::request::{Access, Batch, Category, Command, Declaration, Expiry, Request, Verb};
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -140,6 +140,12 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         // Their steps are judged one by one.
         Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
         Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
+        Command::Many(many) => match many.verb() {
+            Verb::Get => (GET, KeyAccess::READ),
+            Verb::Exists => (EXISTS, KeyAccess::INSPECT),
+            Verb::Delete => (DEL, KeyAccess::WRITE),
+            Verb::Set => (SET, KeyAccess::WRITE),
+        },
     }
 }
 
@@ -229,6 +235,11 @@ impl User {
             Command::Operation(operation) => operation
                 .accesses()
                 .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
+            Command::Many(many) => {
+                let mut at = 0;
+                let mut keys = std::iter::from_fn(|| many.next_key(&mut at));
+                keys.try_for_each(|(name, _)| self.check_key(name, needed))
+            }
             _ => {
                 let mut denial = None;
                 command.each_key(&mut |key| {

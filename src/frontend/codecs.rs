@@ -17,7 +17,7 @@ use crate::request::{Reply, Request};
 
 /// Creates the codec for a client that speaks this protocol.
 pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
-    let (limits, local) = (cx.common.limits.protocol, cx.client().local_address);
+    let (limits, local) = (cx.common.limits.of(protocol), cx.client().local_address);
     cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
     let is_reached = |bound: &SocketAddr| {
         bound.port() == local.port() && (bound.ip() == local.ip() || bound.ip().is_unspecified())

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use crate::protocol;
+use crate::format::Format;
 use crate::protocol::plain_lines::PlainLines;
+use crate::protocol::{self, Protocol};
+use crate::request::max_answer_bytes;
 
 /// Limits for each client, and for all clients together.
 #[derive(Debug, Clone)]
@@ -40,6 +42,16 @@ pub struct ClientLimits {
 }
 
 impl ClientLimits {
+    /// The limits for one protocol. The clients of RESP take larger replies than the others.
+    pub fn of(&self, protocol: Protocol) -> protocol::Limits {
+        match protocol {
+            Protocol::Resp => {
+                protocol::Limits { reply_bytes: max_answer_bytes(Format::NEWEST), ..self.protocol }
+            }
+            _ => self.protocol,
+        }
+    }
+
     /// Bytes up to which a connection is read although its requests have to wait, because it
     /// doesn't read its replies.
     pub fn buffers_per_client_bytes(&self) -> usize {
@@ -54,7 +66,7 @@ impl Default for ClientLimits {
             connections: 10_000,
             pipeline_requests: 1024,
             output_pause_bytes: 1 << 20,
-            output_limit_bytes: 128 << 20,
+            output_limit_bytes: 256 << 20,
             buffers_total_bytes: 512 << 20,
             work_per_turn: 8192,
             slow_reader_timeout: Duration::from_secs(60),

@@ -125,7 +125,8 @@ impl Pipeline {
         };
         self.lines = (protocol == Protocol::Text).then(LineScanner::default);
         self.codec = Some((protocol, new_codec(protocol, cx)));
-        self.replies = ReplyQueue::new(cx.common.limits.protocol.reply_bytes);
+        // Plain lines may still turn out to be RESP, which has the largest replies.
+        self.replies = ReplyQueue::new(cx.common.limits.of(Protocol::Resp).reply_bytes);
     }
 
     /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether

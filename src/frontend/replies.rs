@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use crate::request::{Command, Reply, Request};
+use crate::request::{Command, Reply, Request, Verb};
 
 /// The size that is expected of the first value that a client reads.
 const FIRST_VALUE_BYTES: usize = 256 << 10;
@@ -84,7 +84,11 @@ impl ReplyQueue {
         let (mut values, mut has_names) = (0, false);
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
-                values += usize::from(matches!(command, Command::Get(_) | Command::Operation(_)));
+                values += match command {
+                    Command::Get(_) | Command::Operation(_) => 1,
+                    Command::Many(many) if many.verb() == Verb::Get => many.count(),
+                    _ => 0,
+                };
                 has_names |= matches!(command, Command::Scan { .. });
             }
         }

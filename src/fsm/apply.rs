@@ -96,7 +96,8 @@ impl Fsm {
         self.unfinished.is_some()
     }
 
-    /// The number of finished commands of the entry that is applied in part, if there is one.
+    /// The number of finished commands of the entry that is applied in part, if there is one. For a
+    /// `Many`, it is the offset in its list.
     pub fn finished_commands(&self) -> Option<usize> {
         self.unfinished.as_ref()?.progress.lists.last().map(|&(count, _)| count)
     }
@@ -170,6 +171,7 @@ impl Fsm {
     ) -> Option<Reply> {
         let mut execution =
             Execution::new(&mut self.store, self.log_time_ms, self.wall_offset_ms, index);
+        execution.format = self.format;
         if let Some(entry) = &mut self.unfinished {
             execution.progress = std::mem::take(&mut entry.progress);
             execution.max_work_bytes = max_bytes;
@@ -189,7 +191,8 @@ impl Fsm {
 
 /// Whether a batch has a place to pause at. Most have one simple command, and need no preparation.
 fn may_pause(batch: &Batch) -> bool {
-    let is_long =
-        |command: &Command| command.parts() > 1 || matches!(command, Command::Clear { .. });
+    let is_long = |command: &Command| {
+        command.parts() > 1 || matches!(command, Command::Clear { .. } | Command::Many(_))
+    };
     batch.commands.len() > 1 || batch.commands.iter().any(is_long)
 }

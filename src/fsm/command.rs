@@ -25,7 +25,7 @@ use super::limits::GROWN_VALUE_BYTES;
 use super::sessions::SESSION_BYTES;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
-use crate::request::{Batch, Command, SecurityChange, SessionStamp};
+use crate::request::{Batch, Command, SecurityChange, SessionStamp, Verb};
 
 const VERSION: u8 = 1;
 const SECURE: u8 = 4;
@@ -120,6 +120,9 @@ fn growth_of(command: &Command) -> u64 {
             let written = operation.accesses().filter(|(_, access)| access.writes());
             bytes + written.map(|(key, _)| OVERHEAD_BYTES + key.name.len() as u64).sum::<u64>()
         }),
+        Command::Many(many) if many.verb() == Verb::Set => {
+            OVERHEAD_BYTES * many.count() as u64 + many.content_bytes() as u64
+        }
         _ => 0,
     }
 }

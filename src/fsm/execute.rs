@@ -5,18 +5,21 @@
 //! neither `Expire` nor `Increment` can bring it back.
 //!
 //! The execution of a batch can pause between two commands, also within `When` and `Chain`, and
-//! between two keys of a `Clear`. It continues from its [`Progress`]. The result never depends on
-//! the pauses, so each node may pause at other places.
+//! between two keys of a `Clear` or a `Many`. It continues from its [`Progress`]. The result never
+//! depends on the pauses, so each node may pause at other places.
 
+use super::answer_size::answers_fit;
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::item::{Item, NEVER, NewItem};
-use super::limits::{ENTRY_ANSWER_BYTES, ENTRY_WORK_BYTES, SCANNED_KEYS};
+use super::limits::{ENTRY_WORK_BYTES, SCANNED_KEYS};
 use super::store::Store;
 use crate::encoding::{digest, parse_i64};
+use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::request::{
     Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Guard,
-    Item as ItemAnswer, Key, Only, Reply, TOO_LARGE_TO_SEND, Test, Ttl, glob::Pattern,
+    Item as ItemAnswer, Key, Many, Only, Reply, TOO_LARGE_TO_SEND, Test, Ttl, Verb, glob::Pattern,
+    max_answer_bytes,
 };
 
 /// Executing a command takes about as long as copying this many bytes.
@@ -63,7 +66,7 @@ impl<'a> View<'a> {
     }
 
     /// The answer to a read, or `None` if the command is a write.
-    fn read(&self, command: &Command) -> Option<Answer> {
+    pub(super) fn read(&self, command: &Command) -> Option<Answer> {
         Some(match command {
             Command::Get(key) => Answer::Item(
                 self.find_live(key)
@@ -170,7 +173,7 @@ pub struct Progress {
     /// The size of all answers to reads.
     pub answered_bytes: usize,
     /// For each unfinished list of commands, the number of its finished commands and their answers.
-    /// The batch itself is the last.
+    /// The batch itself is the last. For a `Many`, the number is the offset in its list.
     pub lists: Vec<(usize, Vec<Answer>)>,
 }
 
@@ -190,6 +193,8 @@ pub struct Execution<'a> {
     pub work_bytes: usize,
     /// The execution pauses when its work has reached this.
     pub max_work_bytes: usize,
+    /// The cluster format, which limits the size of the answers.
+    pub format: Format,
 }
 
 impl<'a> Execution<'a> {
@@ -204,6 +209,7 @@ impl<'a> Execution<'a> {
             progress,
             work_bytes: 0,
             max_work_bytes: usize::MAX,
+            format: Format::V1,
         }
     }
 
@@ -232,10 +238,17 @@ impl<'a> Execution<'a> {
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
     /// the functions that it calls.
     pub fn run(&mut self, batch: &Batch) -> Option<Reply> {
+        if let [Command::Many(many)] = &batch.commands[..] {
+            return self.run_many(many);
+        }
         if !self.resumes() {
             self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
             if !self.view().guards_hold(&batch.guards) {
                 return Some(Reply::GuardFailed);
+            }
+            let limit_bytes = max_answer_bytes(self.format);
+            if self.format >= Format::V2 && !answers_fit(batch, &self.view(), limit_bytes) {
+                return Some(Reply::too_large_to_answer(limit_bytes));
             }
         }
         let answers = self.execute_all(&batch.commands, false)?;
@@ -245,6 +258,35 @@ impl<'a> Execution<'a> {
         })
     }
 
+    /// Executes the command for each key, and sums up the answers.
+    fn run_many(&mut self, many: &Many) -> Option<Reply> {
+        let start = || match many.verb() {
+            Verb::Get => Vec::with_capacity(many.count()),
+            Verb::Exists | Verb::Delete => vec![Answer::Integer(0)],
+            Verb::Set => vec![Answer::Done],
+        };
+        let (mut at, mut answers) = self.progress.lists.pop().unwrap_or_else(|| (0, start()));
+        while let Some(command) = Command::next_of(many, &mut at) {
+            let answer = self.execute(&command).expect("a command on one key doesn't pause");
+            match (answer, answers.first_mut()) {
+                (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
+                (item @ Answer::Item(_), _) if self.has_room_for_answers() => answers.push(item),
+                (Answer::Item(_), _) => {
+                    return Some(Reply::too_large_to_answer(max_answer_bytes(self.format)));
+                }
+                _ => {}
+            }
+            if self.work_bytes >= self.max_work_bytes {
+                self.progress.lists.push((at, answers));
+                return None;
+            }
+        }
+        Some(Reply::Answers(match many.verb() {
+            Verb::Get => vec![Answer::Nested(Some(answers))],
+            _ => answers,
+        }))
+    }
+
     /// Whether the next list of commands was begun before a pause. Its conditions were met then,
     /// and its own writes may have changed that since.
     fn resumes(&self) -> bool {
@@ -252,7 +294,7 @@ impl<'a> Execution<'a> {
     }
 
     fn has_room_for_answers(&self) -> bool {
-        self.progress.answered_bytes <= ENTRY_ANSWER_BYTES
+        self.progress.answered_bytes <= max_answer_bytes(self.format)
     }
 
     /// Executes commands, with `until_failure` only up to the first that fails. If the answers
@@ -317,6 +359,7 @@ impl<'a> Execution<'a> {
             | Command::Count { .. }
             | Command::CountExpiring { .. }
             | Command::Scan { .. } => unreachable!("reads are answered above"),
+            Command::Many(_) => unreachable!("it is alone in its batch"),
         };
         Some(result.unwrap_or_else(Answer::Failed))
     }

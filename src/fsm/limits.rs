@@ -1,6 +1,6 @@
 //! Limits on commands, batches and sessions.
 
-use crate::request::{Batch, Command, Condition, DATABASES, Key};
+use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, many};
 
 /// The maximum length of a value that `Append` or `SetRange` extends. All nodes must use the same
 /// number, so changing it means changing the format of the log.
@@ -16,11 +16,6 @@ pub const SCANNED_KEYS: u32 = 10_000;
 /// if the estimate was too low. Without it, every node could need minutes to apply an entry, and
 /// again at each start.
 pub const ENTRY_WORK_BYTES: usize = 64 << 20;
-
-/// The maximum size of an entry's answers to reads. A larger reply could not be sent to the client.
-/// Until the reply is dropped, changing a value that it shares means copying the value. A part of
-/// the log's format, because all nodes must keep the same replies for retries.
-pub const ENTRY_ANSWER_BYTES: usize = 64 << 20;
 
 /// The maximum number of keys that all scans of a batch may look at. It is checked before the batch
 /// is proposed.
@@ -42,7 +37,7 @@ pub struct Limits {
     pub key_bytes: usize,
     /// The maximum length of a value.
     pub value_bytes: usize,
-    /// The maximum number of commands and guards in a batch.
+    /// The maximum number of commands and guards in a batch. Format 1 allows fewer.
     pub batch_commands: usize,
     /// The maximum length of all names and values in a batch together.
     pub batch_bytes: usize,
@@ -94,7 +89,7 @@ impl Default for Limits {
         Self {
             key_bytes: 64 << 10,
             value_bytes: 16 << 20,
-            batch_commands: 10_000,
+            batch_commands: MAX_PARTS,
             batch_bytes: 32 << 20,
             batch_altered_bytes: ENTRY_WORK_BYTES,
             sessions: SessionLimits::FORMAT,
@@ -117,11 +112,20 @@ impl Limits {
                 let bytes = self.check_key(key)? + self.check_value(value)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);
             }
+            _ if batch.mixes_many() => {
+                return Err("a command on many keys has to be alone in its batch".to_owned());
+            }
+            [Command::Many(many)] => {
+                let [name_bytes, value_bytes] = many.longest();
+                check_db(many.db())?;
+                check_limit("keys in a command", many.count(), many::MAX_KEYS)?;
+                check_limit("bytes of key", name_bytes, self.key_bytes)?;
+                check_limit("bytes of value", value_bytes, self.value_bytes)?;
+                return check_limit("bytes in a batch", many.content_bytes(), self.batch_bytes);
+            }
             _ => {}
         }
-        let count: usize = batch.commands.iter().map(Command::parts).sum();
-        let count = batch.guards.len() + count;
-        check_limit("commands in a batch", count, self.batch_commands)?;
+        check_limit("commands in a batch", batch.parts(), self.batch_commands)?;
         let mut bytes = 0;
         for guard in &batch.guards {
             bytes += self.check_key(&guard.key)?;

@@ -60,7 +60,9 @@
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
 //! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
+//! | [`answer_size`] | refusing a batch before it runs, if its reply would be too large |
 
+pub mod answer_size;
 pub mod apply;
 pub mod command;
 mod crc16;
@@ -320,6 +322,14 @@ impl Fsm {
             _ => WorkEstimate::of(batch, &self.store, 0).altered_bytes,
         };
         self.limits.check_altered(altered)
+    }
+
+    /// Returns the error for a batch whose answers would exceed a limit if it were applied now.
+    pub fn check_answers(&self, batch: &Batch, limit_bytes: usize) -> Result<(), Reply> {
+        let (now_ms, offset_ms) = (self.log_time_ms, self.wall_offset_ms);
+        let view = View { store: &self.store, now_ms, offset_ms };
+        let fits = answer_size::answers_fit(batch, &view, limit_bytes);
+        if fits { Ok(()) } else { Err(Reply::too_large_to_answer(limit_bytes)) }
     }
 
     /// The hash of all keys, sessions, users, log time and its offset, the cluster format and the secret.

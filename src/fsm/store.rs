@@ -21,10 +21,10 @@ use super::expiry::{ExpiryEntry, ExpiryIndex};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
-use super::limits::ENTRY_ANSWER_BYTES;
 use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
-use crate::request::{DATABASES, Expected, Key};
+use crate::format::Format;
+use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.
@@ -323,7 +323,7 @@ impl Store {
         let (mut names, mut names_bytes) = (Vec::new(), 0);
         let next = database.slots.scan(cursor, count, |item| {
             // An answer with more names is dropped anyway.
-            if names_bytes <= ENTRY_ANSWER_BYTES && is_wanted(item) {
+            if names_bytes <= max_answer_bytes(Format::NEWEST) && is_wanted(item) {
                 names_bytes += item.name().len();
                 names.push(Bytes::copy_from_slice(item.name()));
             }

@@ -22,6 +22,9 @@ const MAX_VICTIMS_PER_WRITE: usize = 32;
 /// While keys are evicted, the data set can be over its limit by the limit divided by this.
 const SLACK_DIVISOR: u64 = 8;
 
+/// About the size of the largest entry.
+const MAX_ENTRY_BYTES: u64 = 32 << 20;
+
 /// The error for a write that is not admitted.
 type Refusal = (ErrorKind, &'static str);
 
@@ -31,8 +34,10 @@ pub fn reserve_space(core: &mut Core, now: Now, growth: Growth) -> Result<(), Re
     if core.leads && !core.raft.majority_has_room(now.time) {
         return Err((ErrorKind::DiskFull, DISK_FULL));
     }
-    // A write takes about as many bytes in the log as it adds to the data set.
-    let unapplied_bytes = core.writes.entry_bytes().saturating_add(growth.max_bytes as usize);
+    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
+    // batch may have.
+    let entry_bytes = growth.max_bytes.min(MAX_ENTRY_BYTES) as usize;
+    let unapplied_bytes = core.writes.entry_bytes() + entry_bytes;
     if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
         return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
     }

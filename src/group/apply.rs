@@ -17,7 +17,7 @@ use super::streams::Streams;
 use crate::fsm::{Action, Proposal};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
-use crate::request::{Expected, Reply};
+use crate::request::{Command, Expected, Reply};
 
 /// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
 /// much as may arrive in a turn. Otherwise a follower whose disk is faster than its processor would
@@ -110,9 +110,10 @@ impl Applier {
         let proposal = self.unfinished.take().or_else(|| begin(core, streams, now, id, command))?;
         let first = core.fsm.finished_commands().unwrap_or(0);
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
-        if let Action::Run { batch, .. } = &proposal.action {
-            let end = core.fsm.finished_commands().unwrap_or(batch.commands.len());
-            core.evictions.note_use(&batch.commands[first..end], &core.fsm, now.time);
+        if let Action::Run { batch, .. } = &proposal.action
+            && !matches!(reply, Some(Reply::Error(..)))
+        {
+            note_use(core, now.time, &batch.commands, first);
         }
         if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (&proposal.action, &reply)
         {
@@ -175,6 +176,21 @@ fn begin(
     }
     streams.serve_reads_before(core, now, id, proposal.stamp_ms);
     Some(proposal)
+}
+
+/// Tells the eviction about the commands from `first` on that have just been applied.
+fn note_use(core: &mut Core, now: Time, commands: &[Command], first: usize) {
+    let end = core.fsm.finished_commands();
+    let [Command::Many(many)] = commands else {
+        let applied = &commands[first..end.unwrap_or(commands.len())];
+        return core.evictions.note_use(applied, &core.fsm, now);
+    };
+    let mut at = first;
+    while end.is_none_or(|end| at < end)
+        && let Some(command) = Command::next_of(many, &mut at)
+    {
+        core.evictions.note_use(&[command], &core.fsm, now);
+    }
 }
 
 /// Looks up the keys of the next entries together, which is faster than one by one. Returns the

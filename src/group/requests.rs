@@ -16,6 +16,7 @@ use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
+    max_answer_bytes,
 };
 
 impl Group {
@@ -173,6 +174,16 @@ impl Group {
                 self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
             }
             Request::Run { batch, session, .. } => {
+                // From format 2 on, the state machine checks this against the limit of RESP. The
+                // other protocols keep the limit of format 1.
+                let is_checked_later =
+                    self.core.fsm.format() >= Format::V2 && pending.claim.calls != Calls::Implied;
+                if !is_checked_later
+                    && let Err(error) =
+                        self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
+                {
+                    return self.core.reply(ticket, error);
+                }
                 self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
             }
             Request::Usage(key) => {

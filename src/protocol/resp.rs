@@ -66,7 +66,9 @@ use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
+use crate::request::{
+    Answer, Consistency, Declaration, Expected, Guard, MAX_PARTS, Reply, Request,
+};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets};
 use pending_commands::{Length, PendingCommands};
@@ -79,6 +81,9 @@ const MAX_IDLE_CAPACITY: usize = 64;
 
 /// Replaces a reply that exceeds the limit. The command has been executed.
 const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
+
+/// The commands that are planned with [`Call::for_each_key`].
+const TAKE_MANY_KEYS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
@@ -193,8 +198,7 @@ impl RespCodec {
 
     /// Returns the command that these words call, if it exists and takes this number of words.
     fn look_up(&mut self, words: &Words) -> Result<&'static Spec, CommandError> {
-        // Each word may become a command of the state machine, which takes more memory than it.
-        let (count, most) = (words.count(), 2 * self.limits.batch_commands + 16);
+        let count = words.count();
         let is_named = |spec: &Spec| words.get(0).eq_ignore_ascii_case(spec.name.as_bytes());
         let spec = match self.last_spec {
             Some(spec) if is_named(spec) && spec.fits(count) => spec,
@@ -205,6 +209,13 @@ impl RespCodec {
                 self.last_spec = is_one_word.then_some(spec);
                 spec
             }
+        };
+        // Each word may become a command of the state machine, which takes more memory than it.
+        let usual = 2 * self.limits.batch_commands + 16;
+        let most = match count > usual && TAKE_MANY_KEYS.contains(&spec.name) {
+            false => usual,
+            true if self.session.is_in_transaction() => 2 * MAX_PARTS + 1,
+            true => usize::MAX,
         };
         if count > most {
             return Err(format!("ERR {count} words exceed the limit of {most}").into());
@@ -225,7 +236,10 @@ impl RespCodec {
         // The reply to WATCH doesn't contain the values, so their size doesn't matter.
         let is_watch = matches!(continuation, Continuation::Watch(_));
         if !is_watch && reply.size_bytes() > limits.reply_bytes {
-            if let Continuation::Exec(exec) = continuation {
+            if let Continuation::Write(format::Format::Bulks(_)) = continuation {
+                format::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
+                return None;
+            } else if let Continuation::Exec(exec) = continuation {
                 transaction::apply_settings(*exec, session, node);
             }
             out.error(REPLY_TOO_LARGE);
@@ -328,7 +342,7 @@ impl Codec for RespCodec {
         if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
             self.pending.shrink_to(MAX_IDLE_CAPACITY);
         }
-        if output.len() - start > self.limits.reply_bytes {
+        if output.len() - start > transaction::max_encoded_bytes(&self.limits) {
             output.truncate(start);
             Writer { bytes: output, resp3 }.error(REPLY_TOO_LARGE);
         }

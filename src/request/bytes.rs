@@ -21,6 +21,7 @@
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
 //! operation | value type u8 | number u8 | number of keys u32 | key … | length u32 | arguments …
+//! many      | verb u8 (0 get, 1 exists, 2 delete, 3 set) | database u8 | length u32 | list …
 //! reply     | kind u8 | …
 //!             0 guard failed
 //!             1 answers        number of answers u32, answer …
@@ -53,12 +54,12 @@ use bytes::BufMut;
 pub use reply::{decode_reply, encode_reply};
 
 use super::{
-    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
-    RebuildReason, Request, SessionStamp, Test,
+    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Many, Only, Operation,
+    RebuildReason, Request, SessionStamp, Test, Verb,
 };
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 
-/// The maximum length of a list, which is far above the limit on batches. An item of one byte takes
+/// The maximum length of a list, which is above the limits on batches. An item of one byte takes
 /// about a hundred bytes in memory, so without this limit a large message could exhaust it.
 pub const LIST_LIMIT: usize = 1 << 20;
 
@@ -69,7 +70,7 @@ const RESERVED_ITEMS: usize = 64;
 
 impl<T: Wire> Wire for Vec<T> {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        assert!(self.len() <= LIST_LIMIT, "the limit on batches is far lower");
+        assert!(self.len() <= LIST_LIMIT, "the limits on batches are lower");
         buffer.put_u32_le(self.len() as u32);
         self.iter().for_each(|item| item.encode(buffer));
     }
@@ -234,10 +235,9 @@ pub fn encode_batch(buffer: &mut Vec<u8>, batch: &Batch) {
 
 /// Reads what [`encode_batch`] wrote.
 pub fn decode_batch(reader: &mut Reader) -> Result<Batch, Malformed> {
-    Ok(Batch {
-        guards: Wire::decode(reader)?,
-        commands: decode_nested_lists(reader, Command::parts)?,
-    })
+    let guards = Wire::decode(reader)?;
+    let batch = Batch { guards, commands: decode_nested_lists(reader, Command::parts)? };
+    if batch.mixes_many() { Err(Malformed("a list of keys is not alone")) } else { Ok(batch) }
 }
 
 wire_structs! {
@@ -281,6 +281,24 @@ wire_enum! { Command, "unknown command";
     19 (Command::CountExpiring { db }) db = decode_db;
     CHAIN (Command::Chain { tests, then }) tests, then = decode_steps;
     OPERATION (Command::Operation(operation)) operation;
+    22 (Command::Many(many)) many;
+}
+
+wire_enum! { Verb, "unknown verb";
+    0 (Verb::Get);
+    1 (Verb::Exists);
+    2 (Verb::Delete);
+    3 (Verb::Set);
+}
+
+impl Wire for Many {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.verb(), self.db(), self.list().clone()).encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Self::from_list(Wire::decode(reader)?, decode_db(reader)?, reader.bytes()?)
+    }
 }
 
 impl Wire for Operation {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 pub use super::key::{DATABASES, Expiry, Key};
+use super::many::{Many, Verb};
 use super::operation::Operation;
 use crate::format::Format;
 
@@ -176,6 +177,9 @@ pub enum Command {
     /// Executes a command that is declared in [`operation`](super::operation). It can't be a part
     /// of a `When` or a `Chain`. The answer is [`Answer::Value`].
     Operation(Operation),
+    /// Does the same with many keys. It has to be alone in its batch. It always goes through the
+    /// log, even if it only reads, because only an entry can take several turns.
+    Many(Many),
 }
 
 /// What must be true of a key's current deadline for an `ExpireOnly` to change it. A key without a
@@ -213,7 +217,19 @@ impl Command {
         Self::Set { key, value: value.into(), expiry, condition }
     }
 
-    /// Whether the command can change data, and so has to go through the log.
+    /// Returns the single command at an offset of a `Many`, and advances the offset.
+    pub fn next_of(many: &Many, at: &mut usize) -> Option<Self> {
+        let (name, value) = many.next_key(at)?;
+        let key = Key { db: many.db(), name: many.list().slice_ref(name) };
+        Some(match many.verb() {
+            Verb::Get => Self::Get(key),
+            Verb::Exists => Self::Exists(key),
+            Verb::Delete => Self::Delete(key),
+            Verb::Set => Self::set(key, many.list().slice_ref(value)),
+        })
+    }
+
+    /// Whether the command has to go through the log, as all do that can change data.
     pub fn is_write(&self) -> bool {
         match self {
             Self::Get(_)
@@ -233,7 +249,8 @@ impl Command {
             | Self::SetRange { .. }
             | Self::Rename { .. }
             | Self::Copy { .. }
-            | Self::Clear { .. } => true,
+            | Self::Clear { .. }
+            | Self::Many(_) => true,
             Self::When { then, .. } | Self::Chain { then, .. } => then.iter().any(Self::is_write),
             Self::Operation(operation) => operation.is_write(),
         }
@@ -256,6 +273,7 @@ impl Command {
             Self::Rename { .. } => "rename",
             Self::Copy { .. } => "copy",
             Self::Clear { .. } => "clear",
+            Self::Many(_) => "batch",
             Self::When { .. } => "when",
             Self::Chain { .. } => "chain",
             Self::Operation(operation) => operation.definition().declaration.name,
@@ -285,13 +303,15 @@ impl Command {
             | Self::Copy { .. }
             | Self::Clear { .. } => Format::V1,
             Self::Operation(operation) => operation.definition().format,
+            Self::Many(_) => Format::V2,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()
             }
         }
     }
 
-    /// Calls `see` for each key that the command or one of its parts names.
+    /// Calls `see` for each key that the command or one of its parts names. The keys of a `Many`
+    /// are left out; see [`Command::next_of`].
     pub fn each_key<'a>(&'a self, see: &mut dyn FnMut(&'a Key)) {
         match self {
             Self::Get(key)
@@ -318,7 +338,8 @@ impl Command {
             Self::Count { .. }
             | Self::CountExpiring { .. }
             | Self::Scan { .. }
-            | Self::Clear { .. } => {}
+            | Self::Clear { .. }
+            | Self::Many(_) => {}
         }
     }
 
@@ -388,6 +409,7 @@ impl Command {
         match self {
             // Scanning eight keys takes about as long as looking up one.
             Self::Scan { count, .. } => *count as usize / 8,
+            Self::Many(many) => many.count(),
             _ => self.parts(),
         }
     }
@@ -397,7 +419,7 @@ impl Command {
         let mut bytes = FIXED_BYTES * self.parts();
         self.each_key(&mut |key| bytes += key.name.len());
         self.each_value(&mut |value| bytes += value.len());
-        bytes
+        if let Self::Many(many) = self { bytes + many.list().len() } else { bytes }
     }
 }
 

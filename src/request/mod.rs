@@ -19,6 +19,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
+//! | [`many`] | one command on up to a million keys |
 //! | [`operation`], [`value`] | commands that every protocol offers, and **how to add one** |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
@@ -40,6 +41,7 @@ pub mod expected;
 pub mod glob;
 mod health;
 mod key;
+pub mod many;
 pub mod operation;
 mod rule;
 pub mod security;
@@ -56,6 +58,7 @@ pub use error::ErrorKind;
 pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
 pub use expected::Expected;
 pub use health::{Availability, Health, Replica};
+pub use many::{Many, Verb};
 pub use operation::Operation;
 pub use security::{Password, Security, SecurityChange};
 pub use value::Value;
@@ -78,6 +81,18 @@ pub struct Guard {
     pub key: Key,
     /// The expected version, or 0 if the key has to be absent.
     pub version: u64,
+}
+
+/// The maximum number of [parts](Batch::parts) of a batch in format 1.
+pub const FORMAT_1_PARTS: usize = 10_000;
+
+/// The maximum number of parts of a batch from format 2 on.
+pub const MAX_PARTS: usize = 100_000;
+
+/// The maximum size of the answers to a batch with writes. The reply to any batch that stays within
+/// it can be sent between nodes, and to a client of RESP. A part of the log's format.
+pub fn max_answer_bytes(format: Format) -> usize {
+    if format < Format::V2 { 64 << 20 } else { 128 << 20 }
 }
 
 /// Commands that are executed together, without other commands in between.
@@ -113,7 +128,19 @@ impl Batch {
 
     /// The lowest cluster format in which the batch may be executed.
     pub fn format(&self) -> Format {
-        self.commands.iter().map(Command::format).max().unwrap_or_default()
+        let lowest = if self.parts() > FORMAT_1_PARTS { Format::V2 } else { Format::V1 };
+        self.commands.iter().map(Command::format).fold(lowest, Format::max)
+    }
+
+    /// The number of guards and commands, with the [parts](Command::parts) of each.
+    pub fn parts(&self) -> usize {
+        self.guards.len() + self.commands.iter().map(Command::parts).sum::<usize>()
+    }
+
+    /// Whether a [`Command::Many`] has other commands or guards beside it, which isn't allowed.
+    pub fn mixes_many(&self) -> bool {
+        let mut steps = self.commands.iter().flat_map(Command::steps);
+        self.parts() > 1 && steps.any(|step| matches!(step, Command::Many(_)))
     }
 
     /// Whether the batch has to go through the log. Guards alone don't make it a write.
@@ -353,6 +380,12 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// The error for a batch that had no effect, because its answers would exceed this size.
+    pub fn too_large_to_answer(limit_bytes: usize) -> Self {
+        let limit = format!("the reply would exceed the limit of {limit_bytes} bytes");
+        Self::Error(ErrorKind::Invalid, format!("{limit}, not applied: read fewer values at once"))
+    }
+
     /// Roughly how many bytes the reply takes, in memory or encoded.
     pub fn size_bytes(&self) -> usize {
         // An encoded status or list of members has a few kilobytes.

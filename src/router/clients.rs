@@ -7,10 +7,7 @@ use super::queue::RequestQueue;
 use crate::group::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, LeaderReply, Outcome, Output, PeerMessage, Ticket};
 use crate::raft::{EntryId, NodeId};
-use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
-
-/// The largest reply to a forwarded request. Replies to clients have the same limit.
-const MAX_FORWARDED_REPLY_BYTES: usize = 64 << 20;
+use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
 /// The requests that wait in the router, and the replies and messages of this turn.
 #[derive(Debug, Default)]
@@ -27,6 +24,13 @@ impl Clients {
     pub fn take_outputs(&mut self, group: &mut Group) {
         while let Some(output) = group.next_output() {
             match output {
+                Output::Ended(ticket, Outcome::Reply(reply), applied)
+                    if is_from_peer(ticket) && is_too_large_to_forward(group, &reply) =>
+                {
+                    // `Unknown`, because the request may have changed data.
+                    let error = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
+                    self.tell(ticket, Outcome::Reply(error), applied);
+                }
                 Output::Ended(ticket, outcome, applied) => self.tell(ticket, outcome, applied),
                 Output::Message(to, message) => self.messages.push((to, message)),
                 Output::FormerMember(node, address) => self.peers.note_former_member(node, address),
@@ -54,7 +58,7 @@ impl Clients {
     /// Tells a client the outcome of its request, which ended when this entry was `applied`.
     pub fn tell(&mut self, ticket: Ticket, outcome: Outcome, applied: EntryId) {
         let error = |kind, reason| Reply::Error(kind, self.peers.with_cause(reason));
-        let mut reply = match outcome {
+        let reply = match outcome {
             Outcome::Reply(reply) => reply,
             Outcome::Unknown => error(ErrorKind::Unknown, OUTCOME_UNKNOWN),
             // A node that has forwarded the request would retry it out of order.
@@ -68,13 +72,14 @@ impl Clients {
             return;
         }
         let Some((node, id)) = self.received.remove(ticket) else { return };
-        if reply.size_bytes() > MAX_FORWARDED_REPLY_BYTES {
-            // `Unknown`, because the request may have changed data.
-            reply = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
-        }
         let answer = LeaderReply { reply, applied };
         self.messages.push((node, PeerMessage::ForwardReply { id, answer }));
     }
+}
+
+/// Whether a reply exceeds what the other nodes accept.
+fn is_too_large_to_forward(group: &Group, reply: &Reply) -> bool {
+    reply.size_bytes() > max_answer_bytes(group.fsm().format())
 }
 
 /// The error for a request that had no effect, and that another leader can execute.

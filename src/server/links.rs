@@ -136,6 +136,7 @@ impl Link {
         let size = encode_frame(&self.endpoints, message, &mut state.output);
         let limits = &self.peers.limits;
         let queue_bytes = match self.class {
+            _ if matches!(message, PeerMessage::ForwardReply { .. }) => limits.replies_queue_bytes,
             LinkClass::Urgent => limits.urgent_queue_bytes,
             LinkClass::Entries | LinkClass::Snapshot => limits.entries_queue_bytes,
         };

@@ -5,13 +5,15 @@ use std::time::Duration;
 /// Limits for the connections between nodes.
 #[derive(Debug, Clone)]
 pub struct PeerLimits {
-    /// Maximum size of a frame.
+    /// Maximum size of a frame. The largest one is a reply; in format 1 none has more than 64 MiB.
     pub frame_bytes: usize,
     /// Bytes that may wait to be written to the urgent link of a node.
     pub urgent_queue_bytes: usize,
     /// Bytes that may wait to be written to the link for entries of a node. A single frame may
     /// exceed this.
     pub entries_queue_bytes: usize,
+    /// The same for a reply to a forwarded request. It can't be sent again later, as entries can.
+    pub replies_queue_bytes: usize,
     /// Maximum number of connections that other nodes have opened.
     pub incoming_connections: usize,
     /// Maximum number of silent connections, and of those in a handshake. A further one closes the
@@ -37,9 +39,10 @@ pub struct PeerLimits {
 impl Default for PeerLimits {
     fn default() -> Self {
         Self {
-            frame_bytes: 64 << 20,
+            frame_bytes: 129 << 20,
             urgent_queue_bytes: 1 << 20,
             entries_queue_bytes: 64 << 20,
+            replies_queue_bytes: 512 << 20,
             incoming_connections: 128,
             unidentified_connections: 64,
             partial_frames_total_bytes: 1 << 30,

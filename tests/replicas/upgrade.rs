@@ -3,7 +3,10 @@
 use raftcache::format::Format;
 use raftcache::group::Input;
 use raftcache::raft::NodeId;
-use raftcache::request::{Answer, Command, ErrorKind, Operation, Reply, Request, Upgrade, Value};
+use raftcache::request::{
+    Answer, Batch, Command, Consistency, ErrorKind, Key, Many, Operation, Reply, Request, Upgrade,
+    Value, Verb,
+};
 
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::members::{assert_refused, join};
@@ -154,6 +157,43 @@ fn a_command_of_a_higher_format_is_refused_until_the_upgrade() {
     cluster.run_ms(1);
     let counted = Answer::Value(Value::List(vec![Value::Integer(1); 2]));
     assert_eq!(cluster.call(follower, 1, increx), Reply::Answers(vec![counted]));
+}
+
+fn run(commands: Vec<Command>) -> Request {
+    let (batch, consistency) = (Batch::all(commands), Consistency::Linearizable);
+    Request::Run { batch, consistency, session: None }
+}
+
+/// Version 0.1 would refuse the batch, and couldn't decode the list of keys.
+#[test]
+fn more_than_ten_thousand_keys_need_the_upgrade() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let names: Vec<_> = (0..10_001).map(|number| number.to_string()).collect();
+    let sets = run(names.iter().map(|name| Command::set(Key::new(name.clone()), "v")).collect());
+    let delete = Many::new(Verb::Delete, 0, names.iter().map(String::as_bytes)).unwrap();
+    let delete = Request::run(Command::Many(delete));
+    for request in [&sets, &delete] {
+        assert_refused(cluster.call(follower, 1, request.clone()), "`cachecli upgrade`");
+    }
+    assert_eq!(cluster.call(leader, 1, UPGRADE), RAISED);
+    assert!(matches!(cluster.call(follower, 1, sets), Reply::Answers(_)));
+    assert_eq!(cluster.call(follower, 1, delete), Reply::Answers(vec![Answer::Integer(10_001)]));
+}
+
+/// These requests come from a protocol whose replies have at most 64 MiB.
+#[test]
+fn the_leader_refuses_a_batch_that_it_could_not_answer_in_both_formats() {
+    let (mut cluster, [leader, follower, _]) = three();
+    assert!(is_stored(&cluster.call(leader, 1, set("k", &"v".repeat(1 << 20)))));
+    let mut commands = vec![Command::Get(Key::new("k")); 64];
+    commands.push(Command::Delete(Key::new("k")));
+    for _ in 0..2 {
+        let reply = cluster.call(follower, 1, run(commands.clone()));
+        assert!(reply == Reply::too_large_to_answer(64 << 20));
+        assert!(matches!(cluster.call(leader, 1, UPGRADE), Reply::Upgrade(_)));
+    }
+    let reply = cluster.call(follower, 1, run(commands.split_off(1)));
+    assert!(matches!(reply, Reply::Answers(answers) if answers[63] == Answer::Integer(1)));
 }
 
 /// Its journal would have to wait for space to mark the identity, and so would its votes.

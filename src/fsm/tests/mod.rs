@@ -5,6 +5,7 @@
 mod conditions;
 mod edit;
 mod formats;
+mod large;
 mod memory;
 mod operations;
 mod oracle;

@@ -187,7 +187,9 @@ impl Oracle {
             },
             Command::Rename { from, to, replace } => self.copy(from, to, *replace, true),
             Command::Copy { from, to, replace } => self.copy(from, to, *replace, false),
-            Command::Operation(_) => unreachable!("the random logs have only commands of format 1"),
+            Command::Operation(_) | Command::Many(_) => {
+                unreachable!("the random logs have only commands of format 1")
+            }
             Command::When { tests, then } | Command::Chain { tests, then } => {
                 if !tests.iter().all(|test| self.holds(&test.key, &test.condition)) {
                     return Answer::Nested(None);

@@ -7,12 +7,12 @@ use super::*;
 use crate::request::{DATABASES, Guard, Test};
 
 /// What nodes compare, and what the leader admits writes by.
-fn summary(fsm: &Fsm) -> [u64; 4] {
+pub fn summary(fsm: &Fsm) -> [u64; 4] {
     [fsm.applied(), fsm.contents_hash(), fsm.keys(), fsm.memory_bytes()]
 }
 
 /// Applies an entry in parts of this size. Returns the reply and the number of pauses.
-fn apply_in_parts(fsm: &mut Fsm, proposal: &Proposal, max_bytes: usize) -> (Reply, usize) {
+pub fn apply_in_parts(fsm: &mut Fsm, proposal: &Proposal, max_bytes: usize) -> (Reply, usize) {
     let before = summary(fsm);
     let mut pauses = 0;
     loop {
@@ -25,7 +25,7 @@ fn apply_in_parts(fsm: &mut Fsm, proposal: &Proposal, max_bytes: usize) -> (Repl
     }
 }
 
-fn proposal(batch: Batch) -> Proposal {
+pub fn proposal(batch: Batch) -> Proposal {
     Proposal { stamp_ms: 1, action: Action::Run { batch, session: None } }
 }
 

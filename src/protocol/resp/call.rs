@@ -15,7 +15,8 @@ use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use crate::request::{
-    Answer, Batch, Command, Consistency, DATABASES, Declaration, Key, Request, Status,
+    Answer, Batch, Command, Consistency, DATABASES, Declaration, FORMAT_1_PARTS, Key, Many,
+    Request, Status, Verb,
 };
 
 /// Declares the commands of a file as `COMMANDS`. Each has a summary, a name, an arity, [`flags`],
@@ -201,6 +202,38 @@ impl Call<'_> {
         let (word, container) = (self.text(1), self.text(0).to_uppercase());
         let what = "unknown subcommand or wrong number of arguments";
         format!("ERR {what} for '{word}'. Try {container} HELP.").into()
+    }
+
+    /// Plans a command whose arguments are all keys, or for `Set` keys with their values.
+    pub(super) fn for_each_key(&self, verb: Verb) -> PlanResult {
+        let step = if verb == Verb::Set { 2 } else { 1 };
+        let count = (self.count() - 1) / step;
+        let is_packed = count > FORMAT_1_PARTS && !self.session.is_in_transaction();
+        let commands = if is_packed {
+            let words = (1..self.count()).map(|i| self.get(i));
+            let many = Many::new(verb, self.session.settings.db, words).map_err(|_| SYNTAX)?;
+            vec![Command::Many(many)]
+        } else {
+            let command = |i| match verb {
+                Verb::Get => Command::Get(self.key(i)),
+                Verb::Exists => Command::Exists(self.key(i)),
+                Verb::Delete => Command::Delete(self.key(i)),
+                Verb::Set => Command::set(self.key(i), self.bytes(i + 1)),
+            };
+            (1..self.count()).step_by(step).map(command).collect()
+        };
+        let format = match verb {
+            Verb::Get if is_packed => Format::of(|answer, out| match answer {
+                Answer::Nested(Some(items)) => {
+                    Format::Bulks(items.len()).write("mget", &mut items.iter(), out);
+                }
+                _ => out.error(NO_VALID_REPLY),
+            }),
+            Verb::Get => Format::Bulks(count),
+            Verb::Exists | Verb::Delete => Format::Sum(commands.len()),
+            Verb::Set => Format::AllOk(commands.len()),
+        };
+        Ok(Plan::Execute(commands, format))
     }
 
     /// Returns a plan whose reply is written by `write`.

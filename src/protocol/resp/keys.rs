@@ -11,17 +11,20 @@ use super::strings::get;
 use super::write::Writer;
 use crate::encoding::parse_i64;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit};
-use crate::request::{Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request};
+use crate::request::{
+    Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
+};
 
 commands! {
     group "generic"
     /// Copies a key.
     "copy" -3 GROWS [Keyspace Write] [READ.at(1), REPLACE.at(2)] => copy;
     /// Deletes keys.
-    "del" -2 PLAIN [Keyspace Write] [DELETE.rest(1, 1)] => |call| sum(call, Command::Delete);
+    "del" -2 PLAIN [Keyspace Write] [DELETE.rest(1, 1)] =>
+        |call| call.for_each_key(Verb::Delete);
     /// Counts how many of the keys exist.
     "exists" -2 PLAIN [Keyspace Read Fast] [INSPECT.rest(1, 1)] =>
-        |call| sum(call, Command::Exists);
+        |call| call.for_each_key(Verb::Exists);
     /// Sets a TTL in seconds.
     "expire" -3 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, false);
     /// Sets a deadline in seconds since 1970.
@@ -99,7 +102,8 @@ commands! {
     /// Returns the keys of a database in several steps.
     "scan" -2 PLAIN [Keyspace Read] => scan;
     /// Counts how many of the keys exist.
-    "touch" -2 PLAIN [Keyspace Read Fast] [INSPECT.rest(1, 1)] => |call| sum(call, Command::Exists);
+    "touch" -2 PLAIN [Keyspace Read Fast] [INSPECT.rest(1, 1)] =>
+        |call| call.for_each_key(Verb::Exists);
     /// Returns the remaining time in seconds.
     "ttl" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
     /// Returns the type of a value.
@@ -110,7 +114,7 @@ commands! {
     };
     /// Deletes keys.
     "unlink" -2 PLAIN [Keyspace Write Fast] [DELETE.rest(1, 1)] =>
-        |call| sum(call, Command::Delete);
+        |call| call.for_each_key(Verb::Delete);
 
     group "server"
     /// Counts the keys of a database.
@@ -141,12 +145,6 @@ const MAX_SCAN_COUNT: i64 = 100_000;
 const ITEM_BYTES: usize = 72;
 
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
-
-/// Executes `command` for each key, and replies with the sum of the answers.
-fn sum(call: &Call<'_>, command: fn(Key) -> Command) -> PlanResult {
-    let commands = (1..call.count()).map(|i| command(call.key(i))).collect();
-    Ok(Plan::Execute(commands, Format::Sum(call.count() - 1)))
-}
 
 /// Replies with the remaining time or the deadline of a key, whichever `command` reads.
 fn time(call: &Call<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {

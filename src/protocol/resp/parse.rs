@@ -19,8 +19,8 @@ use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
 
-/// The maximum number of arguments of a command, as in Redis.
-const MAX_ARGUMENTS: usize = 1 << 20;
+/// The maximum number of arguments of a command. It is enough for an MSET of a million keys.
+const MAX_ARGUMENTS: usize = 1 << 21;
 
 /// A connection keeps the memory for at most this many arguments.
 const MAX_KEPT_ARGUMENTS: usize = 16;

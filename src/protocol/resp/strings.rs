@@ -10,7 +10,7 @@ use crate::encoding::{digest, parse_i64};
 use crate::request::Condition::{Always, IfAbsent, IfPresent};
 use crate::request::decimal::Decimal;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
-use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test};
+use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test, Verb};
 
 commands! {
     group "string"
@@ -70,20 +70,18 @@ commands! {
     /// Finds the longest common subsequence of two strings.
     "lcs" -3 PLAIN [Read String] [READ.several(1, 2)] => lcs;
     /// Returns several values.
-    "mget" -2 PLAIN [Read String Fast] [READ.rest(1, 1)] => |call| {
-        let commands = (1..call.count()).map(|i| Command::Get(call.key(i))).collect();
-        Ok(Plan::Execute(commands, Format::Bulks(call.count() - 1)))
-    };
+    "mget" -2 PLAIN [Read String Fast] [READ.rest(1, 1)] => |call| call.for_each_key(Verb::Get);
     /// Sets several keys at once.
     "mset" -3 GROWS [Write String] [REPLACE.rest(1, 2)] =>
-        |call| Ok(Plan::Execute(set_commands(call)?, Format::AllOk(call.count() / 2)));
+        |call| check_pairs(call).and_then(|()| call.for_each_key(Verb::Set));
     /// Sets several keys at once, with the same TTL.
     "msetex" -4 GROWS [Write String] [REPLACE.counted(1, 2)] => msetex;
     /// Sets several keys at once if none of them exists.
     "msetnx" -3 GROWS [Write String] [CREATE.rest(1, 2)] => |call| {
-        let then = set_commands(call)?;
-        let absent = |i| Test { key: call.key(i), condition: IfAbsent };
-        let tests = (1..call.count()).step_by(2).map(absent).collect();
+        check_pairs(call)?;
+        let pairs = (1..call.count()).step_by(2);
+        let then = pairs.clone().map(|i| Command::set(call.key(i), call.bytes(i + 1))).collect();
+        let tests = pairs.map(|i| Test { key: call.key(i), condition: IfAbsent }).collect();
         execute(Command::When { tests, then }, Format::Integer)
     };
     /// Sets a value with a TTL in milliseconds.
@@ -249,12 +247,9 @@ fn setex(call: &mut Call<'_>, unit_ms: i64) -> PlanResult {
     execute(conditional_set(call.key(1), call.bytes(3), expiry, Always), Format::Ok)
 }
 
-/// Parses pairs of a key and a value.
-fn set_commands(call: &Call<'_>) -> Result<Vec<Command>, CommandError> {
-    if call.count().is_multiple_of(2) {
-        return Err(wrong_arity(call.name));
-    }
-    Ok((1..call.count()).step_by(2).map(|i| Command::set(call.key(i), call.bytes(i + 1))).collect())
+/// Checks that each key is followed by a value.
+fn check_pairs(call: &Call<'_>) -> Result<(), CommandError> {
+    if call.count().is_multiple_of(2) { Err(wrong_arity(call.name)) } else { Ok(()) }
 }
 
 fn setrange(call: &mut Call<'_>) -> PlanResult {

@@ -516,6 +516,9 @@ fn a_reply_that_is_too_large_becomes_an_error() {
     request_of(&mut codec, &["MGET", "a", "b"]);
     let long = item(&"x".repeat(60), 1);
     let reply = encode(&mut codec, &answers(vec![long.clone(), long]));
+    assert!(reply.starts_with("-ERR the reply would exceed the limit of 100 bytes"), "{reply}");
+    request_of(&mut codec, &["GETDEL", "a"]);
+    let reply = encode(&mut codec, &answers(vec![item(&"x".repeat(99), 1), Answer::Integer(1)]));
     assert_eq!(reply, "-UNKNOWN done, but the reply is too large to send\r\n");
 }
 
@@ -571,7 +574,7 @@ fn the_size_of_a_transaction_is_limited() {
 fn protocol_errors_have_the_texts_of_redis() {
     let table: &[(&[u8], &str)] = &[
         (b"*x\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*2097153\r\n", "invalid multibulk length"),
         (b"*1\r\n+PING\r\n", "expected '$', got '+'"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
         (b"*1\r\n$x\r\n", "invalid bulk length"),
@@ -683,6 +686,6 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
 
 #[test]
 fn too_many_words_are_refused_before_they_become_commands() {
-    let words = [&["DEL"][..], &["k"; 30_000]].concat();
+    let words = [&["WATCH"][..], &["k"; 30_000]].concat();
     assert_eq!(reply_of(&mut codec(), &words), "-ERR 30001 words exceed the limit of 20016\r\n");
 }

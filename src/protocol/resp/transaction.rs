@@ -10,7 +10,7 @@ use super::{acl, info, table};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::syntax::CommandError;
-use crate::request::{Answer, Batch, Status};
+use crate::request::{Answer, Batch, MAX_PARTS, Status};
 
 /// The maximum number of commands in a transaction that take long while the reply to EXEC is
 /// written. An LCS takes about a millisecond, and a CLIENT KILL that compares thousands of clients
@@ -51,11 +51,11 @@ pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
     let batch = Batch::all(commands);
     transaction.bytes += batch.size_bytes() + bytes + size_of::<Queued>();
     let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
-    let Limits { request_bytes, batch_commands, .. } = *call.limits;
-    if transaction.bytes > request_bytes || count > 2 * batch_commands {
+    let request_bytes = call.limits.request_bytes;
+    if transaction.bytes > request_bytes || count > 2 * MAX_PARTS {
         // EXEC will fail, so the queued commands needn't stay in memory.
         (transaction.commands, transaction.queued, transaction.calls) = Default::default();
-        let limit = format!("{request_bytes} bytes or {batch_commands} commands");
+        let limit = format!("{request_bytes} bytes or {MAX_PARTS} commands");
         return Err(reject(call, format!("ERR a transaction exceeds the limit of {limit}").into()));
     }
     if !acl::needs_no_login(spec) {
@@ -80,6 +80,12 @@ pub(super) fn reject(call: &mut Call<'_>, error: CommandError) -> CommandError {
     error
 }
 
+/// The largest encoded reply. Besides the answers, a transaction may have replies that were made
+/// when their commands were queued.
+pub(super) fn max_encoded_bytes(limits: &Limits) -> usize {
+    limits.reply_bytes + limits.request_bytes
+}
+
 /// Writes the replies of all commands.
 pub(super) fn write_exec(
     exec: Exec,
@@ -95,7 +101,7 @@ pub(super) fn write_exec(
     for queued in &exec.queued {
         match queued {
             // The reply is too large already and will be replaced by an error.
-            _ if out.bytes.len() - start > limits.reply_bytes => break,
+            _ if out.bytes.len() - start > max_encoded_bytes(limits) => break,
             Queued::Planned(name, format) => format.write(name, &mut answers, out),
             Queued::AtExec(words, count) => {
                 let status = status.expect("such a command has made EXEC request the status");

@@ -1,0 +1,89 @@
+//! Finds out before a batch runs whether its answers can be sent.
+//!
+//! A transaction may take values out, as `GETDEL` does. If its reply then turned out to be too
+//! large, the values would be lost. From format 2 on, the result of this check decides what an entry
+//! does, so it is a part of the log's format.
+//!
+//! The size is an upper bound: every condition counts as met, and no value shrinks. Only a scan can
+//! answer more, because it is measured before the batch has changed its database.
+
+use hashbrown::HashMap;
+
+use super::command::DECIMAL_BYTES;
+use super::execute::View;
+use super::limits::GROWN_VALUE_BYTES;
+use crate::request::{Answer, Batch, Command, Key};
+
+/// The most that an operation answers besides the values of its keys, such as an error.
+const OPERATION_BYTES: usize = 256;
+
+/// Whether the answers to the reads of a batch stay within a size.
+pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
+    let steps = || batch.commands.iter().flat_map(Command::steps);
+    let most_bytes = |step: &Command| match step {
+        Command::Get(_) => GROWN_VALUE_BYTES,
+        Command::Operation(operation) => {
+            operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
+        }
+        Command::Scan { .. } => limit_bytes,
+        Command::IncrementFloat { .. } => DECIMAL_BYTES as usize,
+        _ => 0,
+    };
+    let Some(room_bytes) = limit_bytes.checked_sub(batch.parts() * size_of::<Answer>()) else {
+        return false;
+    };
+    // Most batches read too few values to come near the limit, so no key has to be looked up.
+    if steps().map(most_bytes).sum::<usize>() <= room_bytes {
+        return true;
+    }
+    let mut sizes = Sizes { view, written: HashMap::default() };
+    steps().map(|step| sizes.follow(step)).sum::<usize>() <= room_bytes
+}
+
+/// The largest sizes that values can have at some point of a batch.
+struct Sizes<'a> {
+    view: &'a View<'a>,
+    written: HashMap<&'a Key, usize, foldhash::fast::FixedState>,
+}
+
+impl<'a> Sizes<'a> {
+    fn of(&self, key: &Key) -> usize {
+        let stored = || self.view.find_live(key).map_or(0, |item| item.value().len());
+        self.written.get(key).copied().unwrap_or_else(stored)
+    }
+
+    fn raise(&mut self, key: &'a Key, bytes: usize) {
+        self.written.insert(key, self.of(key).max(bytes.min(GROWN_VALUE_BYTES)));
+    }
+
+    /// Notes what a command may write, and returns the size of what it reads.
+    fn follow(&mut self, command: &'a Command) -> usize {
+        match command {
+            Command::Get(key) => return self.of(key),
+            Command::Scan { .. } => {
+                return self.view.read(command).as_ref().map_or(0, Answer::size_bytes);
+            }
+            Command::Operation(operation) => {
+                let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();
+                let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;
+                operation.keys().iter().for_each(|key| self.raise(key, grown));
+                return bytes + OPERATION_BYTES;
+            }
+            Command::Set { key, value, .. } => self.raise(key, value.len()),
+            Command::Append { key, value } => self.raise(key, self.of(key) + value.len()),
+            Command::SetRange { key, offset, value } => {
+                self.raise(key, *offset as usize + value.len());
+            }
+            Command::Increment { key, .. } => self.raise(key, DECIMAL_BYTES as usize),
+            Command::IncrementFloat { key, .. } => {
+                self.raise(key, DECIMAL_BYTES as usize);
+                return DECIMAL_BYTES as usize;
+            }
+            Command::Rename { from, to, .. } | Command::Copy { from, to, .. } => {
+                self.raise(to, self.of(from));
+            }
+            _ => {}
+        }
+        0
+    }
+}

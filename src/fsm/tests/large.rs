@@ -1,0 +1,116 @@
+//! Commands on many keys, and batches whose replies are large.
+
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use super::answer_size::answers_fit;
+use super::execute::View;
+use super::parts::{apply_in_parts, proposal, summary};
+use super::random::Generator;
+use super::*;
+use crate::request::{Many, Verb};
+
+fn many(verb: Verb, words: &[String]) -> Many {
+    Many::new(verb, 0, words.iter().map(String::as_bytes)).unwrap()
+}
+
+fn node_of_format_2() -> Node {
+    let mut node = Node::new();
+    node.fsm.apply_format(1, Format::V2, None);
+    node
+}
+
+#[test]
+fn a_command_on_many_keys_does_what_the_single_commands_do() {
+    let (mut packed, mut single) = (node_of_format_2().fsm, node_of_format_2().fsm);
+    let (mut rng, mut pauses) = (SmallRng::seed_from_u64(1), 0);
+    for round in 0..400 {
+        let verb = [Verb::Set, Verb::Get, Verb::Delete, Verb::Exists][round % 4];
+        let word = |_| "k".repeat(rng.random_range(0..40));
+        let words: Vec<_> = (0..2 * (round % 23)).map(word).collect();
+        let commands = match verb {
+            Verb::Set => words.chunks(2).map(|it| set(&it[0], &it[1], Expiry::Never)).collect(),
+            Verb::Get => words.iter().map(|it| Command::Get(key(it))).collect(),
+            Verb::Exists => words.iter().map(|it| Command::Exists(key(it))).collect(),
+            Verb::Delete => words.iter().map(|it| Command::Delete(key(it))).collect(),
+        };
+        let reply = single.apply(single.applied() + 1, &proposal(Batch::all(commands)));
+        let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
+        let found = answers.iter().filter(|it| **it == Answer::Integer(1)).count();
+        let expected = match verb {
+            Verb::Set => Answer::Done,
+            Verb::Get => Answer::Nested(Some(answers)),
+            Verb::Exists | Verb::Delete => Answer::Integer(found as i64),
+        };
+        let entry = proposal(Batch::of(Command::Many(many(verb, &words)))).encode();
+        let entry = Proposal::decode(entry).unwrap();
+        let (reply, count) = apply_in_parts(&mut packed, &entry, rng.random_range(0..3000));
+        assert_eq!((one(reply), summary(&packed)), (expected, summary(&single)), "round {round}");
+        pauses += count;
+    }
+    assert!(pauses > 1000, "{pauses}");
+}
+
+#[test]
+fn a_command_on_many_keys_is_limited_and_alone() {
+    let check = |commands| Node::new().fsm.check(&Batch::all(commands));
+    let of = |verb, words: &[String]| Command::Many(many(verb, words));
+    let million = vec![String::new(); 1_000_001];
+    assert_eq!(check(vec![of(Verb::Delete, &million[1..])]), Ok(()));
+    let text = |length: usize| "x".repeat(length);
+    for (command, what) in [
+        (of(Verb::Delete, &million), "1000001 keys"),
+        (of(Verb::Get, &[text(1), text(65_537)]), "65537 bytes of key"),
+        (of(Verb::Set, &[text(1), text((16 << 20) + 1)]), "bytes of value"),
+        (of(Verb::Get, &vec![text(65_536); 513]), "bytes in a batch"),
+    ] {
+        assert!(check(vec![command]).unwrap_err().contains(what), "{what}");
+    }
+    let command = of(Verb::Get, &[]);
+    let nested = Command::When { tests: Vec::new(), then: vec![command.clone()] };
+    for commands in [vec![command.clone(), command], vec![nested]] {
+        assert!(check(commands.clone()).unwrap_err().contains("alone"));
+        assert!(Proposal::decode(proposal(Batch::all(commands)).encode()).is_err());
+    }
+}
+
+/// The values that the batch takes out would be lost with its reply.
+#[test]
+fn a_batch_whose_reply_is_too_large_changes_nothing() {
+    let (mut node, value) = (node_of_format_2(), "v".repeat(10 << 20));
+    node.run(1, set("large", &value, Expiry::Never));
+    let mut run = |first: Vec<Command>, name: &str, reads: usize| {
+        let reads = vec![Command::Get(key(name)); reads];
+        let commands = [vec![increment("runs", 1)], first, reads].concat();
+        node.apply(1, Action::Run { batch: Batch::all(commands), session: None })
+    };
+    assert!(matches!(run(Vec::new(), "large", 12), Reply::Answers(_)));
+    let refusal = Reply::too_large_to_answer(128 << 20);
+    assert!(run(Vec::new(), "large", 13) == refusal);
+    let copy = Command::Copy { from: key("large"), to: key("new"), replace: true };
+    assert!(run(vec![copy], "new", 13) == refusal);
+    let reads = Command::Many(many(Verb::Get, &vec!["large".to_owned(); 13]));
+    assert!(node.apply(1, Action::Run { batch: Batch::of(reads), session: None }) == refusal);
+    assert_eq!((node.value("runs"), node.value("new")), (Some("1".into()), None));
+}
+
+#[test]
+fn answers_are_never_larger_than_was_foreseen() {
+    let sizes: Vec<usize> = (0..1 << 20).collect();
+    for seed in 0..20 {
+        let (mut generator, mut fsm) = (Generator::new(seed), Fsm::new(Limits::default()));
+        for index in 1..=1000 {
+            let proposal = generator.proposal();
+            let Action::Run { batch, session: None } = &proposal.action else {
+                fsm.apply(index, &proposal);
+                continue;
+            };
+            let view = View { store: &fsm.store, now_ms: fsm.log_time_ms, offset_ms: 0 };
+            let foreseen = sizes.partition_point(|&size| !answers_fit(batch, &view, size));
+            let mut steps = batch.commands.iter().flat_map(Command::steps);
+            let has_scan = steps.any(|step| matches!(step, Command::Scan { .. }));
+            let size = fsm.apply(index, &proposal).size_bytes();
+            assert!(size <= foreseen || has_scan, "seed {seed} index {index}: {batch:?}");
+        }
+    }
+}
