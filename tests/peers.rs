@@ -484,7 +484,7 @@ fn a_probe_finds_the_node_at_an_address() {
     run(async {
         let (a, b) = (Node::start(A, ClusterId(5)).await, Node::start(B, CLUSTER).await);
         let ask = |id, address: &str| {
-            let probe = Probe { id, address: address.to_owned() };
+            let probe = Probe { id, address: address.to_owned(), invites: None };
             a.peers.dispatch(None, Vec::new(), vec![probe]);
         };
         ask(1, &b.address);
@@ -525,7 +525,7 @@ fn a_new_member_joins_the_cluster_and_can_reply() {
         let a = Node::start(A, CLUSTER).await;
 
         // A probe doesn't decide which cluster the node belongs to.
-        let probe = Probe { id: 1, address: b.address.clone() };
+        let probe = Probe { id: 1, address: b.address.clone(), invites: None };
         a.peers.dispatch(None, Vec::new(), vec![probe]);
         let Input::Probed { found: Ok(found), .. } = a.next_input().await else { panic!() };
         assert_eq!(found.cluster, None);
@@ -823,7 +823,11 @@ fn a_link_uses_the_address_that_a_probe_has_found() {
         let (a, b) = (Node::start(A, CLUSTER).await, Node::start(B, CLUSTER).await);
         a.set_peers(&[&b]);
         let look = async |address: &str| {
-            a.peers.dispatch(None, Vec::new(), vec![Probe { id: 1, address: address.to_owned() }]);
+            a.peers.dispatch(
+                None,
+                Vec::new(),
+                vec![Probe { id: 1, address: address.to_owned(), invites: None }],
+            );
             assert!(matches!(a.next_input().await, Input::Probed { found: Ok(_), .. }));
         };
         // A node of another cluster isn't the member, even if it has the same identity.

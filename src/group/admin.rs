@@ -215,7 +215,9 @@ fn take_step(core: &mut Core, now: Time, task: &mut Task, stops: bool) -> Step {
     match &mut task.goal {
         Goal::Member { joining, found: Some(peer), .. } => joining.advance(core, now, peer),
         Goal::Member { joining, probe, .. } => {
-            probe.get_or_insert_with(|| core.probe(joining.address.clone()));
+            let invites = joining.is_invited && joining.replaces.is_none();
+            let name = || invites.then(|| joining.name.clone());
+            probe.get_or_insert_with(|| core.probe(joining.address.clone(), name()));
             Step::Wait
         }
         Goal::Upgraded { check, progress } => upgrade(core, now, *check, progress),

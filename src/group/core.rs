@@ -176,9 +176,9 @@ impl Core {
     }
 
     /// Asks for the identity of the node at an address. Returns the id of the probe.
-    pub fn probe(&mut self, address: String) -> u64 {
+    pub fn probe(&mut self, address: String, invites: Option<String>) -> u64 {
         self.last_probe += 1;
-        self.out.probes.push(Probe { id: self.last_probe, address });
+        self.out.probes.push(Probe { id: self.last_probe, address, invites });
         self.last_probe
     }
 

@@ -108,6 +108,9 @@ pub struct Probe {
     pub id: u64,
     /// The address for peers, as `host:port`.
     pub address: String,
+    /// The name of the node that an administrator adds; empty if any will do. The server may ask
+    /// that node to leave an unused cluster of its own. `None` for all other probes.
+    pub invites: Option<String>,
 }
 
 /// The messages of a state check.

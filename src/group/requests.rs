@@ -59,7 +59,7 @@ impl Group {
             // This node then connects to the new address at once, because electing a leader may
             // take that member's vote.
             Request::Join { peer_address, .. } if self.core.raft.leader().is_none() => {
-                self.core.probe(peer_address.clone());
+                self.core.probe(peer_address.clone(), None);
                 Ok(())
             }
             _ => Ok(()),

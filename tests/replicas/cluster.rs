@@ -405,7 +405,7 @@ impl Cluster {
             self.network.push_back((id, to, message));
         }
         self.closed_runs.extend(effects.closed_runs.into_iter().map(|(node, run)| (id, node, run)));
-        for Probe { id: probe, address } in effects.probes {
+        for Probe { id: probe, address, .. } in effects.probes {
             let found = self.nodes_by_address.get(&address).cloned();
             let found = found.ok_or_else(|| format!("cannot reach {address}"));
             self.input(id, Input::Probed { id: probe, found });

@@ -890,7 +890,7 @@ impl World {
     }
 
     fn probed(&mut self, number: usize, epoch: u64, probe: Probe) {
-        let Probe { id, address } = probe;
+        let Probe { id, address, .. } = probe;
         let there = self.machine_at(&address).filter(|&there| {
             !self.blocked.contains(&(number, there)) && !self.blocked.contains(&(there, number))
         });
