@@ -18,6 +18,8 @@ mod eviction;
 mod founding;
 #[path = "end_to_end/full_disk.rs"]
 mod full_disk;
+#[path = "end_to_end/invitations.rs"]
+mod invitations;
 #[path = "end_to_end/large_requests.rs"]
 mod large_requests;
 #[path = "end_to_end/logs.rs"]

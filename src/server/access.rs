@@ -244,6 +244,7 @@ mod tests {
             Intent::Ask,
             Intent::Found,
             Intent::Rebuild,
+            Intent::Invite,
         ];
         let intent = intents[rng.random_range(0..intents.len())];
         let mut talk = match dial::open(address, &hello, intent, &access, patience).await {

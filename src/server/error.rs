@@ -3,7 +3,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::raft::ClusterId;
 use crate::wal::WalError;
 
 /// Why a node didn't start, or had to stop. The operator reads it as the last line of the log.
@@ -62,17 +61,6 @@ pub enum StartError {
     /// The journal can't be used.
     #[error("{0}{advice}", advice = advice(.0))]
     Journal(#[from] WalError),
-    /// The node has created a cluster, although a member of another one expects it there.
-    #[error(
-        "this node was started without --join and created a cluster of its own, but node {by:?} \
-         of cluster {cluster} expects it there: start it with --join, so that it moves"
-    )]
-    Claimed {
-        /// The name of that member.
-        by: String,
-        /// The cluster of that member.
-        cluster: ClusterId,
-    },
     /// Another error of the system.
     #[error(transparent)]
     System(#[from] io::Error),

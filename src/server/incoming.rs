@@ -24,6 +24,7 @@ use tokio_util::codec::{Decoder, FramedRead};
 
 use super::conversation::{Conversation, Stream};
 use super::dial::configure_socket;
+use super::invitation;
 use super::peers::Peers;
 use super::{listen, reception};
 use crate::format::{Format, Program};
@@ -116,7 +117,7 @@ async fn exchange(
     places.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
     let greeting = reception::greet(stream, first[0], peers);
     let (mut talk, hello) = places.greeting.run(limit, source, greeting).await??;
-    let opening = reception::open(&mut talk, &hello, peers);
+    let opening = reception::open(&mut talk, &hello, source, peers);
     let opening = places.unproved.run(limit, source, opening).await??;
     let stage = if opening.is_proved { &places.proved } else { &places.unproved };
     let handshake = async {
@@ -124,7 +125,7 @@ async fn exchange(
         else {
             return Ok::<_, LinkError>(None);
         };
-        let link = welcome(&mut talk, &hello, peers, places).await?;
+        let link = welcome(&mut talk, &hello, source, peers, places).await?;
         Ok(link.map(|link| (talk, hello, RefCell::new(proofs), link)))
     };
     let accepted = stage.run(limit, source, handshake).await??;
@@ -159,6 +160,7 @@ async fn exchange(
 async fn welcome(
     talk: &mut Conversation,
     hello: &Hello,
+    source: IpAddr,
     peers: &Peers,
     places: &Places,
 ) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
@@ -178,7 +180,7 @@ async fn welcome(
         Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
         None => talk.write(&welcome.encode()).await?,
     }
-    peers.note_claim(hello);
+    invitation::note_claim(hello, source, peers);
     let name = hello.sender.name.escape_debug();
     checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
 }

@@ -66,6 +66,7 @@
 //! | [`admission`], [`courier`] | give the node key to a newcomer, and a new one to the members |
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`founding`], `moving` | found a cluster with the nodes of `--join`; leave an unused one |
+//! | [`invitation`] | takes in a node that was started alone |
 //! | `host` | lets the front end read from the replica |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`] | runs the thread for deleted files |
@@ -96,6 +97,7 @@ pub mod founding;
 mod host;
 pub mod inbox;
 pub mod incoming;
+pub mod invitation;
 pub mod join;
 pub mod journal;
 pub mod key_file;
@@ -180,6 +182,7 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     if !config.is_named {
         config.name = founding::name::choose(&config, &clients.usual).unwrap_or(config.name);
     }
+    moving::follow_invitation(&mut config)?;
     let (started, asks_for_rebuild) = rebuild::open(&mut config)?;
     let bound =
         clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(StdListener::local_addr);
@@ -276,7 +279,11 @@ impl EventLoop {
         let judge = Rc::clone(&router);
         peers.run_verdict =
             Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
+        let judge = Rc::clone(&router);
+        peers.invitations.is_unused = Box::new(move || start::is_unused(judge.borrow().group()));
+        peers.invitations.may_move = config.founds_alone();
         let peers = Rc::new(peers);
+        spawn_local(moving::forget_invitation(config.data_dir.clone(), Rc::clone(&peers)));
         for listener in nodes {
             spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
         }
@@ -414,9 +421,6 @@ impl EventLoop {
     fn turn(&mut self) -> Result<Effects, StartError> {
         while let Ok(report) = self.reports.try_recv() {
             self.inbox.submit(report?);
-        }
-        if let Some(claim) = self.peers.claim.take() {
-            self.handle_claim(claim)?;
         }
         if self.founder.is_waiting() {
             self.take_founding_requests();

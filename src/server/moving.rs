@@ -1,14 +1,80 @@
-//! The event loop's part when this node founds a cluster, leaves one, or is claimed by another.
+//! The event loop's part when this node founds a cluster or leaves one.
+//!
+//! A node that has accepted an [invitation](super::invitation) moves in steps that survive a crash:
+//!
+//! 1. Once it has stopped and is still unused, it writes the inviter's address to `leaving`.
+//! 2. A start that finds `leaving` sets all other files aside, and renames it to `invited`.
+//! 3. A start that finds `invited` takes its address for `--join`.
+//! 4. The node deletes `invited` when it is a member.
 
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::rc::Rc;
+use std::time::Duration;
 
+use tokio::time::sleep;
+
+use super::config::ServerConfig;
 use super::founding::decision::Holdings;
 use super::founding::holdings;
-use super::peers::ForeignClaim;
-use super::{EventLoop, StartError, logging, old_data, rebuild, start};
+use super::old_data::{self, INVITED, LEAVING};
+use super::peers::Peers;
+use super::{EventLoop, StartError, logging, rebuild};
 use crate::raft::Membership;
+use crate::storage::backup::SEED;
+use crate::wal::{Disk, StdDisk};
+
+/// The pause between two looks at whether an invited node is a member.
+const MEMBER_INTERVAL: Duration = Duration::from_millis(100);
+
+fn mark_leaving(dir: &Path, address: &str) -> io::Result<()> {
+    let temporary = dir.join(LEAVING).with_extension("tmp");
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(address.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, dir.join(LEAVING))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Goes on with a move that an earlier process has begun. Flags and a restore count more than the
+/// inviter's address.
+pub(super) fn follow_invitation(config: &mut ServerConfig) -> Result<(), StartError> {
+    let dir = config.data_dir.clone();
+    let mut follow = || {
+        if dir.join(LEAVING).exists() {
+            let disk = StdDisk::open(&dir)?;
+            old_data::announce(&old_data::move_aside(&dir)?);
+            // The mark must outlast the old names of the files.
+            disk.sync_dir()?;
+            disk.rename(LEAVING, INVITED)?;
+            disk.sync_dir()?;
+        }
+        if config.founds_alone() && dir.join(INVITED).exists() && !dir.join(SEED).exists() {
+            config.join = vec![fs::read_to_string(dir.join(INVITED))?];
+        }
+        Ok(())
+    };
+    follow().map_err(|error| StartError::DataDir(dir.clone(), error))
+}
+
+/// Deletes the inviter's address once this node is a member, because the log names all members.
+pub(super) async fn forget_invitation(dir: PathBuf, peers: Rc<Peers>) {
+    let file = dir.join(INVITED);
+    if !file.exists() {
+        return;
+    }
+    while !peers.own().member {
+        sleep(MEMBER_INTERVAL).await;
+    }
+    if let Err(error) = fs::remove_file(&file) {
+        log::warn!("cannot delete {file:?}, which counts as --join at the next start: {error}");
+    }
+}
 
 impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
@@ -17,26 +83,6 @@ impl EventLoop {
         for (ticket, without) in self.frontend.take_founding_requests(&users) {
             self.founder.force(ticket, without);
         }
-    }
-
-    /// Handles the claim of a node in another cluster that this node is a member there. The node
-    /// stops only if its own cluster has no other member and no data, so that a message from
-    /// outside can never end a node that is in use. A claim proves nothing, so it never ends a node
-    /// of a closed cluster.
-    pub(super) fn handle_claim(&self, claim: ForeignClaim) -> Result<(), StartError> {
-        let (ForeignClaim { by, cluster }, router) = (claim, self.router.borrow());
-        let is_unused = start::is_pristine(router.group());
-        let problem = if !self.config.join.is_empty() && is_unused {
-            "expects this node there: it moves if --join leads to that cluster"
-        } else if is_unused && router.group().users().admits_any_node() {
-            return Err(StartError::Claimed { by, cluster });
-        } else {
-            "expects this node there, but it belongs to another cluster and has data, a password \
-             or other members: to move it anyway, start it with --join and an empty data directory"
-        };
-        let node = format!("node {by:?} of cluster {cluster}");
-        self.peers.log_rate_limited(node, log::Level::Warn, problem);
-        Ok(())
     }
 
     /// Stops a removed node, or lets it start over if it has asked for a rebuild.
@@ -66,7 +112,10 @@ impl EventLoop {
             }
             // A write or an entry has arrived while the node was stopping.
             Holdings::Data => Ok(()),
-            _ => old_data::put_aside(dir),
+            _ => match &*self.peers.invitations.accepted.borrow() {
+                Some(address) => mark_leaving(dir, address),
+                None => old_data::put_aside(dir),
+            },
         };
         if let Err(error) = moved {
             return StartError::DataDir(dir.clone(), error);

@@ -16,10 +16,18 @@ const OLD: &str = "old-";
 /// The name of the file that marks a rebuilt directory; see [`rebuild`](super::rebuild).
 pub const REBUILT: &str = "rebuilt";
 
+/// The name of the file that marks an unused cluster whose files are to be set aside. It holds the
+/// client address of the node that has [invited](super::invitation) this one.
+pub const LEAVING: &str = "leaving";
+
+/// The name that [`LEAVING`] has from then on, until the node is a member.
+pub const INVITED: &str = "invited";
+
 /// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
 /// others away.
 pub fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | SEED | REBUILT | "lost+found") || name.starts_with(OLD)
+    matches!(name, StdDisk::LOCK | SEED | REBUILT | LEAVING | INVITED | "lost+found")
+        || name.starts_with(OLD)
 }
 
 /// Returns a file that keeps a node from using a directory without an identity. Temporary files

@@ -32,10 +32,10 @@ use super::access::Access;
 use super::config::PeerLimits;
 use super::conversation::Conversation;
 use super::dial::{DialError, dial};
-use super::founding;
 use super::inbox::Inbox;
 use super::journal::Journal;
 use super::links::Link;
+use super::{founding, invitation};
 use crate::address;
 use crate::format::Program;
 use crate::group::{Input, Peer, PeerMessage, Probe, Run, RunEvent, RunVerdict};
@@ -60,15 +60,6 @@ const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two looks at that verdict.
 const VERDICT_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A node of another cluster that expects this node to be a member there.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ForeignClaim {
-    /// The name of that node.
-    pub by: String,
-    /// The cluster of that node.
-    pub cluster: ClusterId,
-}
-
 /// What a node has told about itself when it connected.
 struct Announcement {
     name: String,
@@ -87,6 +78,8 @@ pub struct Peers {
     pub access: Rc<Access>,
     /// What this node knows about its `--join` list.
     pub founding: founding::Shared,
+    /// The invitations that this node makes and gets.
+    pub invitations: invitation::Shared,
     /// Returns the replica's verdict on a run of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
     /// Describes this node to the others.
@@ -102,8 +95,6 @@ pub struct Peers {
     probed_addresses: RefCell<BTreeMap<NodeId, String>>,
     links: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Link>>>,
     incoming: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Notify>>>,
-    /// The last claim, until the event loop has handled it.
-    pub claim: RefCell<Option<ForeignClaim>>,
     /// Bytes of frames that haven't arrived completely, on all connections.
     pub partial_frame_bytes: Cell<usize>,
     probe_permits: Semaphore,
@@ -130,6 +121,7 @@ impl Peers {
             access,
             inbox,
             founding: founding::Shared::default(),
+            invitations: invitation::Shared::default(),
             run_verdict: Box::new(|_, _| RunVerdict::Admitted),
             own: RefCell::new(own),
             own_peer_address,
@@ -140,7 +132,6 @@ impl Peers {
             probed_addresses: RefCell::default(),
             links: RefCell::default(),
             incoming: RefCell::default(),
-            claim: RefCell::default(),
             partial_frame_bytes: Cell::new(0),
             probe_permits: Semaphore::new(MAX_PROBES),
             recent_warnings: RefCell::default(),
@@ -315,9 +306,10 @@ impl Peers {
     }
 
     async fn probe(self: Rc<Self>, probe: Probe) {
-        let found = match self.probe_permits.try_acquire() {
-            Ok(_permit) => self.probe_address(&probe.address).await,
-            Err(_) => Err(format!(
+        let found = match (self.probe_permits.try_acquire(), &probe.invites) {
+            (Ok(_permit), Some(name)) => invitation::probe(&probe.address, name, &self).await,
+            (Ok(_permit), None) => self.probe_address(&probe.address).await,
+            (Err(_), _) => Err(format!(
                 "cannot check which node is at {}, because {MAX_PROBES} other checks are running; \
                  try again",
                 probe.address
@@ -326,7 +318,8 @@ impl Peers {
         self.inbox.submit(Input::Probed { id: probe.id, found });
     }
 
-    async fn probe_address(&self, address: &str) -> Result<Peer, String> {
+    /// Finds out which node is at an address.
+    pub async fn probe_address(&self, address: &str) -> Result<Peer, String> {
         let hello = self.hello(LinkClass::Urgent, None);
         let (opened, peer) = dial(address, &hello, &self.access, self.limits.probe_timeout).await?;
         let is_member = (self.member_name)(peer.node).is_some();
@@ -343,17 +336,6 @@ impl Peers {
         }
         let client_address = address::with_host_of(&peer.client_address, address);
         Ok(Peer { client_address, ..peer })
-    }
-
-    /// Notes if a node of another cluster has connected. That doesn't happen by chance: this
-    /// node's address is in the log there, or an operator told that cluster to add it.
-    pub fn note_claim(&self, hello: &Hello) {
-        if let (Some(cluster), Some(ours)) = (hello.sender.cluster, self.own.borrow().cluster)
-            && cluster != ours
-        {
-            self.claim.replace(Some(ForeignClaim { by: hello.sender.name.clone(), cluster }));
-            self.inbox.request_turn();
-        }
     }
 
     /// Checks whether a hello is meant for this node. Returns the two nodes that the connection is

@@ -12,7 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use super::conversation::{Conversation, Stream, aside, denied, out_of_turn, within};
 use super::founding::questions;
 use super::peers::Peers;
-use super::{admission, consent};
+use super::{admission, consent, invitation};
 use crate::format::Format;
 use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
@@ -77,14 +77,19 @@ pub struct Opening {
 }
 
 /// Exchanges proofs with the sender of a hello.
-pub async fn open(talk: &mut Conversation, hello: &Hello, peers: &Peers) -> io::Result<Opening> {
+pub async fn open(
+    talk: &mut Conversation,
+    hello: &Hello,
+    source: IpAddr,
+    peers: &Peers,
+) -> io::Result<Opening> {
     let access = &peers.access;
     if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
         if access.trusts_unproved(hello) {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
-        peers.note_claim(hello);
+        invitation::note_claim(hello, source, peers);
         return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
     }
     let binding = talk.exchange_keys(hello, None).await?;
@@ -122,7 +127,7 @@ pub async fn check(
         Intent::Link => {
             let refused =
                 talk.fail(if is_waiting(peers) { NEEDS_JOIN } else { NO_COMMON_KEY }).await;
-            peers.note_claim(hello);
+            invitation::note_claim(hello, source, peers);
             refused
         }
         Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
@@ -136,6 +141,8 @@ pub async fn check(
         }
         Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
         Intent::Rebuild => consent::answer(talk, hello, is_proved, peers).await.map(|()| None),
+        Intent::Invite if is_proved => Ok(None),
+        Intent::Invite => invitation::answer(talk, hello, source, peers).await.map(|()| None),
         Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
         Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }

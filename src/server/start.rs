@@ -219,14 +219,21 @@ fn recover(
     storage::open_with_voters(disk, &mut identity, journal, founding, voters.clone())
 }
 
-/// Whether this node is the only member of its cluster and no client has ever written there. Log
-/// time is 0 until the first command is applied and never goes back. Keys and sessions are checked
-/// as well, because the clock may have been at 0 when the first command came. Entries that aren't
-/// applied yet may be commands, too.
+/// Whether this node is the only member of its cluster and no client has ever written there.
 pub fn is_pristine(group: &Group) -> bool {
+    is_unused(group) == Some(true)
+}
+
+/// Returns what [`is_pristine`] does, or `None` if that depends on entries that aren't applied yet.
+/// Log time is 0 until the first command is applied and never goes back. Keys and sessions are
+/// checked as well, because the clock may have been at 0 when the first command came.
+pub fn is_unused(group: &Group) -> Option<bool> {
     let (raft, fsm) = (group.raft(), group.fsm());
-    let is_unused = fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0;
-    is_only_member(group) && is_unused && raft.applied() == raft.last()
+    let is_empty = fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0;
+    match is_only_member(group) && is_empty {
+        true => (raft.applied() == raft.last()).then_some(true),
+        false => Some(false),
+    }
 }
 
 /// Whether the cluster has no member besides this node.

@@ -262,43 +262,6 @@ fn all_members_can_be_moved_at_once() {
     cluster.assert_equal_state_hashes();
 }
 
-/// A node was started without `--join` and has created its own cluster by mistake. It is unused, so
-/// the node explains the problem and stops, instead of serving its own data beside the other
-/// cluster.
-#[test]
-fn an_unused_node_that_should_have_joined_stops() {
-    let mut cluster = Cluster::one(&[]);
-    let (name, peer) = start_separate_cluster(&mut cluster);
-    let mut user = cluster.nodes[0].user();
-    let joined = user.ask(async |client| client.join(name, peer).await);
-    assert!(
-        joined
-            .expect_err("the other node has a cluster of its own")
-            .to_string()
-            .contains("another cluster")
-    );
-    let status = cluster.nodes[1].wait_for_end();
-    assert!(status.code().is_some_and(|code| code != 0), "{status:?}");
-    let log = cluster.nodes[1].log();
-    let last = log.lines().last().unwrap_or_default();
-    assert!(last.starts_with("cached: ") && last.contains("--join"), "{log}");
-    user.set("a", "1").expect("the write succeeds");
-}
-
-/// A member has lost its disk and is started again without `--join`.
-#[test]
-fn a_member_that_has_created_a_new_cluster_stops() {
-    let mut cluster = Cluster::of(3, &[]);
-    let lost = (cluster.wait_leader() + 1) % 3;
-    cluster.nodes[lost].kill9();
-    std::fs::remove_dir_all(&cluster.nodes[lost].data_dir).expect("the directory can be removed");
-    cluster.nodes[lost].join = Vec::new();
-    cluster.nodes[lost].start();
-    assert!(!cluster.nodes[lost].wait_for_end().success());
-    let log = cluster.nodes[lost].log();
-    assert!(log.lines().last().is_some_and(|last| last.contains("--join")), "{log}");
-}
-
 /// A node that has ever stored data must not be stopped by another cluster, not even after a
 /// restart.
 #[test]

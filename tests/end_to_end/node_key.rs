@@ -23,10 +23,10 @@ use tokio::task::LocalSet;
 use crate::cluster::load::Load;
 use crate::cluster::{Cluster, Node, PATIENCE, cached, contents, eventually};
 
-const PASSWORD: &str = "right";
+pub const PASSWORD: &str = "right";
 
 /// Makes a request as the user `default`.
-fn call(node: &Node, request: Request) -> Result<Reply, String> {
+pub fn call(node: &Node, request: Request) -> Result<Reply, String> {
     let login = Request::Login { user: "default".into(), password: Password(PASSWORD.into()) };
     let reply = node.user().ask(async |client| {
         client.call(login).await?;
@@ -42,14 +42,14 @@ fn secure(node: &Node, change: SecurityChange) {
     eventually("the change is made", || call(node, Request::Secure(change.clone())));
 }
 
-fn wait_status(node: &Node, is_right: impl Fn(&Status) -> bool) -> Box<Status> {
+pub fn wait_status(node: &Node, is_right: impl Fn(&Status) -> bool) -> Box<Status> {
     eventually(&format!("the status of {}", node.name), || match call(node, Request::Status)? {
         Reply::Status(status) if is_right(&status) => Ok(status),
         other => Err(format!("{other:?}")),
     })
 }
 
-fn wait_voter(node: &Node) {
+pub fn wait_voter(node: &Node) {
     wait_status(node, |status| {
         let own = status.members.iter().find(|it| it.node == status.node && it.voter);
         status.leader.is_some() && own.is_some_and(|it| it.peer_address == node.peer_address)
@@ -57,7 +57,7 @@ fn wait_voter(node: &Node) {
 }
 
 /// Starts or restarts a node with this password, or with none if it is empty.
-fn start(node: &mut Node, password: &str) {
+pub fn start(node: &mut Node, password: &str) {
     let file = node.data_dir.with_extension("password");
     fs::write(&file, password).unwrap();
     node.flags.retain(|flag| !flag.starts_with("--password-file"));
@@ -66,7 +66,7 @@ fn start(node: &mut Node, password: &str) {
     if node.is_running() { node.restart() } else { node.start() }
 }
 
-fn closed(count: usize) -> Cluster {
+pub fn closed(count: usize) -> Cluster {
     let mut cluster = Cluster::empty(&[]);
     for node in 0..count {
         cluster.add_joining();
@@ -89,7 +89,7 @@ fn wait_new_key(cluster: &Cluster, old: &[NodeKey]) {
     });
 }
 
-fn hello(cluster: u128, to: Option<u128>) -> Hello {
+pub fn hello(cluster: u128, to: Option<u128>) -> Hello {
     let sender = Peer {
         node: NodeId(1),
         cluster: Some(ClusterId(cluster)),

@@ -4,7 +4,7 @@ use super::wire::Wire;
 use crate::cluster::{Cluster, Node, eventually};
 
 /// Sends a line and expects exactly this reply.
-fn assert_reply(wire: &mut Wire, line: &str, reply: &str) {
+pub fn assert_reply(wire: &mut Wire, line: &str, reply: &str) {
     wire.send(line.as_bytes());
     let found = wire.receive(reply.len());
     assert_eq!(String::from_utf8_lossy(&found), reply, "to {line:?}");
@@ -50,7 +50,7 @@ fn ask(wire: &mut Wire, request: &str, body: &str) -> Response {
 }
 
 /// Sends a request and expects this status and body.
-fn assert_response(wire: &mut Wire, request: &str, body: &str, status: u16, expected: &str) {
+pub fn assert_response(wire: &mut Wire, request: &str, body: &str, status: u16, expected: &str) {
     let found = ask(wire, request, body);
     assert_eq!((found.status, &found.body[..]), (status, expected), "to {request}: {found:?}");
 }

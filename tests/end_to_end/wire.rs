@@ -191,7 +191,7 @@ fn join_has_the_documented_bytes() {
     cluster.wait_voter(newcomer);
 }
 
-fn join(opcode: u8, name: &str, peer_address: &str) -> Vec<u8> {
+pub fn join(opcode: u8, name: &str, peer_address: &str) -> Vec<u8> {
     let mut request = vec![opcode];
     for text in [name, peer_address] {
         request.extend((text.len() as u32).to_le_bytes());

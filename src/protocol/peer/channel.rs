@@ -15,6 +15,7 @@
 //!  inspection <- LastEntry, if the hello names the cluster of the node
 //!  question   a login, unless a key was proved      <- Standing
 //!  founding   a login      <- Done      -> Offer    <- Done
+//!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
 //!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             An open cluster answers Apply with Ring.
@@ -56,6 +57,8 @@ pub enum Intent {
     Inspect,
     /// It asks whether it may set its data aside.
     Rebuild,
+    /// It leads another cluster, to which an administrator adds this node.
+    Invite,
 }
 
 wire_enum! { Intent, "unknown intent of a connection";
@@ -66,6 +69,7 @@ wire_enum! { Intent, "unknown intent of a connection";
     4 (Intent::Found);
     5 (Intent::Inspect);
     6 (Intent::Rebuild);
+    7 (Intent::Invite);
 }
 
 /// An encrypted message. It has no `Debug`, because it may hold a password.
@@ -101,6 +105,8 @@ pub enum Step {
     Standing(Standing),
     /// The voters of a new cluster in ascending order, and its node key.
     Offer(Vec<u128>, KeyRing),
+    /// The name of the node that is to leave its unused cluster; empty if any will do.
+    Invitation(String),
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -119,6 +125,7 @@ wire_enum! { Step, "unknown step of a handshake";
     12 (Step::Offer(voters, ring)) voters = decode_voters, ring;
     13 (Step::LastEntry(term, index)) term, index;
     14 (Step::Rebuild(reason)) reason;
+    15 (Step::Invitation(name)) name;
 }
 
 /// An end of a connection.

@@ -98,6 +98,7 @@ mod tests {
             Step::Ring(ring.clone()),
             Step::Stored((1, 2)),
             Step::Done,
+            Step::Invitation("name".to_owned()),
             Step::Failed("reason".to_owned()),
             standing(Stage::Unwilling),
             standing(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
