@@ -987,6 +987,17 @@ fn segments_begin_small_and_double_up_to_their_limit() {
     assert_eq!(Wal::open(disk, config).unwrap().1.entries.len(), 30);
 }
 
+/// Without a reserve, the node could not vote any more.
+#[test]
+fn the_segment_of_a_large_batch_has_a_reserve() {
+    let (disk, mut wal) = new_journal();
+    disk.set_capacity(Some(disk.used_bytes() + 330_000));
+    wal.write_and_sync(&[write(1, 1..=1, 300_000)]).unwrap();
+    while wal.do_idle_work().unwrap() {}
+    assert!(!wal.has_room());
+    wal.write_and_sync(&[write(2, 2..=2, 0)]).unwrap();
+}
+
 /// The last bytes of a seal are zeros. If they are all that a sector holds, it may be a hole.
 #[test]
 fn a_batch_that_ends_in_a_hole_is_complete() {

@@ -5,9 +5,10 @@
 //! does, so it is a part of the log's format.
 //!
 //! The size is an upper bound: every condition counts as met, and no value shrinks. Only a scan can
-//! answer more, because it is measured before the batch has changed its database.
+//! answer more than is counted for it. It must not be measured, because the number of names in its
+//! answer differs between nodes.
 
-use hashbrown::HashMap;
+use std::collections::BTreeMap;
 
 use super::command::DECIMAL_BYTES;
 use super::execute::View;
@@ -17,6 +18,9 @@ use crate::request::{Answer, Batch, Command, Key};
 /// The most that an operation answers besides the values of its keys, such as an error.
 const OPERATION_BYTES: usize = 256;
 
+/// The size that is counted for a scan: ten thousand names of more than 150 bytes.
+const SCAN_BYTES: usize = 2 << 20;
+
 /// Whether the answers to the reads of a batch stay within a size.
 pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     let steps = || batch.commands.iter().flat_map(Command::steps);
@@ -25,7 +29,7 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
         Command::Operation(operation) => {
             operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
         }
-        Command::Scan { .. } => limit_bytes,
+        Command::Scan { .. } => SCAN_BYTES,
         Command::IncrementFloat { .. } => DECIMAL_BYTES as usize,
         _ => 0,
     };
@@ -36,14 +40,14 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     if steps().map(most_bytes).sum::<usize>() <= room_bytes {
         return true;
     }
-    let mut sizes = Sizes { view, written: HashMap::default() };
+    let mut sizes = Sizes { view, written: BTreeMap::new() };
     steps().map(|step| sizes.follow(step)).sum::<usize>() <= room_bytes
 }
 
 /// The largest sizes that values can have at some point of a batch.
 struct Sizes<'a> {
     view: &'a View<'a>,
-    written: HashMap<&'a Key, usize, foldhash::fast::FixedState>,
+    written: BTreeMap<&'a Key, usize>,
 }
 
 impl<'a> Sizes<'a> {
@@ -60,9 +64,7 @@ impl<'a> Sizes<'a> {
     fn follow(&mut self, command: &'a Command) -> usize {
         match command {
             Command::Get(key) => return self.of(key),
-            Command::Scan { .. } => {
-                return self.view.read(command).as_ref().map_or(0, Answer::size_bytes);
-            }
+            Command::Scan { .. } => return SCAN_BYTES,
             Command::Operation(operation) => {
                 let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();
                 let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;

@@ -66,7 +66,7 @@ impl<'a> View<'a> {
     }
 
     /// The answer to a read, or `None` if the command is a write.
-    pub(super) fn read(&self, command: &Command) -> Option<Answer> {
+    fn read(&self, command: &Command) -> Option<Answer> {
         Some(match command {
             Command::Get(key) => Answer::Item(
                 self.find_live(key)

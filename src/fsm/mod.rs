@@ -101,7 +101,7 @@ use store::Store;
 
 use crate::acl::Users;
 use crate::format::Format;
-use crate::request::{Batch, Command, Expected, Key, Reply};
+use crate::request::{Batch, Command, Expected, Key, Reply, SessionStamp};
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -265,6 +265,11 @@ impl Fsm {
     /// The id of the user who has opened a session.
     pub fn owner_of_session(&self, id: u64) -> Option<u64> {
         self.sessions.owner_of(id)
+    }
+
+    /// Whether a write of a session may have been executed already.
+    pub fn is_retry(&self, stamp: SessionStamp) -> bool {
+        self.sessions.knows(stamp)
     }
 
     /// The memory that sessions take.

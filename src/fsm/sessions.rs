@@ -220,6 +220,12 @@ impl Sessions {
         self.evict(limits);
     }
 
+    /// Whether a write may have been executed already.
+    pub fn knows(&self, SessionStamp { session, sequence }: SessionStamp) -> bool {
+        let knows = |it: &Session| sequence <= it.floor || it.executed.contains_key(&sequence);
+        self.sessions.get(&session).is_some_and(|session| knows(session))
+    }
+
     /// The id of the user who has opened a session.
     pub fn owner_of(&self, id: u64) -> Option<u64> {
         self.sessions.get(&id).map(|session| session.owner)

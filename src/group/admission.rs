@@ -4,7 +4,7 @@
 //! entries that delete them, up to some hundred keys each, are proposed at the end of the turn at
 //! the latest. If a write needs more victims than it can choose for itself, it is accepted all the
 //! same, and the next turns choose the rest. So the data set can be over its limit for a moment, by
-//! an eighth of the limit and one value.
+//! an eighth of the limit and one write.
 
 use super::clock::Now;
 use super::core::Core;

@@ -179,6 +179,7 @@ impl Group {
                 let is_checked_later =
                     self.core.fsm.format() >= Format::V2 && pending.claim.calls != Calls::Implied;
                 if !is_checked_later
+                    && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
                     && let Err(error) =
                         self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
                 {

@@ -19,7 +19,7 @@ pub const MAX_KEYS: usize = 1_000_000;
 
 const LENGTH_BYTES: usize = 4;
 
-/// What is done with each key.
+/// The command that is executed for each key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
     /// Reads the values. The answer is `Nested`, with an `Item` for each key.
@@ -70,7 +70,7 @@ impl Many {
         Ok(Self { verb, db, list, count, longest })
     }
 
-    /// What is done with each key.
+    /// The command that is executed for each key.
     pub fn verb(&self) -> Verb {
         self.verb
     }

@@ -289,8 +289,7 @@ impl<D: Disk> Wal<D> {
     /// up the reserve while the next segment is ready. Once that is given up, the node could
     /// otherwise neither vote nor list the snapshot that frees space.
     fn restore_reserve(&mut self) -> Result<()> {
-        let reserve_bytes = self.config.reserve_bytes.min(self.next_segment_bytes() / 4);
-        if self.current().header.size - self.end >= reserve_bytes {
+        if self.current().header.size - self.end >= self.least_reserve_bytes() {
             return Ok(());
         }
         let started = self.start_segment(self.next_segment_bytes() / 2);
@@ -325,10 +324,17 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Starts the next segment, with room for a batch of `bytes`, in the steps that [`segment`]
-    /// lists. On a full disk, this fails before it changes anything in the journal.
+    /// Starts the next segment, in the steps that [`segment`] lists. It has room for a batch of
+    /// `bytes` and for the reserve, because the disk may be full afterwards. On a full disk, this
+    /// fails before it changes anything in the journal.
     pub(super) fn rotate(&mut self, bytes: u64) -> Result<()> {
-        self.start_segment(self.next_segment_bytes().max(DATA_START + bytes))
+        let least_bytes = DATA_START + bytes + self.least_reserve_bytes();
+        self.start_segment(self.next_segment_bytes().max(least_bytes))
+    }
+
+    /// The reserve that the current segment should have if there is no next one.
+    fn least_reserve_bytes(&self) -> u64 {
+        self.config.reserve_bytes.min(self.next_segment_bytes() / 4)
     }
 
     fn start_segment(&mut self, size: u64) -> Result<()> {

@@ -71,8 +71,9 @@
 //! [`Wal::has_room`] returns false while `reserve_bytes` of the current one are still free. From
 //! then on this node stores only the client writes that still fit beside the reserve, which is kept
 //! for hard states, no-ops and membership changes. The cluster goes on, unless the disks of a
-//! majority are full. The exception is a file system that promises more space than it has, such as
-//! a thin-provisioned volume: there a write fails, and the process ends.
+//! majority are full. A batch that is larger than both the next segment and the free space has to
+//! wait for space, and so do all later ones. On a file system that promises more space than it has,
+//! such as a thin-provisioned volume, a write fails, and the process ends.
 //!
 //! # Not implemented on purpose
 //!

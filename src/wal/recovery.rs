@@ -213,11 +213,7 @@ fn read_segment<D: Disk>(
     mut memory: BytesMut,
 ) -> Result<Bytes> {
     let file = segment.file.as_ref().expect("the segment was just opened");
-    let size = segment.header.size;
-    // A file system may turn written zeros into a hole. The end of the last seal can be such zeros,
-    // so one more sector is read.
-    let held = file.zeros_from().unwrap_or(size).max(DATA_START);
-    memory.resize((round_up(held as usize) + SECTOR_BYTES).min(size as usize), 0);
+    memory.resize(written_bytes(file).unwrap_or(segment.header.size as usize), 0);
     if file.read_at(0, &mut memory).is_ok() {
         return Ok(memory.freeze());
     }
@@ -232,6 +228,16 @@ fn read_segment<D: Disk>(
         }
     }
     Ok(memory.freeze())
+}
+
+/// The size of a segment up to and including the first sector of the zeros at its end, if it is
+/// known. That sector may hold the end of the last seal, because a file system can turn written
+/// zeros into a hole. It is checked, because file systems have reported holes that held data.
+fn written_bytes(file: &impl DiskFile) -> Option<usize> {
+    let (at, mut sector) =
+        (round_up(file.zeros_from()?.max(DATA_START) as usize), [1; SECTOR_BYTES]);
+    file.read_at(at as u64, &mut sector).ok()?;
+    (sector == [0; SECTOR_BYTES]).then_some(at + SECTOR_BYTES)
 }
 
 /// The state that results from the records read so far.

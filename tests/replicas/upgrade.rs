@@ -4,8 +4,8 @@ use raftcache::format::Format;
 use raftcache::group::Input;
 use raftcache::raft::NodeId;
 use raftcache::request::{
-    Answer, Batch, Command, Consistency, ErrorKind, Key, Many, Operation, Reply, Request, Upgrade,
-    Value, Verb,
+    Answer, Batch, Command, Consistency, ErrorKind, Key, Many, Operation, Reply, Request,
+    SessionStamp, Upgrade, Value, Verb,
 };
 
 use crate::cluster::{Cluster, id, remaining_node};
@@ -194,6 +194,21 @@ fn the_leader_refuses_a_batch_that_it_could_not_answer_in_both_formats() {
     }
     let reply = cluster.call(follower, 1, run(commands.split_off(1)));
     assert!(matches!(reply, Reply::Answers(answers) if answers[63] == Answer::Integer(1)));
+}
+
+/// The refusal says that the write was not applied, which would be false.
+#[test]
+fn a_retry_is_not_refused_for_values_that_have_grown_since() {
+    let (mut cluster, [leader, ..]) = three();
+    let opened = cluster.call(leader, 1, Request::OpenSession);
+    let Reply::SessionOpened { session } = opened else { panic!("{opened:?}") };
+    let mut commands = vec![Command::Get(Key::new("k")); 64];
+    commands.push(Command::set(Key::new("k"), vec![0; 1 << 20]));
+    let (batch, consistency) = (Batch::all(commands), Consistency::Linearizable);
+    let session = Some(SessionStamp { session, sequence: 1 });
+    let request = Request::Run { batch, consistency, session };
+    let first = cluster.call(leader, 1, request.clone());
+    assert!(matches!(first, Reply::Answers(_)) && cluster.call(leader, 1, request) == first);
 }
 
 /// Its journal would have to wait for space to mark the identity, and so would its votes.

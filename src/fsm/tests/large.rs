@@ -94,9 +94,22 @@ fn a_batch_whose_reply_is_too_large_changes_nothing() {
     assert_eq!((node.value("runs"), node.value("new")), (Some("1".into()), None));
 }
 
+/// The names that a scan finds depend on a node's history, so they must not decide what an entry does.
+#[test]
+fn a_scan_counts_the_same_whatever_it_finds() {
+    let mut node = node_of_format_2();
+    let scan = Command::Scan { db: 0, cursor: 0, count: 100, pattern: None };
+    let batch = Batch::all(vec![scan, increment("a", 1)]);
+    for _ in 0..2 {
+        let fits = |limit_bytes| node.fsm.check_answers(&batch, limit_bytes).is_ok();
+        assert!(!fits(2 << 20) && fits((2 << 20) + 100));
+        node.run(1, set(&"k".repeat(1000), "v", Expiry::Never));
+    }
+}
+
 #[test]
 fn answers_are_never_larger_than_was_foreseen() {
-    let sizes: Vec<usize> = (0..1 << 20).collect();
+    let sizes: Vec<usize> = (0..1 << 22).collect();
     for seed in 0..20 {
         let (mut generator, mut fsm) = (Generator::new(seed), Fsm::new(Limits::default()));
         for index in 1..=1000 {

@@ -1,0 +1,82 @@
+//! Batches of commands, and their limits in each cluster format.
+
+use super::command::{self, Command, Key};
+use crate::format::Format;
+
+#[cfg(doc)]
+use super::Reply;
+
+/// Requires that a key hasn't changed since its version was read. WATCH uses this.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Guard {
+    /// The key to check.
+    pub key: Key,
+    /// The expected version, or 0 if the key has to be absent.
+    pub version: u64,
+}
+
+/// The maximum number of [parts](Batch::parts) of a batch in format 1.
+pub const FORMAT_1_PARTS: usize = 10_000;
+
+/// The maximum number of parts of a batch from format 2 on.
+pub const MAX_PARTS: usize = 100_000;
+
+/// The maximum size of the answers to a batch with writes. The reply to any batch that stays within
+/// it can be sent between nodes, and to a client of RESP. A part of the log's format.
+pub fn max_answer_bytes(format: Format) -> usize {
+    if format < Format::V2 { 64 << 20 } else { 128 << 20 }
+}
+
+/// Commands that are executed together, without other commands in between.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Batch {
+    /// If one of them fails, no command is executed and the reply is [`Reply::GuardFailed`].
+    pub guards: Vec<Guard>,
+    /// Executed in order. Each command sees the effects of the earlier ones.
+    pub commands: Vec<Command>,
+}
+
+impl Batch {
+    /// A batch of one command, without guards.
+    pub fn of(command: Command) -> Self {
+        Self::all(vec![command])
+    }
+
+    /// A batch of these commands, without guards.
+    pub fn all(commands: Vec<Command>) -> Self {
+        Self { guards: Vec::new(), commands }
+    }
+
+    /// Roughly how many bytes the batch needs in memory.
+    pub fn size_bytes(&self) -> usize {
+        let guards = self.guards.iter().map(|guard| command::FIXED_BYTES + guard.key.name.len());
+        guards.chain(self.commands.iter().map(Command::size_bytes)).sum()
+    }
+
+    /// Roughly how many keys the batch looks up.
+    pub fn work(&self) -> usize {
+        self.guards.len() + self.commands.iter().map(Command::work).sum::<usize>()
+    }
+
+    /// The lowest cluster format in which the batch may be executed.
+    pub fn format(&self) -> Format {
+        let lowest = if self.parts() > FORMAT_1_PARTS { Format::V2 } else { Format::V1 };
+        self.commands.iter().map(Command::format).fold(lowest, Format::max)
+    }
+
+    /// The number of guards and commands, with the [parts](Command::parts) of each.
+    pub fn parts(&self) -> usize {
+        self.guards.len() + self.commands.iter().map(Command::parts).sum::<usize>()
+    }
+
+    /// Whether a [`Command::Many`] has other commands or guards beside it, which isn't allowed.
+    pub fn mixes_many(&self) -> bool {
+        let mut steps = self.commands.iter().flat_map(Command::steps);
+        self.parts() > 1 && steps.any(|step| matches!(step, Command::Many(_)))
+    }
+
+    /// Whether the batch has to go through the log. Guards alone don't make it a write.
+    pub fn is_write(&self) -> bool {
+        self.commands.iter().any(Command::is_write)
+    }
+}
