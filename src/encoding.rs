@@ -276,7 +276,7 @@ macro_rules! wire_options {
     )+ };
 }
 
-wire_options!(Bytes String i64);
+wire_options!(Bytes String u64 i64);
 
 /// An enum whose encoding is a number and then its fields. `wire_enum!` implements it.
 pub trait WireEnum: Sized {

@@ -60,6 +60,7 @@
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/log_time.rs` advance an idle log |
 //! | Which keys are evicted when memory is full? | `group/eviction.rs`, `request/eviction.rs` |
+//! | Where does the memory limit come from? | `group/memory.rs`, `fsm/memory.rs` |
 //! | How is a write forwarded to the leader? | `router/forward.rs` |
 //! | How does a follower serve reads? | `group/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |

@@ -28,6 +28,8 @@ mod logs;
 mod many_nodes;
 #[path = "end_to_end/membership.rs"]
 mod membership;
+#[path = "end_to_end/memory.rs"]
+mod memory;
 #[path = "end_to_end/node_key.rs"]
 mod node_key;
 #[path = "end_to_end/one_node.rs"]

@@ -195,6 +195,7 @@ fn peer(id: NodeId, cluster: Option<ClusterId>) -> Peer {
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     }
 }
 

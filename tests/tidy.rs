@@ -70,8 +70,8 @@ const FOLDERS: [(&str, &str); 5] = [
         "key_ring key_holders evidence \
          clock clock_note config pending snapshot_jobs messages turn usage eviction reads writes \
          early_users core node_keys runs disk_check \
-         wall_clocks passwords stopping await_durable removal replacement joining rebuild upgrade \
-         admin agreement own_snapshots \
+         wall_clocks memory passwords stopping await_durable removal replacement joining rebuild \
+         upgrade admin agreement own_snapshots \
          backups snapshots admission streams log_time apply group status lease_reads requests",
     ),
     ("router", "peers monitor queue forward_ids clients forward router"),

@@ -338,3 +338,36 @@ fn nodes_whose_list_names_an_old_cluster_join_it() {
     (1..3).for_each(|node| cluster.wait_voter(node));
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
 }
+
+#[test]
+#[ignore = "needs the first release: run `make upgrades`"]
+fn status_warns_of_different_memory_settings_until_the_upgrade_takes_over_the_leaders() {
+    let mut cluster = Rollout::start().cluster;
+    let restart = |cluster: &mut Cluster, node: usize| {
+        cluster.nodes[node].program = CACHED.into();
+        cluster.nodes[node].restart();
+        cluster.wait_serving(node);
+    };
+    let status = |cluster: &Cluster| cli(CACHECLI, &cluster.nodes[0], "status", 0);
+    restart(&mut cluster, 0);
+    assert!(!status(&cluster).contains("maxmemory"));
+    for (node, settings) in [(0, "maxmemory 5mb"), (2, "maxmemory-policy allkeys-lru")] {
+        let words = format!("CONFIG SET {settings}");
+        let bulks: String =
+            words.split(' ').map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+        let mut stream = TcpStream::connect(&cluster.nodes[node].address).unwrap();
+        stream.write_all(format!("*4\r\n{bulks}").as_bytes()).unwrap();
+        assert_eq!(BufReader::new(stream).lines().next().unwrap().unwrap(), "+OK");
+    }
+    for part in ["5.0 MiB on node1", "(allkeys-lru on node3; noeviction on node1, node2)"] {
+        assert!(status(&cluster).contains(part), "no {part:?} in {}", status(&cluster));
+    }
+    (1..3).for_each(|node| restart(&mut cluster, node));
+    cli(CACHECLI, &cluster.nodes[0], "transfer node1", 0);
+    cli(CACHECLI, &cluster.nodes[0], "upgrade", 0);
+    eventually("all nodes have the leader's limit", || {
+        let limits: Vec<_> = cluster.statuses().iter().map(|it| it.1.memory_limit_bytes).collect();
+        if limits == [5 << 20; 3] { Ok(()) } else { Err(format!("{limits:?}")) }
+    });
+    assert!(!status(&cluster).contains("maxmemory"));
+}

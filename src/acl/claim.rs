@@ -82,6 +82,7 @@ macro_rules! native_commands {
 native_commands! {
     APPEND "append" [Write String Fast];
     BACKUP "backup" [Admin];
+    CONFIG_SET "config|set" [Admin];
     COPY "copy" [Keyspace Write];
     DBSIZE "dbsize" [Keyspace Read Fast];
     DEL "del" [Keyspace Write];
@@ -184,6 +185,7 @@ impl User {
             (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,
             (Request::Transfer { .. }, _) => TRANSFER,
             (Request::Upgrade { .. }, _) => UPGRADE,
+            (Request::SetMemory(_), _) => CONFIG_SET,
             (Request::Secure(SecurityChange::DeleteUsers(_)), _) => DELUSER,
             (Request::Secure(_), _) => SETUSER,
         })

@@ -135,13 +135,6 @@ impl Common {
         self.woken.push(id);
     }
 
-    /// Shows the limit of the replica, unless a client has set a newer one that is still queued.
-    pub fn show_memory_limit(&mut self, limit: MemoryLimit) {
-        if !self.inputs.iter().any(|input| matches!(input, Input::MemoryLimit(_))) {
-            self.info.memory = limit;
-        }
-    }
-
     /// Records an event for LATENCY, if it took long enough.
     pub fn note_event(&mut self, event: &'static str, took: Duration) {
         self.slow_log.note_event(event, took, now_s);
@@ -438,11 +431,6 @@ impl NodeContext for Context<'_> {
         // Each connection sets its timer anew.
         woken.extend(clients.keys());
         self.spend(self.common.clients.len(), 0);
-    }
-
-    fn set_memory_limit(&mut self, limit: MemoryLimit) {
-        self.common.info.memory = limit;
-        self.common.inputs.push(Input::MemoryLimit(limit));
     }
 
     fn metrics(&self, status: &Status, is_open_metrics: bool) -> String {

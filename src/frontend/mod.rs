@@ -108,7 +108,7 @@ pub enum Output {
     Push(u64, Bytes),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
-    /// The memory limit after all inputs that were taken so far, for INFO and CONFIG GET.
+    /// The memory limit that is in force, for INFO and CONFIG GET.
     MemoryLimit(MemoryLimit),
     /// The counts of the replica and the cluster format, for INFO and `/metrics`.
     Counts(Counts),
@@ -228,7 +228,7 @@ impl<S: Sockets> Frontend<S> {
                 }
                 Output::Users(users) => self.connections.set_users(users, common),
                 Output::Kill(id) => common.kill(id),
-                Output::MemoryLimit(limit) => common.show_memory_limit(limit),
+                Output::MemoryLimit(limit) => common.info.memory = limit,
                 Output::Counts(counts) => common.counts = counts,
                 Output::TurnTook(took) => {
                     common.metrics.longest_turn = common.metrics.longest_turn.max(took);

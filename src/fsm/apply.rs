@@ -18,7 +18,9 @@ use super::sessions::SessionDecision;
 use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::{Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp};
+use crate::request::{
+    Answer, Batch, Command, ErrorKind, MemoryChange, Reply, SecurityChange, SessionStamp,
+};
 
 /// An entry that is applied in part.
 #[derive(Debug)]
@@ -74,12 +76,19 @@ impl Fsm {
                 Reply::Done
             }
             Action::SetWallOffset(offset_ms) => {
-                // A log time of 0 shows that no client has ever written.
-                if self.log_time_ms > 0 {
-                    self.advance_log_time(proposal.stamp_ms);
-                }
+                self.advance_log_time_if_used(proposal.stamp_ms);
                 self.wall_offset_ms = *offset_ms;
                 Reply::Done
+            }
+            Action::UpdateMemory(new) => {
+                self.advance_log_time_if_used(proposal.stamp_ms);
+                self.memory_settings =
+                    Some(self.memory_settings.map_or(*new, |it| it.updated(*new)));
+                Reply::Done
+            }
+            Action::SetMemory(change) => {
+                self.advance_log_time_if_used(proposal.stamp_ms);
+                self.change_memory(*change)
             }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
@@ -128,6 +137,22 @@ impl Fsm {
             Err(reason) => return Reply::Error(ErrorKind::Invalid, reason),
         }
         Reply::Answers(vec![Answer::Integer(count.saturating_sub(self.users.iter().len()) as i64)])
+    }
+
+    fn change_memory(&mut self, change: MemoryChange) -> Reply {
+        let Some(settings) = &mut self.memory_settings else {
+            let reason = "the cluster has no memory settings yet, not applied: retry later";
+            return Reply::Error(ErrorKind::Busy, reason.to_owned());
+        };
+        settings.values = settings.values.changed(change);
+        Reply::Done
+    }
+
+    /// Advances log time unless it is 0, which shows that no client has ever written.
+    fn advance_log_time_if_used(&mut self, stamp_ms: u64) {
+        if self.log_time_ms > 0 {
+            self.advance_log_time(stamp_ms);
+        }
     }
 
     /// Advances log time, and removes some of the keys and sessions that have expired.

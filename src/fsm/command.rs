@@ -13,6 +13,8 @@
 //!             4 secure         change, optional name of its author (format 2)
 //!             5 open session   user u64, if that isn't `default` (format 2)
 //!             6 wall offset    offset_ms i64 (format 2)
+//!             7 update memory  settings, as in `memory.rs` (format 2)
+//!             8 set memory     optional maxmemory u64, optional policy u8 (format 2)
 //! ```
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
@@ -22,10 +24,11 @@ use bytes::{BufMut, Bytes};
 
 use super::item::OVERHEAD_BYTES;
 use super::limits::GROWN_VALUE_BYTES;
+use super::memory::MemorySettings;
 use super::sessions::SESSION_BYTES;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
-use crate::request::{Batch, Command, SecurityChange, SessionStamp, Verb};
+use crate::request::{Batch, Command, MemoryChange, SecurityChange, SessionStamp, Verb};
 
 const VERSION: u8 = 1;
 const SECURE: u8 = 4;
@@ -72,6 +75,11 @@ pub enum Action {
     },
     /// Sets the offset: the wall clock minus log time, in milliseconds.
     SetWallOffset(i64),
+    /// Gives the cluster its first memory settings. Later, it changes the flags and the machine's
+    /// limit in them, and with each flag its value.
+    UpdateMemory(MemorySettings),
+    /// Changes the memory settings, for CONFIG SET.
+    SetMemory(MemoryChange),
 }
 
 impl Action {
@@ -79,7 +87,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
-            Self::Tick | Self::OpenSession(_) | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
+            _ => 0,
         }
     }
 
@@ -88,6 +96,7 @@ impl Action {
     pub fn growth_bytes(&self) -> u64 {
         match self {
             Self::Tick | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
+            Self::UpdateMemory(_) | Self::SetMemory(_) => 0,
             Self::Run { batch, .. } => growth_bytes(batch),
             Self::OpenSession(_) => SESSION_BYTES,
         }
@@ -185,6 +194,8 @@ impl Proposal {
             Action::OpenSession(0) => buffer.put_u8(3),
             Action::OpenSession(user) => (5u8, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
+            Action::UpdateMemory(settings) => (7u8, *settings).encode(buffer),
+            Action::SetMemory(change) => (8u8, *change).encode(buffer),
             Action::Secure { change, by } => {
                 buffer.put_u8(SECURE);
                 change.encode(buffer);
@@ -220,6 +231,8 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
         3 => Action::OpenSession(0),
         5 => Action::OpenSession(reader.u64()?),
         6 => Action::SetWallOffset(reader.i64()?),
+        7 => Action::UpdateMemory(Wire::decode(reader)?),
+        8 => Action::SetMemory(Wire::decode(reader)?),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })

@@ -53,6 +53,7 @@
 //! | [`execute`], [`edit`] | the effect of each command; `edit` has those that change a value in place |
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
+//! | [`memory`] | the memory limit and the eviction policy of the cluster |
 //! | [`store`] | the sixteen databases, with their totals |
 //! | [`slots`], [`key_hash`] | the hash table that finds keys, and the place of a key in it |
 //! | [`expiry`] | the index of deadlines |
@@ -76,6 +77,7 @@ pub mod heap;
 pub mod item;
 pub mod key_hash;
 pub mod limits;
+pub mod memory;
 pub mod operation;
 pub mod reply;
 pub mod sessions;
@@ -88,6 +90,7 @@ pub mod walk;
 
 pub use command::{Action, MAX_TIME_MS, Proposal, to_log_ms, to_wall_ms};
 pub use limits::{Limits, SessionLimits};
+pub use memory::MemorySettings;
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
 
@@ -122,9 +125,10 @@ fn contents_hash(
     users: &Users,
     sessions: &Sessions,
     (now_ms, offset_ms): (u64, i64),
+    memory: Option<MemorySettings>,
     format: Format,
 ) -> u64 {
-    let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned();
+    let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory.map_or(0, |it| it.hash());
     hash::words([keys, sessions.state_hash(), now_ms, format.0.into()])
 }
 
@@ -136,6 +140,7 @@ pub struct Fsm {
     applied: u64,
     log_time_ms: u64,
     wall_offset_ms: i64,
+    memory_settings: Option<MemorySettings>,
     store: Store,
     sessions: Sessions,
     users: Arc<Users>,
@@ -153,6 +158,7 @@ impl Fsm {
             applied: 0,
             log_time_ms: 0,
             wall_offset_ms: 0,
+            memory_settings: None,
             store: Store::default(),
             sessions: Sessions::default(),
             users: Arc::default(),
@@ -228,6 +234,11 @@ impl Fsm {
     /// The wall clock minus log time, in milliseconds, as the cluster has agreed on it.
     pub fn wall_offset_ms(&self) -> i64 {
         self.wall_offset_ms
+    }
+
+    /// The memory settings of the cluster; `None` in format 1, and until a leader has proposed any.
+    pub fn memory_settings(&self) -> Option<MemorySettings> {
+        self.memory_settings
     }
 
     /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
@@ -337,14 +348,15 @@ impl Fsm {
         if fits { Ok(()) } else { Err(Reply::too_large_to_answer(limit_bytes)) }
     }
 
-    /// The hash of all keys, sessions, users, log time and its offset, the cluster format and the secret.
+    /// The hash of all keys, sessions, users, log time and its offset, the memory settings, the
+    /// cluster format and the secret.
     pub fn contents_hash(&self) -> u64 {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
-        contents_hash(keys, &self.users, &self.sessions, time, self.format)
+        contents_hash(keys, &self.users, &self.sessions, time, self.memory_settings, self.format)
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

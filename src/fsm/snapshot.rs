@@ -9,6 +9,7 @@
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
 //!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
+//!          | from format 2 on, if there are any: the byte 3, memory settings |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
@@ -30,6 +31,7 @@ use bytes::{BufMut, Bytes};
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::hasher::Hasher;
 use super::item::{Item, NEVER, NewItem, set_deadline};
+use super::memory::MemorySettings;
 use super::sessions::Sessions;
 use super::store::Totals;
 use super::walk::{Piece, SnapshotProgress};
@@ -43,6 +45,9 @@ use crate::request::{DATABASES, SecurityChange};
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;
 
+/// Announces the memory settings in the same way.
+const HAS_MEMORY_SETTINGS: u8 = 3;
+
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotHead {
@@ -54,6 +59,7 @@ pub struct SnapshotHead {
     /// The log time at that index.
     pub log_time_ms: u64,
     wall_offset_ms: i64,
+    memory_settings: Option<MemorySettings>,
     /// [`Fsm::contents_hash`] at that index.
     pub contents_hash: u64,
     totals: [Totals; DATABASES as usize],
@@ -101,7 +107,14 @@ impl SnapshotHead {
         let keys = self.totals.iter().fold(0_u64, |sum, totals| sum.wrapping_add(totals.hash));
         let keys = keys ^ Hasher::new(self.secret).salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
-        self.contents_hash = contents_hash(keys, &self.users, &self.sessions, time, self.format);
+        self.contents_hash = contents_hash(
+            keys,
+            &self.users,
+            &self.sessions,
+            time,
+            self.memory_settings,
+            self.format,
+        );
     }
 
     /// The encoding of the head.
@@ -129,6 +142,9 @@ impl SnapshotHead {
         if self.wall_offset_ms != 0 {
             (HAS_OFFSET, self.wall_offset_ms).encode(buffer);
         }
+        if let Some(settings) = self.memory_settings {
+            (HAS_MEMORY_SETTINGS, settings).encode(buffer);
+        }
         if !self.users.is_initial() {
             self.users.encode(buffer);
             self.sessions.encode_owners(buffer);
@@ -147,10 +163,15 @@ impl SnapshotHead {
             *totals = Totals { keys, memory_bytes, hash };
         }
         let mut sessions = Sessions::decode(&mut reader)?;
-        let (mut wall_offset_ms, mut users) = (0, Arc::default());
-        if format >= Format::V2 && bytes.get(bytes.len() - reader.remaining()) == Some(&HAS_OFFSET)
-        {
+        let (mut wall_offset_ms, mut memory_settings, mut users) = (0, None, Arc::default());
+        let announces = |reader: &Reader, byte| {
+            format >= Format::V2 && bytes.get(bytes.len() - reader.remaining()) == Some(&byte)
+        };
+        if announces(&reader, HAS_OFFSET) {
             (_, wall_offset_ms) = <(u8, i64)>::decode(&mut reader)?;
+        }
+        if announces(&reader, HAS_MEMORY_SETTINGS) {
+            memory_settings = Some(<(u8, MemorySettings)>::decode(&mut reader)?.1);
         }
         if format >= Format::V2 && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
@@ -166,6 +187,7 @@ impl SnapshotHead {
             applied,
             log_time_ms,
             wall_offset_ms,
+            memory_settings,
             contents_hash,
             totals,
             sessions,
@@ -219,6 +241,7 @@ impl Fsm {
                 true => 0,
             },
             wall_offset_ms: self.wall_offset_ms,
+            memory_settings: self.memory_settings,
             contents_hash: self.contents_hash(),
             totals,
             users: Arc::clone(&self.users),
@@ -277,6 +300,7 @@ impl Restore {
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
+        fsm.memory_settings = head.memory_settings;
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
         if !mutants::on(Mutant::SessionsNotRestored) {

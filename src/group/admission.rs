@@ -58,7 +58,8 @@ fn reserve_memory(core: &mut Core, now: Now, growth: Growth) -> bool {
     // If the write can't fit even into an empty data set, no key is evicted for it.
     let least_bytes = core.fsm.sessions_bytes().saturating_add(growth.likely_bytes);
     if least_bytes > limit_bytes {
-        return false;
+        // A write that adds nothing may be the one that raises the limit.
+        return max_bytes == 0;
     }
     let victim_bytes = core.evictions.victim_bytes;
     if !choose_victims(core, now, growth.likely_bytes, MAX_VICTIMS_PER_WRITE) {

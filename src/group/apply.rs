@@ -127,6 +127,15 @@ impl Applier {
                 id.index
             );
         }
+        if let Action::UpdateMemory(_) | Action::SetMemory(_) = proposal.action
+            && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
+        {
+            let (name, bytes, policy) = (&core.config.name, limit.bytes, limit.eviction.name());
+            log::info!(
+                "{name}: at index {}, the memory limit is {bytes} bytes, with {policy}",
+                id.index
+            );
+        }
         if reply.is_none() {
             self.unfinished = Some(proposal);
         }

@@ -43,11 +43,13 @@ pub struct Config {
     /// The largest size of writes in the log that are not applied yet, and of the other pending
     /// requests in memory. Further requests are refused.
     pub max_pending_bytes: usize,
-    /// The memory limit of the data set, and what happens when it is reached. It applies while this
-    /// node leads.
+    /// The memory limit of the data set, and what happens when it is reached. It begins as this node's
+    /// flags, and follows the cluster's settings once there are any.
     pub memory: MemoryLimit,
     /// The default memory limit, while the node starts without a limit from its operator.
     pub default_memory_bytes: Option<u64>,
+    /// The largest data set that this machine can hold, in bytes.
+    pub machine_limit_bytes: u64,
     /// The user and the password that the node was started with.
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node has a certificate for its links to other nodes.
@@ -89,6 +91,7 @@ impl Config {
             max_pending_bytes: 64 << 20,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
             default_memory_bytes: None,
+            machine_limit_bytes: memory_limit_bytes,
         }
     }
 

@@ -147,13 +147,20 @@ impl Core {
         members.filter(|&node| self.raft.silence_of(node, now) >= SILENT_AFTER).collect()
     }
 
-    /// Notes the size of the data set after entries were applied. Until the node has caught up, a
-    /// default limit grows with the data. Otherwise a start in a smaller container would evict keys
-    /// that the operator never meant to give up.
+    /// Notes the size of the data set and the cluster's memory settings after entries were applied.
+    ///
+    /// Without such settings, a default limit grows with the data until the node has caught up.
+    /// Otherwise a start in a smaller container would evict keys that the operator never meant to
+    /// give up.
     pub fn note_memory(&mut self) {
         let bytes = self.fsm.memory_bytes();
         self.counts.peak_memory_bytes = self.counts.peak_memory_bytes.max(bytes);
-        if let Some(default_bytes) = self.config.default_memory_bytes {
+        if let Some(limit) = self.fsm.memory_settings().map(|settings| settings.limit()) {
+            if limit.eviction != self.config.memory.eviction {
+                self.evictions.set_policy(limit.eviction);
+            }
+            (self.config.memory, self.config.default_memory_bytes) = (limit, None);
+        } else if let Some(default_bytes) = self.config.default_memory_bytes {
             // Eviction begins as soon as not one more byte fits.
             self.config.memory.bytes = default_bytes.max(bytes + 1);
         }

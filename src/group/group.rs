@@ -7,6 +7,7 @@ use super::clock::Now;
 use super::config::Config;
 use super::core::Core;
 use super::disk_check::DiskCheck;
+use super::memory::Memory;
 use super::messages::PeerMessage;
 use super::passwords::Passwords;
 use super::replacement::Replacements;
@@ -21,7 +22,7 @@ use super::{admission, log_time, node_keys, removal, upgrade};
 use crate::format::Format;
 use crate::fsm::Fsm;
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
-use crate::request::{ErrorKind, Reply};
+use crate::request::{ErrorKind, MemoryChange, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
 const RECLAIM_KEYS_PER_TURN: usize = 256;
@@ -36,6 +37,7 @@ pub struct Group {
     pub(super) passwords: Passwords,
     pub(super) disk_check: DiskCheck,
     pub(super) runs: Runs,
+    pub(super) memory: Memory,
     wall_clocks: WallClocks,
     agreement: Agreement,
     applier: Applier,
@@ -56,6 +58,8 @@ impl Group {
         let mut snapshots = Snapshots::default();
         snapshots.own.newest = newest;
         let mut core = Core::new(config, raft, fsm);
+        let memory = Memory::new(&core);
+        core.note_memory();
         Self {
             agreement: Agreement::of(core.raft.applied_membership()),
             runs: Runs::new(core.raft.seed()),
@@ -66,6 +70,7 @@ impl Group {
             replacements: Replacements::default(),
             snapshots,
             passwords: Passwords::default(),
+            memory,
             wall_clocks: WallClocks::default(),
             applier: Applier::default(),
             stopping: None,
@@ -103,6 +108,7 @@ impl Group {
             }
             Input::PeerDisconnected(node) => {
                 self.runs.forget(node);
+                self.memory.forget(node);
                 self.passwords.tags.remove(&node);
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
@@ -123,12 +129,9 @@ impl Group {
             Input::NodeKey(report) => node_keys::on_report(core, now.time, *report),
             Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
             Input::MemoryLimit(limit) => {
-                // A change of the policy alone leaves the default limit in force.
-                core.config
-                    .default_memory_bytes
-                    .take_if(|_| limit.bytes != core.config.memory.bytes);
-                core.config.memory = limit;
-                core.evictions.set_policy(limit.eviction);
+                let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
+                self.memory
+                    .change_own(core, MemoryChange { bytes, eviction: Some(limit.eviction) });
             }
             Input::ClockSynchronised(is) => self.wall_clocks.is_unsynchronised = !is,
             Input::Stop => self.stopping = Some(Stopping::HandingOver),
@@ -181,6 +184,7 @@ impl Group {
                 self.passwords.tags.insert(from, tag);
             }
             PeerMessage::WallClock(it) => self.wall_clocks.on_reading(core, now.time, from, it),
+            PeerMessage::Memory(report) => self.memory.on_report(core, from, report),
             PeerMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.runs.on_report(core, from, &report);
@@ -245,6 +249,7 @@ impl Group {
         self.replacements.advance(core, now.time);
         self.passwords.advance(core, now);
         self.wall_clocks.advance(core, now);
+        self.memory.advance(core, now);
         log_time::tick(core, &self.streams.reads, now);
         let has_more_work = admission::evict(core, now);
         Turn { ready: core.raft.ready(now.time), has_more_work }

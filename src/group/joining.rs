@@ -5,6 +5,7 @@
 
 use super::core::Core;
 use super::key_holders::Recipient;
+use super::memory::check_newcomer;
 use super::messages::Peer;
 use super::node_keys::await_newcomer;
 use super::pending::{Step, refused};
@@ -101,7 +102,7 @@ impl Joining {
             core.outputs.push_back(Output::FormerMember(peer.node, address.clone()));
             tell_if_removed(core, peer.node);
         } else if !peer.member {
-            return None;
+            return check_newcomer(core, peer).map(refused);
         }
         let way_back = Membership::WAY_BACK;
         Some(refused(format!("the node at {address} was removed from this cluster; {way_back}")))

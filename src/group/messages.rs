@@ -8,7 +8,7 @@ use super::snapshot_jobs::SnapshotMessage;
 use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
-use crate::request::{Reply, Request};
+use crate::request::{MemoryValues, Reply, Request};
 
 /// The messages between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +24,8 @@ pub enum PeerMessage {
     Snapshot(SnapshotMessage),
     /// The sender's wall clock, once a second from format 2 on.
     WallClock(WallReading),
+    /// What a member tells its leader about memory, once a second from format 2 on.
+    Memory(MemoryReport),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.
@@ -50,6 +52,15 @@ pub enum PeerMessage {
         /// The reply of the other node.
         answer: LeaderReply,
     },
+}
+
+/// The memory flags of a node, and the limit of its machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryReport {
+    /// The flags that the node was started with.
+    pub flags: MemoryValues,
+    /// The largest data set that its machine can hold, in bytes.
+    pub machine_bytes: u64,
 }
 
 /// The reply to a forwarded request, and what the leader had applied.
@@ -99,6 +110,8 @@ pub struct Peer {
     pub program: Program,
     /// Its present process; unknown for version 0.1.
     pub run: Run,
+    /// The largest data set that its machine can hold, in bytes; `None` for version 0.1.
+    pub machine_limit_bytes: Option<u64>,
 }
 
 /// A question to the node at an address: which node is it?

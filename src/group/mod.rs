@@ -27,6 +27,7 @@
 //! | `await_durable`, `stopping` | waiting for more disks than a majority; handing over before the process ends |
 //! | `disk_check`, `runs` | noticing a disk that has lost entries; choosing between two processes with one identity |
 //! | `wall_clocks` | the offset between log time and the wall clocks |
+//! | `memory` | how the flags and the machines of the members change the cluster's memory settings |
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
 //! | `node_keys` | when the leader draws, hands out and drops a node key |
 //! | `core`, `early_users` | the state that these parts share; the users until the log is replayed |
@@ -59,6 +60,7 @@ mod key_holders;
 mod key_ring;
 mod lease_reads;
 mod log_time;
+mod memory;
 mod messages;
 mod node_keys;
 mod own_snapshots;
@@ -90,7 +92,7 @@ pub use group::Group;
 pub use key_holders::{KeyReport, Recipient, Visit};
 pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use lease_reads::ReadPermit;
-pub use messages::{Forward, LeaderReply, Peer, PeerMessage, Probe, StateMessage};
+pub use messages::{Forward, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage};
 pub use node_keys::KeyWork;
 pub use pending::Ticket;
 pub use runs::RunVerdict;

@@ -204,6 +204,13 @@ impl Group {
                     .map(|user| user.name.clone());
                 self.propose_write(now, ticket, Action::Secure { change, by }, deadline);
             }
+            Request::SetMemory(change) if self.core.fsm.memory_settings().is_none() => {
+                self.memory.change_own(&mut self.core, change);
+                self.core.reply(ticket, Reply::Done);
+            }
+            Request::SetMemory(change) => {
+                self.propose_write(now, ticket, Action::SetMemory(change), deadline);
+            }
             _ => self.tasks.start(&self.core, now.time, pending),
         }
     }

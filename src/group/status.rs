@@ -40,6 +40,13 @@ impl Group {
         self.core.config.memory
     }
 
+    /// Whether all entries of the log are applied, apart from memory settings that this node has
+    /// just proposed by itself.
+    pub fn has_applied_all_requests(&self) -> bool {
+        let (applied, last) = (self.core.raft.applied(), self.core.raft.last());
+        applied == last || (last == self.memory.proposed && applied.index == last.index.prev())
+    }
+
     /// The consensus module, read-only.
     pub fn raft(&self) -> &Raft {
         &self.core.raft
@@ -222,6 +229,7 @@ impl Group {
         warnings.extend(self.disk_check.warnings(&self.core, now.time));
         warnings.extend(self.runs.warnings(&self.core));
         warnings.extend(self.replacements.warnings(&self.core));
+        warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(node_keys::warning(&self.core));
         warnings

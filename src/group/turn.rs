@@ -88,7 +88,7 @@ pub enum Input {
     NodeKey(Box<KeyReport>),
     /// A [`SnapshotJob`] has a result.
     Snapshot(SnapshotReport),
-    /// The memory limit of the data set has changed.
+    /// The memory limit of this node has changed. It has no effect if the cluster has settings.
     MemoryLimit(MemoryLimit),
     /// The kernel has changed its mind on whether the wall clock is synchronised.
     ClockSynchronised(bool),

@@ -87,6 +87,11 @@ pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<Stri
 /// request can take its usual route.
 pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     match request {
+        // In format 1, each node has its own memory settings.
+        Request::SetMemory(_) if core.latest_format() < Format::V2 && core.is_current() => {
+            Some(Route::Local)
+        }
+        Request::SetMemory(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
         _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
             let (needed, format) = (request.format(), core.fsm.format());
             // A node that has just started or joined may not have applied the cluster's format yet.

@@ -59,7 +59,7 @@ pub struct NodeInfo {
     pub usage: ProcessUsage,
     /// The largest size that the data set has had since the start, in bytes.
     pub peak_memory_bytes: u64,
-    /// The memory limit and eviction policy that apply while this node leads.
+    /// The memory limit and eviction policy that are in force.
     pub memory: MemoryLimit,
     /// Number of keys that this node evicted.
     pub evicted: u64,
@@ -297,9 +297,6 @@ pub trait NodeContext {
 
     /// Stores a setting that has no effect, so that CONFIG GET returns what was set.
     fn set_ignored_setting(&mut self, _name: &'static str, _value: String) {}
-
-    /// Changes the memory limit and the eviction policy of the node.
-    fn set_memory_limit(&mut self, _limit: MemoryLimit) {}
 
     /// Changes the idle timeout and the output limit of the node's connections.
     fn set_client_settings(&mut self, _settings: ClientSettings) {}

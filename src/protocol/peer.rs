@@ -17,7 +17,7 @@
 //!             class: 0 urgent  1 entries  2 snapshot
 //!  welcome    0 | options u8 | cluster u128 | node u128 | name | client address
 //!             in version 2, both end with: highest format it reads u8 | version of the program
-//!             | run u64
+//!             | run u64 | limit of the machine: 0, or 1 and bytes u64
 //!  refused    1 foreign cluster, theirs u128    3 unknown version
 //!             2 wrong addressee, theirs u128    4 too many connections
 //!             7 another run answers             5 the hello names no cluster
@@ -70,6 +70,8 @@
 //!        42 question to a run   number u64 (format 2)
 //!        43 answer to 42        number u64
 //!        44 keys that were read count u32, hash u64 … (format 2)
+//!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
+//!                               limit of the machine u64
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -143,7 +145,7 @@ impl LinkClass {
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
             | PeerMessage::ReadKeys(_) => Self::Entries,
-            PeerMessage::WallClock(_) => Self::Urgent,
+            PeerMessage::WallClock(_) | PeerMessage::Memory(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,
             PeerMessage::State(_)
             | PeerMessage::PasswordTag(_)

@@ -188,7 +188,9 @@ impl RespCodec {
             _ => true,
         };
         let shown_length = match request {
-            Request::Secure(_) => self.pending_commands.push_redacted(words, 2),
+            Request::Secure(_) | Request::SetMemory(_) => {
+                self.pending_commands.push_redacted(words, 2)
+            }
             _ => self.pending_commands.push(words),
         };
         let pending = PendingReply { name, continuation, resp3, wants_reply, shown_length };
@@ -281,7 +283,18 @@ impl RespCodec {
             (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
             (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
                 exec.answers.clone_from(answers);
+                return Some(match transaction::memory_change(&exec, session, node, limits) {
+                    Some(it) => (Request::SetMemory(it), Continuation::ExecAfterMemory(exec)),
+                    None => (Request::Status, Continuation::Exec(exec)),
+                });
+            }
+            (Continuation::ExecAfterMemory(mut exec), _) => {
+                exec.memory_error = (*reply != Reply::Done).then(|| reply.clone());
                 return Some((Request::Status, Continuation::Exec(exec)));
+            }
+            (Continuation::Configure(apply), Reply::Done) => {
+                apply(node);
+                out.ok();
             }
             (Continuation::Exec(exec), Reply::Answers(answers)) => {
                 transaction::write_exec(*exec, answers, None, session, node, limits, out);

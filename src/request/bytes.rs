@@ -17,6 +17,7 @@
 //!            11 version
 //!            12 upgrade        check u8 (only sent to a node that reads format 2)
 //!            13 secure         change (format 2)
+//!            16 set memory     optional maxmemory u64, optional policy u8 (format 2)
 //! batch     | number of guards u32 | guard … | number of commands u32 | command …
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
@@ -166,6 +167,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             put_bytes(buffer, peer_address.as_bytes());
         }
         Request::Rebuild { name, reason } => (15_u8, name.clone(), *reason).encode(buffer),
+        Request::SetMemory(change) => (16_u8, *change).encode(buffer),
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -196,6 +198,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         13 => Request::Secure(Wire::decode(reader)?),
         14 => Request::Replace { old: reader.string()?, peer_address: reader.string()? },
         15 => Request::Rebuild { name: reader.string()?, reason: Wire::decode(reader)? },
+        16 => Request::SetMemory(Wire::decode(reader)?),
         _ => return Err(Malformed("unknown request")),
     })
 }

@@ -1,5 +1,9 @@
 //! The memory limit, and which keys are evicted when the data set reaches it.
 
+use std::fmt;
+
+use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
+
 /// Which keys are evicted. The names are those of Redis' `maxmemory-policy`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum EvictionPolicy {
@@ -32,6 +36,61 @@ pub struct MemoryLimit {
     pub bytes: u64,
     /// Which keys are evicted at the limit.
     pub eviction: EvictionPolicy,
+}
+
+/// `maxmemory` and `maxmemory-policy`, as an operator has chosen them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryValues {
+    /// The maximum size of the data set; `None` leaves it to the machines.
+    pub bytes: Option<u64>,
+    /// Which keys are evicted at the limit.
+    pub eviction: EvictionPolicy,
+}
+
+/// What a CONFIG SET changes. A setting that is `None` stays as it is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct MemoryChange {
+    /// The new `maxmemory`.
+    pub bytes: Option<u64>,
+    /// The new `maxmemory-policy`.
+    pub eviction: Option<EvictionPolicy>,
+}
+
+impl MemoryValues {
+    /// The values after a change.
+    pub fn changed(self, MemoryChange { bytes, eviction }: MemoryChange) -> Self {
+        Self { bytes: bytes.or(self.bytes), eviction: eviction.unwrap_or(self.eviction) }
+    }
+}
+
+impl fmt::Display for MemoryValues {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.bytes {
+            Some(bytes) => write!(f, "{bytes} bytes and {}", self.eviction.name()),
+            None => write!(f, "the default limit and {}", self.eviction.name()),
+        }
+    }
+}
+
+wire_enum! { EvictionPolicy, "unknown eviction policy";
+    0 (EvictionPolicy::NoEviction);
+    1 (EvictionPolicy::AllKeysLru);
+    2 (EvictionPolicy::AllKeysLfu);
+    3 (EvictionPolicy::AllKeysRandom);
+    4 (EvictionPolicy::VolatileLru);
+    5 (EvictionPolicy::VolatileLfu);
+    6 (EvictionPolicy::VolatileRandom);
+    7 (EvictionPolicy::VolatileTtl);
+}
+
+wire_enum! { Option<EvictionPolicy>, "unknown change of the eviction policy";
+    0 (None);
+    1 (Some(policy)) policy;
+}
+
+wire_structs! {
+    MemoryValues { bytes, eviction }
+    MemoryChange { bytes, eviction }
 }
 
 /// How the next key to evict is chosen.

@@ -57,7 +57,9 @@ pub use batch::{Batch, FORMAT_1_PARTS, Guard, MAX_PARTS, max_answer_bytes};
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use declaration::{Access, Category, Declaration};
 pub use error::ErrorKind;
-pub use eviction::{EvictionOrder, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
+pub use eviction::{
+    EvictionOrder, EvictionPolicy, MemoryChange, MemoryLimit, MemoryValues, SMALLEST_MEMORY_BYTES,
+};
 pub use expected::Expected;
 pub use health::{Availability, Health, Replica};
 pub use many::{Many, Verb};
@@ -187,6 +189,9 @@ pub enum Request {
         /// The reason why it asks.
         reason: RebuildReason,
     },
+    /// Changes the memory settings of the cluster or, in format 1, of the node that is asked. Only
+    /// CONFIG SET makes this request. The reply is [`Reply::Done`].
+    SetMemory(MemoryChange),
 }
 
 /// The reason why a node wants to set its data aside.
@@ -223,6 +228,7 @@ impl Request {
             | Self::Version
             | Self::Upgrade { .. }
             | Self::Backup(_)
+            | Self::SetMemory(_)
             | Self::AwaitDurable { .. } => FIXED,
         }
     }
@@ -252,6 +258,7 @@ impl Request {
             Self::Found { .. } => "found",
             Self::Backup(_) => "backup",
             Self::Rebuild { .. } => "rebuild",
+            Self::SetMemory(_) => "set_memory",
         }
     }
 
@@ -259,7 +266,9 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } => Format::V2,
+            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::SetMemory(_) => {
+                Format::V2
+            }
             _ => Format::V1,
         }
     }

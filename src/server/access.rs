@@ -217,6 +217,7 @@ mod tests {
             member: true,
             program: Program::current(),
             run: Default::default(),
+            machine_limit_bytes: None,
         };
         let reports = tokio::sync::mpsc::unbounded_channel().0;
         let journal = Rc::new(Journal::new(None, reports, Metrics::default().sync));

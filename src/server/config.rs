@@ -137,8 +137,9 @@ pub struct Flags {
     pub request_timeout_ms: u64,
 
     /// Maximum size of the data set in memory. At this size, keys are evicted as
-    /// --max-memory-policy says, or writes that need more memory are refused. The limit
-    /// of the leader applies. Default: half of the memory of this machine or container.
+    /// --max-memory-policy says, or writes that need more memory are refused. The cluster
+    /// takes over this flag and the policy once all members have the same new value.
+    /// Default: half of the memory of the smallest machine or container.
     #[arg(long, env = "CACHED_MAX_MEMORY_BYTES", value_name = "BYTES",
           value_parser = size(SMALLEST_MEMORY_BYTES..=u64::MAX))]
     pub max_memory_bytes: Option<u64>,
@@ -316,6 +317,8 @@ pub struct ServerConfig {
     pub memory: MemoryLimit,
     /// Whether that size is the default, rather than the operator's choice.
     pub is_memory_default: bool,
+    /// The largest data set that this machine can hold.
+    pub machine_limit_bytes: u64,
     /// The size of a journal segment.
     pub segment_bytes: u64,
     /// The size of the journal at which a snapshot is taken.
@@ -382,6 +385,10 @@ impl TryFrom<Flags> for ServerConfig {
             request_timeout: Duration::from_millis(flags.request_timeout_ms),
             clients: flags.clients.limits(),
             is_memory_default: flags.max_memory_bytes.is_none(),
+            machine_limit_bytes: memory::machine_limit(
+                memory::system_bytes(),
+                flags.max_memory_bytes,
+            ),
             memory: MemoryLimit {
                 bytes: flags.max_memory_bytes.unwrap_or_else(|| memory::system_bytes() / 2),
                 eviction: flags.max_memory_policy,

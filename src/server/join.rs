@@ -320,6 +320,7 @@ mod tests {
             member: true,
             program: Program::current(),
             run: Default::default(),
+            machine_limit_bytes: None,
         }
     }
 

@@ -37,6 +37,12 @@ pub fn system_bytes() -> u64 {
     *BYTES
 }
 
+/// The largest data set that a machine can hold: half of its memory, unless `--max-memory-bytes`
+/// grants more. A flag that exceeds all its memory was meant for another machine.
+pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
+    flag_bytes.filter(|&bytes| bytes <= system_bytes).unwrap_or(0).max(system_bytes / 2)
+}
+
 /// The lowest memory limit of the control groups of a process and of all groups above them, or
 /// `u64::MAX` if none has one. A container may see its own group at the `root`, whatever its path.
 fn cgroup_limit(root: &Path, groups: &str) -> u64 {
@@ -81,6 +87,12 @@ pub async fn return_unused(router: Rc<RefCell<Router>>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flag_raises_the_limit_of_a_machine_as_far_as_it_has_memory() {
+        let limits = [None, Some(10), Some(80), Some(101)].map(|flag| machine_limit(100, flag));
+        assert_eq!(limits, [50, 50, 80, 50]);
+    }
 
     #[test]
     fn the_lowest_limit_above_the_process_counts() {

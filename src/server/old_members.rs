@@ -66,6 +66,7 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     };
     let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
     let access = Access::default();

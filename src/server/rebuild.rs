@@ -141,6 +141,7 @@ fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let asking = keep_asking(&config.join, &remembered, &own, reason, &access);

@@ -73,6 +73,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         member: false,
         program: Program::current(),
         run: config.run,
+        machine_limit_bytes: Some(config.machine_limit_bytes),
     };
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
@@ -125,6 +126,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
         default_memory_bytes: config.is_memory_default.then_some(config.memory.bytes),
+        machine_limit_bytes: config.machine_limit_bytes,
         credentials: config.credentials.as_ref().map(hashed),
         has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
         clock_note: clock_file::load(&config.data_dir),
@@ -228,10 +230,10 @@ pub fn is_pristine(group: &Group) -> bool {
 /// Log time is 0 until the first command is applied and never goes back. Keys and sessions are
 /// checked as well, because the clock may have been at 0 when the first command came.
 pub fn is_unused(group: &Group) -> Option<bool> {
-    let (raft, fsm) = (group.raft(), group.fsm());
+    let fsm = group.fsm();
     let is_empty = fsm.log_time_ms() == 0 && fsm.keys() == 0 && fsm.sessions() == 0;
     match is_only_member(group) && is_empty {
-        true => (raft.applied() == raft.last()).then_some(true),
+        true => group.has_applied_all_requests().then_some(true),
         false => Some(false),
     }
 }

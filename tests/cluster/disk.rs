@@ -68,21 +68,21 @@ impl Disk {
     }
 
     /// The path of a file on the disk, as this process sees it.
-    fn filler(&self) -> PathBuf {
+    fn path_of(&self, name: &str) -> PathBuf {
         let dir = self.dir.strip_prefix("/").expect("an absolute path");
-        PathBuf::from(format!("/proc/{}/root", self.keeper.id())).join(dir).join("filler")
+        PathBuf::from(format!("/proc/{}/root", self.keeper.id())).join(dir).join(name)
     }
 
     /// Fills the disk completely.
     pub fn fill(&self) {
-        let mut file = File::create(self.filler()).expect("a file");
+        let mut file = File::create(self.path_of("filler")).expect("a file");
         let block = [0; 4096];
         while file.write_all(&block).is_ok() {}
     }
 
     /// Frees the space that `fill` has taken.
     pub fn make_room(&self) {
-        std::fs::remove_file(self.filler()).expect("the file can be removed");
+        std::fs::remove_file(self.path_of("filler")).expect("the file can be removed");
     }
 }
 
@@ -95,6 +95,18 @@ impl Drop for Disk {
 }
 
 impl Node {
+    /// From its next start on, the node believes that its container has this much memory. A disk
+    /// hides the real control groups from it, so nothing enforces the limit.
+    pub fn show_memory(&mut self, bytes: u64) {
+        assert!(!self.is_running(), "a node reads the limit at its start");
+        let disk = Disk::at(Path::new("/sys/fs/cgroup"), "1m").expect("a mount namespace");
+        std::fs::create_dir(disk.path_of("memory")).expect("a directory");
+        for name in ["memory.max", "memory/memory.limit_in_bytes"] {
+            std::fs::write(disk.path_of(name), bytes.to_string()).expect("a file");
+        }
+        self.disk = Some(disk);
+    }
+
     /// The disk that this node was given.
     pub fn disk(&self) -> &Disk {
         self.disk.as_ref().expect("the node has a disk of its own")

@@ -157,8 +157,10 @@ fn wait_for_snapshots(node: &Node) {
     eventually("no snapshot is under way", || {
         let log = node.log();
         let life = log.rsplit("serving on").next().unwrap_or_default();
-        let (taken, written) =
-            (life.matches("takes a snapshot at").count(), life.matches(" bytes").count());
+        let (taken, written) = (
+            life.matches("takes a snapshot at").count(),
+            life.matches("wrote the snapshot at").count(),
+        );
         let snapshots = node.snapshots().len();
         match taken == written && snapshots == 2 {
             true => Ok(()),

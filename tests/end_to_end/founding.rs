@@ -207,6 +207,7 @@ async fn offer(address: &str, to: u128) -> io::Result<()> {
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     };
     let hello = Hello {
         class: LinkClass::Urgent,

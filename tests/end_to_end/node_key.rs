@@ -99,6 +99,7 @@ pub fn hello(cluster: u128, to: Option<u128>) -> Hello {
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     };
     let peer_address = sender.client_address.clone();
     Hello { class: LinkClass::Urgent, sender, peer_address, to: to.map(NodeId) }

@@ -196,7 +196,13 @@ impl Fake {
             (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {
                 Reply::Error(ErrorKind::Refused, format!("no member is called {name}"))
             }
-            (Request::AwaitDurable { .. } | Request::Usage(_) | Request::Rebuild { .. }, _) => {
+            (
+                Request::AwaitDurable { .. }
+                | Request::Usage(_)
+                | Request::Rebuild { .. }
+                | Request::SetMemory(_),
+                _,
+            ) => {
                 unreachable!("the binary protocol has no such request")
             }
             (Request::Backup(_), _) => Reply::Error(ErrorKind::Refused, "no backups".to_owned()),

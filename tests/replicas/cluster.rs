@@ -51,6 +51,8 @@ pub struct Cluster {
     pub memory: MemoryLimit,
     /// Whether that limit is the default one, which no operator has chosen.
     pub is_memory_default: bool,
+    /// The limit of the machine on which the next node starts.
+    pub machine_limit_bytes: u64,
     /// The journal's size at which nodes take snapshots. If it is not the default, nodes also keep
     /// no applied entries in memory.
     pub snapshot_log_bytes: u64,
@@ -133,6 +135,7 @@ impl Cluster {
             read_mode: ReadMode::Lease,
             memory: MemoryLimit { bytes: 1 << 30, ..MemoryLimit::default() },
             is_memory_default: false,
+            machine_limit_bytes: 1 << 30,
             snapshot_log_bytes: u64::MAX,
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
@@ -183,6 +186,7 @@ impl Cluster {
             snapshot_log_bytes: self.snapshot_log_bytes,
             memory: self.memory,
             default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
+            machine_limit_bytes: self.machine_limit_bytes,
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
             clock_note: self.clock_notes.get(&id(number)).copied(),
@@ -234,6 +238,7 @@ impl Cluster {
             member,
             program: self.program_of(id(number)),
             run: self.nodes[&id(number)].run,
+            machine_limit_bytes: Some(self.machine_limit_bytes),
         };
         self.nodes_by_address.insert(peer_address, peer);
     }

@@ -17,6 +17,7 @@ mod health;
 mod lease_reads;
 mod long_entries;
 mod members;
+mod memory;
 #[path = "../sim/old_program.rs"]
 mod old_program;
 mod order;
@@ -542,6 +543,7 @@ fn a_join_is_refused_if_no_node_or_the_wrong_one_is_at_the_address() {
         member: false,
         program: Program::current(),
         run: Default::default(),
+        machine_limit_bytes: None,
     };
     cluster.nodes_by_address.insert("other".into(), peer(8, "node8", Some(1234), false));
     let reply = cluster.call(leader, 1, join("node8", "other"));

@@ -362,6 +362,7 @@ impl Process {
             rebuild: machine.rebuild,
             program: machine.program.clone(),
             run: self.run,
+            machine_limit_bytes: None,
             member: self.raft().applied_membership().contains(self.node()),
         }
     }

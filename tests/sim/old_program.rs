@@ -15,12 +15,14 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
             payload => payload.format().is_some(),
         }),
         PeerMessage::Removed
+        | PeerMessage::Memory(_)
         | PeerMessage::Report(_)
         | PeerMessage::RunQuestion(_)
         | PeerMessage::ReadKeys(_)
         | PeerMessage::RunAnswer(_) => true,
         PeerMessage::Forward(forward) => {
-            forward.claim.is_some() || matches!(forward.request, Request::Upgrade { .. })
+            forward.claim.is_some()
+                || matches!(forward.request, Request::Upgrade { .. } | Request::SetMemory(_))
         }
         PeerMessage::ForwardReply { answer, .. } => matches!(answer.reply, Reply::Upgrade(_)),
         _ => false,

@@ -14,6 +14,7 @@ mod diagnosis;
 mod failover;
 mod load;
 mod login;
+mod memory;
 mod output;
 mod passwd;
 mod prompt;

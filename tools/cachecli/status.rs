@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use raftcache::client::Error;
 use raftcache::format::Program;
-use raftcache::request::{ErrorKind, MemberInfo, Security, Status, Version};
+use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::args::{Options, Output};
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
-use crate::security;
 use crate::upgrade::version_at;
+use crate::{memory, security};
 
 /// How long to wait for a node's status. A healthy node answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -35,6 +35,8 @@ pub struct Node {
     pub version: Option<Version>,
     /// `None` if the node didn't answer, or runs version 0.1.
     pub security: Option<Security>,
+    /// The eviction policy, if the node has its own and has told it.
+    pub policy: Option<EvictionPolicy>,
 }
 
 impl Node {
@@ -85,7 +87,13 @@ async fn ask(options: Options, member: MemberInfo) -> Node {
     if version.as_ref().is_some_and(|it| it.program != Program::first()) {
         security = security::ask(&mut client).await.ok().map(|report| report.security);
     }
-    Node { member, status, version, security }
+    let mut policy = None;
+    if version.as_ref().is_some_and(|it| memory::are_per_node(it.format)) && options.trust.is_none()
+    {
+        let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
+        policy = asked.await.ok().flatten();
+    }
+    Node { member, status, version, security, policy }
 }
 
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
@@ -130,7 +138,7 @@ pub async fn show(session: &mut Session) -> Outcome {
     let own = nodes.iter().filter(|node| node.of(home).is_some());
     let reports: Vec<_> =
         own.filter_map(|node| Some((&*node.member.name, node.security?))).collect();
-    let note = security::summary(&reports) + &warnings;
+    let note = security::summary(&reports) + &warnings + &memory_warnings(&nodes, home);
     let has_leader = nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
     let exit = if has_leader { 0 } else { NO_MAJORITY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
@@ -167,6 +175,18 @@ fn warnings(node: &Node, home: u128) -> String {
     let foreign = node.of(home).is_none().then_some(&foreign);
     let warning = |text| format!("warning: {}: {text}\n", node.member.name);
     status.warnings.iter().chain(foreign).map(warning).collect()
+}
+
+/// Returns warnings if nodes have their own memory settings, and these differ.
+fn memory_warnings(nodes: &[Node], home: u128) -> String {
+    let has_own =
+        |node: &&Node| node.version.as_ref().is_some_and(|it| memory::are_per_node(it.format));
+    let settings: Vec<_> = nodes
+        .iter()
+        .filter(has_own)
+        .filter_map(|it| Some((&*it.member.name, it.of(home)?.memory_limit_bytes, it.policy)))
+        .collect();
+    memory::warnings(&settings)
 }
 
 fn row(node: &Node, lag: Option<u64>) -> Vec<String> {

@@ -83,15 +83,10 @@ fn the_order_to_close_ends_only_its_connection() {
 }
 
 #[test]
-fn the_memory_limit_of_the_replica_is_shown_unless_a_newer_one_is_queued() {
+fn the_memory_limit_of_the_replica_is_shown() {
     let mut server = Server::start();
     let client = server.connect_resp();
     let limit = |bytes| Output::MemoryLimit(MemoryLimit { bytes, ..Default::default() });
-    client.write("CONFIG SET maxmemory 200000000\r\nCONFIG GET maxmemory\r\n");
-    server.poll();
-    assert!(client.read().contains("200000000"));
-    server.deliver(limit(100_000_000));
-    assert!(server.ask(&client, "CONFIG GET maxmemory").contains("200000000"));
     server.deliver(limit(300_000_000));
     assert!(server.ask(&client, "CONFIG GET maxmemory").contains("300000000"));
 }

@@ -75,3 +75,32 @@ fn a_large_reply_displaces_small_ones_only_in_format_1() {
     let many_small = [&[200_000][..], &[100; 1023]].concat();
     assert_eq!(kept_replies(Format::V2, &many_small), [100; 1023]);
 }
+
+#[test]
+fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
+    use crate::request::EvictionPolicy::{AllKeysLru, NoEviction};
+    use crate::request::{MemoryChange, MemoryLimit, MemoryValues};
+
+    let mut fsm = node_of(Format::V2, None).fsm;
+    let flags = MemoryValues { bytes: Some(7), eviction: NoEviction };
+    let first = MemorySettings { values: flags, flags, machine_bytes: 9 };
+    let with_policy = MemoryValues { eviction: AllKeysLru, ..flags };
+    let mut hashes = vec![fsm.contents_hash()];
+    for (action, bytes, eviction) in [
+        (Action::UpdateMemory(first), 7, NoEviction),
+        (Action::SetWallOffset(5), 7, NoEviction),
+        (Action::SetMemory(MemoryChange { bytes: Some(20), eviction: None }), 9, NoEviction),
+        // The leader proposed these before it had applied the CONFIG SET, which has to stay.
+        (Action::UpdateMemory(MemorySettings { machine_bytes: 30, ..first }), 20, NoEviction),
+        (Action::UpdateMemory(MemorySettings { flags: with_policy, ..first }), 9, AllKeysLru),
+    ] {
+        let proposal = Proposal { stamp_ms: 5, action };
+        assert_eq!(Proposal::decode(proposal.encode()).as_ref(), Ok(&proposal));
+        assert_eq!(fsm.apply(fsm.applied() + 1, &proposal), Reply::Done);
+        assert!(!hashes.contains(&fsm.contents_hash()));
+        hashes.push(fsm.contents_hash());
+        fsm = restore(&fsm.begin_snapshot(), Vec::new(), Limits::default()).unwrap();
+        assert_eq!(fsm.memory_settings().unwrap().limit(), MemoryLimit { bytes, eviction });
+    }
+    assert_eq!(fsm.log_time_ms(), 0, "no client has written");
+}

@@ -127,9 +127,10 @@ impl Writer<'_> {
                 frame.output.put_slice(&step.encoded());
                 Ok(())
             }),
-            Request::AwaitDurable { .. } | Request::Usage(_) | Request::Rebuild { .. } => {
-                Err(ProtocolError::Unspoken)
-            }
+            Request::AwaitDurable { .. }
+            | Request::Usage(_)
+            | Request::Rebuild { .. }
+            | Request::SetMemory(_) => Err(ProtocolError::Unspoken),
         }
     }
 

@@ -10,8 +10,8 @@ use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, w
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::eviction::MAX_READ_KEYS;
 use crate::group::{
-    Acknowledged, Evidence, Forward, LeaderReply, PeerMessage, Report, Run, SnapshotMessage,
-    StateMessage,
+    Acknowledged, Evidence, Forward, LeaderReply, MemoryReport, PeerMessage, Report, Run,
+    SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
@@ -44,6 +44,7 @@ const REPORT: u8 = 41;
 const RUN_QUESTION: u8 = 42;
 const RUN_ANSWER: u8 = 43;
 const READ_KEYS: u8 = 44;
+const MEMORY: u8 = 45;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -154,6 +155,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::RunQuestion(number) => (RUN_QUESTION, *number).encode(buffer),
         PeerMessage::RunAnswer(number) => (RUN_ANSWER, *number).encode(buffer),
         PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
+        PeerMessage::Memory(report) => (MEMORY, *report).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -250,6 +252,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         RUN_QUESTION => PeerMessage::RunQuestion(reader.u64()?),
         RUN_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
+        MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
@@ -297,6 +300,7 @@ wire_enum! { Option<ClockReading>, "unknown kind of clock reading";
 wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
+    MemoryReport { flags, machine_bytes }
     Acknowledged { entry, run }
     Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes, silent = decode_nodes }
 }

@@ -16,7 +16,7 @@ const WELCOME: &[u8; 8] = b"RAFTHERE";
 /// Size of magic, version, length and checksum.
 const HEAD_BYTES: usize = 8 + 2 + 2 + 4;
 
-/// The largest body of a hello or a welcome. A hello has four texts and seven numbers.
+/// The largest body of a hello or a welcome. A hello has four texts and eight numbers.
 const BODY_LIMIT_BYTES: usize = 1024;
 
 const HAS_CLUSTER: u8 = 1;
@@ -77,10 +77,20 @@ impl Hello {
         let to = options.if_set(HAS_ADDRESSEE, NodeId(reader.u128()?));
         let (name, client_address) = (text(&mut reader)?, text(&mut reader)?);
         let peer_address = text(&mut reader)?;
-        let (program, run) = decode_process(version, &mut reader)?;
+        let (program, run, machine_limit_bytes) = decode_process(version, &mut reader)?;
         reader.finish()?;
         let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-        let sender = Peer { node, cluster, name, client_address, rebuild, member, program, run };
+        let sender = Peer {
+            node,
+            cluster,
+            name,
+            client_address,
+            rebuild,
+            member,
+            program,
+            run,
+            machine_limit_bytes,
+        };
         Ok(Some(Self { class, sender, peer_address, to }))
     }
 }
@@ -183,22 +193,26 @@ impl Welcome {
     }
 }
 
-/// Appends the program and the run, except for the first release. Returns the version of the
-/// handshake.
+/// Appends the program, the run and the machine's limit, except for the first release. Returns the
+/// version of the handshake.
 fn put_process(body: &mut Vec<u8>, peer: &Peer) -> u16 {
     if peer.program.reads == Format::V1 {
         return 1;
     }
     peer.program.encode(body);
     peer.run.encode(body);
+    peer.machine_limit_bytes.encode(body);
     VERSION
 }
 
-fn decode_process(version: u16, reader: &mut Reader) -> Result<(Program, Run), Malformed> {
+fn decode_process(
+    version: u16,
+    reader: &mut Reader,
+) -> Result<(Program, Run, Option<u64>), Malformed> {
     if version == 1 {
-        return Ok((Program::first(), Run::default()));
+        return Ok((Program::first(), Run::default(), None));
     }
-    Ok((Program::decode(reader)?, Run::decode(reader)?))
+    Ok((Program::decode(reader)?, Run::decode(reader)?, Wire::decode(reader)?))
 }
 
 fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
@@ -207,8 +221,18 @@ fn decode_peer(version: u16, reader: &mut Reader) -> Result<Peer, Malformed> {
     let node = NodeId(reader.u128()?);
     let (name, client_address) = (text(reader)?, text(reader)?);
     let (rebuild, member) = (options.has(REBUILDS), options.has(MEMBER));
-    let (program, run) = decode_process(version, reader)?;
-    Ok(Peer { node, cluster, name, client_address, rebuild, member, program, run })
+    let (program, run, machine_limit_bytes) = decode_process(version, reader)?;
+    Ok(Peer {
+        node,
+        cluster,
+        name,
+        client_address,
+        rebuild,
+        member,
+        program,
+        run,
+        machine_limit_bytes,
+    })
 }
 
 fn options(peer: &Peer) -> u8 {

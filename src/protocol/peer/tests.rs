@@ -12,8 +12,8 @@ use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Evidence, Forward, KeyRing, LeaderReply, NodeKey, Peer, Report, Run,
-    SnapshotMessage, StateMessage,
+    Acknowledged, Evidence, Forward, KeyRing, LeaderReply, MemoryReport, NodeKey, Peer, Report,
+    Run, SnapshotMessage, StateMessage,
 };
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -22,7 +22,9 @@ use crate::raft::message::{
 use crate::raft::{
     ClusterId, Entry, EntryId, Envelope, Index, Member, Membership, NodeId, Payload, ReadId, Term,
 };
-use crate::request::{Answer, Batch, Command, Consistency, Item, Key, Reply, Request};
+use crate::request::{
+    Answer, Batch, Command, Consistency, EvictionPolicy, Item, Key, MemoryValues, Reply, Request,
+};
 
 const LIMIT: usize = 1 << 20;
 const FROM: NodeId = NodeId(1);
@@ -42,6 +44,7 @@ fn peer(cluster: Option<u128>) -> Peer {
         member: false,
         program: Program::first(),
         run: Default::default(),
+        machine_limit_bytes: None,
     }
 }
 
@@ -226,6 +229,7 @@ fn the_bytes_of_format_2_do_not_change() {
         runs,
         silent: vec![NodeId(3)],
     };
+    let flags = MemoryValues { bytes: Some(7), eviction: EvictionPolicy::AllKeysLfu };
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
@@ -236,6 +240,7 @@ fn the_bytes_of_format_2_do_not_change() {
         ("password tag", PeerMessage::PasswordTag(7)),
         ("removed", PeerMessage::Removed),
         ("wall clock", PeerMessage::WallClock(WallReading { offset_ms: -2, is_doubted: true })),
+        ("memory", PeerMessage::Memory(MemoryReport { flags, machine_bytes: 9 })),
         ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
     ] {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));
@@ -255,11 +260,12 @@ fn the_bytes_of_format_2_do_not_change() {
 }
 
 #[test]
-fn the_second_version_of_the_handshake_ends_with_the_program_and_the_run() {
+fn the_second_version_of_the_handshake_ends_with_the_program_the_run_and_the_limit() {
     let with_version = |version: &str| {
         let mut hello = hello(Some(TO));
         hello.sender.program = Program { version: version.to_owned(), reads: Format(7) };
         hello.sender.run = Run(9);
+        hello.sender.machine_limit_bytes = Some(6);
         hello
     };
     let decode = |hello: &Hello| Hello::decode(&mut BytesMut::from(&hello.encode()[..]));
@@ -267,7 +273,8 @@ fn the_second_version_of_the_handshake_ends_with_the_program_and_the_run() {
     assert_eq!(new.encode()[8..10], [2, 0]);
     assert_eq!(
         new.encode()[16..],
-        [&old.encode()[16..], b"\x07\x03\0\0\x001.5\x09\0\0\0\0\0\0\0"].concat()
+        [&old.encode()[16..], b"\x07\x03\0\0\x001.5\x09\0\0\0\0\0\0\0\x01\x06\0\0\0\0\0\0\0"]
+            .concat()
     );
     assert_eq!(decode(&new), Ok(Some(new.clone())), "a later format uses the same handshake");
     let welcome = Welcome::Accepted(new.sender);

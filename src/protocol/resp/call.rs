@@ -118,6 +118,10 @@ pub(super) enum Continuation {
     Watch(Vec<Key>),
     /// EXEC writes the replies of all commands.
     Exec(Box<Exec>),
+    /// EXEC goes on after the change of the memory settings that its commands ask for.
+    ExecAfterMemory(Box<Exec>),
+    /// CONFIG SET changes the node's own settings, once the memory settings have changed.
+    Configure(Box<Configure>),
     /// INFO needs the node's status, and then the number of keys.
     Info(Box<WriteInfo>, Option<Box<Status>>),
     /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
@@ -129,6 +133,8 @@ pub(super) type Step = (Request, Continuation);
 
 /// Writes the reply of a command from the answers to its last request, or returns the next step.
 type Resume = dyn FnOnce(&[Answer], &mut Writer<'_>) -> Option<Step> + Send;
+
+type Configure = dyn FnOnce(&mut dyn NodeContext) + Send;
 
 pub(super) type WriteStatus = fn(&Status, &dyn NodeContext, &mut Writer<'_>);
 

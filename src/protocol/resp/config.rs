@@ -1,18 +1,18 @@
-//! CONFIG: the settings of this node, under the names that Redis gives them.
+//! CONFIG: the settings, under the names that Redis gives them.
 //!
-//! A change applies only to this node, and only until it restarts. The memory limit of the leader
-//! is the one that counts, so operators have to change it on every node.
+//! A change applies only to this node, and only until it restarts. The memory settings are the
+//! exception: they belong to the cluster, so changing them takes a request.
 
 use std::time::Duration;
 
-use super::call::{Call, PlanResult, commands};
+use super::call::{Call, Continuation, Plan, PlanResult, commands};
 use super::settings;
 use crate::encoding::parse_i64;
-use crate::protocol::node_context::ClientSettings;
+use crate::protocol::node_context::{ClientSettings, NodeContext};
 use crate::protocol::slow_log::LatencySettings;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
-    DATABASES, EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES, glob::Pattern,
+    DATABASES, EvictionPolicy, MemoryChange, Request, SMALLEST_MEMORY_BYTES, glob::Pattern,
 };
 use crate::units;
 
@@ -28,7 +28,7 @@ commands! {
     /// Fails, because there is no configuration file.
     "config|rewrite" 2 LOCAL [Admin] =>
         |_| Err("ERR The server is running without a config file".into());
-    /// Changes settings of the node.
+    /// Changes settings of the node, and the memory settings of the cluster.
     "config|set" -4 NODE [Admin] => config_set;
 }
 
@@ -93,17 +93,32 @@ fn config_get(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn config_set(call: &mut Call<'_>) -> PlanResult {
+    let (memory, apply) = check_changes(call)?;
+    if memory != MemoryChange::default() {
+        let continuation = Continuation::Configure(Box::new(apply));
+        return Ok(Plan::Request((Request::SetMemory(memory), continuation)));
+    }
+    apply(call.node);
+    call.ok()
+}
+
+/// What a call changes of the memory settings; `None` unless it is a valid CONFIG SET.
+pub(super) fn memory_change(call: &Call<'_>) -> Option<MemoryChange> {
+    if call.name == "config|set" { Some(check_changes(call).ok()?.0) } else { None }
+}
+
+/// Checks a CONFIG SET. Returns its change of the memory settings, and a function that makes the
+/// other changes.
+fn check_changes(
+    call: &Call<'_>,
+) -> Result<(MemoryChange, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
     call.check_word_limit()?;
     if call.count() % 2 == 1 {
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
-    let node_info = call.node.node_info();
-    let mut changed = Changeable {
-        memory: node_info.memory,
-        latency: call.node.slow_log().settings,
-        clients: node_info.client_settings,
-    };
+    let (latency, clients) = (call.node.slow_log().settings, call.node.node_info().client_settings);
+    let mut changed = Changeable { memory: MemoryChange::default(), latency, clients };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let (word, value) = (call.text(i), call.text(i + 1));
@@ -127,17 +142,17 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
             return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
         }
     }
-    for (name, value) in ignored {
-        call.node.set_ignored_setting(name, value);
-    }
-    if changed.memory != node_info.memory {
-        call.node.set_memory_limit(changed.memory);
-    }
-    if changed.clients != node_info.client_settings {
-        call.node.set_client_settings(changed.clients);
-    }
-    call.node.slow_log_mut().set_settings(changed.latency);
-    call.ok()
+    Ok((changed.memory, move |node: &mut dyn NodeContext| {
+        for (name, value) in ignored {
+            node.set_ignored_setting(name, value);
+        }
+        if changed.clients != clients {
+            node.set_client_settings(changed.clients);
+        }
+        if changed.latency != latency {
+            node.slow_log_mut().set_settings(changed.latency);
+        }
+    }))
 }
 
 /// The longest value of a setting without effect, and the longest pattern of CONFIG GET.
@@ -148,7 +163,7 @@ const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
 /// The settings that can be changed and have an effect.
 struct Changeable {
-    memory: MemoryLimit,
+    memory: MemoryChange,
     latency: LatencySettings,
     clients: ClientSettings,
 }
@@ -163,15 +178,16 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
     };
     match name {
         "maxmemory" => {
-            memory.bytes = units::bytes(value).map_err(|_| "argument must be a memory value")?;
-            if memory.bytes < SMALLEST_MEMORY_BYTES {
+            let bytes = units::bytes(value).map_err(|_| "argument must be a memory value")?;
+            if bytes < SMALLEST_MEMORY_BYTES {
                 return Err(format!("argument must be at least {SMALLEST_MEMORY_BYTES}"));
             }
+            memory.bytes = Some(bytes);
         }
         "maxmemory-policy" => {
             let names = || EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
             let wrong = || format!("argument(s) must be one of the following: {}", names());
-            memory.eviction = EvictionPolicy::find(value).ok_or_else(wrong)?;
+            memory.eviction = Some(EvictionPolicy::find(value).ok_or_else(wrong)?);
         }
         "slowlog-log-slower-than" => {
             let us = number(-1, i64::MAX)?;

@@ -276,6 +276,7 @@ fn exec(call: &mut Call<'_>) -> PlanResult {
     let batch = Batch { guards, commands: transaction.commands };
     let consistency = call.session.settings.consistency;
     let request = Request::Run { batch, consistency, session: None };
-    let exec = Exec { queued: transaction.queued, settings, answers: Vec::new() };
+    let exec =
+        Exec { queued: transaction.queued, settings, answers: Vec::new(), memory_error: None };
     Ok(Plan::Request((request, Continuation::Exec(Box::new(exec)))))
 }

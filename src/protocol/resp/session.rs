@@ -8,7 +8,7 @@ use super::parse::Words;
 use super::scripts::LoadedTexts;
 use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
-use crate::request::{Answer, Command, Consistency, Declaration, Guard};
+use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
 
 /// The version of Redis that this node reports, and whose replies it gives.
 pub const REDIS_VERSION: &str = "7.2.4";
@@ -58,6 +58,8 @@ pub(super) struct Exec {
     pub(super) settings: Option<ConnectionSettings>,
     /// The answers of the state machine, kept while the node's status is requested.
     pub(super) answers: Vec<Answer>,
+    /// The error, if the memory settings could not be changed as its commands ask.
+    pub(super) memory_error: Option<Reply>,
 }
 
 impl Exec {
