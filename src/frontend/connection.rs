@@ -175,7 +175,7 @@ impl Connection {
     }
 
     fn can_decode(&self, cx: &Context) -> bool {
-        self.pipeline.has_room(&cx.common.limits) && cx.common.paused != Some(cx.id)
+        self.pipeline.has_room(&cx.common.limits) && !cx.is_paused()
     }
 
     fn wants_input(&self, cx: &Context) -> bool {
@@ -189,7 +189,7 @@ impl Connection {
         !self.ready.is_writable
             && self.has_unsent()
             && !self.pipeline.is_closing
-            && cx.common.paused != Some(cx.id)
+            && !cx.is_paused()
             && self.pipeline.buffered_bytes() < cx.common.limits.buffers_per_client_bytes()
             // The node is catching up to judge the requests that have arrived. Later ones must not
             // be judged by that, because rights may have changed in between.
@@ -278,8 +278,7 @@ impl Connection {
     }
 
     fn decode(&mut self, cx: &mut Context) {
-        if self.pipeline.has_requests && cx.common.paused != Some(cx.id) && self.pipeline.decode(cx)
-        {
+        if self.pipeline.has_requests && !cx.is_paused() && self.pipeline.decode(cx) {
             (self.waits.input, self.waits.stalled) = (None, None);
         }
     }

@@ -191,6 +191,11 @@ impl Context<'_> {
         self.common.budget > 0
     }
 
+    /// Whether this connection is paused, because it holds most of the buffers.
+    pub fn is_paused(&self) -> bool {
+        self.common.paused == Some(self.id)
+    }
+
     /// Deducts work from the budget: decoded commands, and bytes read or written.
     pub fn spend(&mut self, commands: usize, bytes: usize) {
         let work = commands + bytes / BYTES_PER_COMMAND;

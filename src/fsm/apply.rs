@@ -87,7 +87,7 @@ impl Fsm {
                 Reply::Done
             }
             Action::SetMemory(change) => {
-                self.advance_log_time_if_used(proposal.stamp_ms);
+                self.advance_log_time(proposal.stamp_ms);
                 self.change_memory(*change)
             }
             Action::OpenSession(user) => {

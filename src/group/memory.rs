@@ -153,9 +153,14 @@ impl Memory {
     }
 }
 
-/// Says why a node can't become a member, if its machine is too small for the data set.
+/// Says why a node can't become a member, if its machine is too small for the data set. A node that
+/// is rebuilt has given up its copy already, so it is let back in.
 pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
-    explain_too_small(core, &peer.name, peer.machine_limit_bytes?)
+    let bytes = peer.machine_limit_bytes.filter(|_| !peer.rebuild)?;
+    // Machines of one type differ a little, and a full cache must be able to replace one.
+    let generous_bytes = bytes.saturating_add(bytes / 32);
+    explain_too_small(core, &peer.name, generous_bytes)?;
+    explain_too_small(core, &peer.name, bytes)
 }
 
 fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
@@ -187,19 +192,20 @@ fn by_reports(
     reports: &[Option<MemoryReport>],
     held_bytes: u64,
 ) -> MemorySettings {
-    let limits = reports.iter().flatten().map(|report| report.machine_bytes);
-    let smallest = limits.filter(|&bytes| !is_too_small(old, bytes, held_bytes)).min();
+    // A machine that is too small or unknown keeps the limit from rising, so that it doesn't run
+    // out of memory.
+    let limit_of = |report: &Option<MemoryReport>| match report.map(|it| it.machine_bytes) {
+        Some(bytes) if !is_too_small(old, bytes, held_bytes) => bytes,
+        _ => old.machine_bytes,
+    };
+    let machine_bytes = reports.iter().map(limit_of).min().unwrap_or(old.machine_bytes);
     let Some(reports) = reports.iter().copied().collect::<Option<Vec<_>>>() else {
-        // The member without a report may have the smallest machine, so the limit can only fall.
-        let machine_bytes = smallest.unwrap_or(u64::MAX).min(old.machine_bytes);
         return MemorySettings { machine_bytes, ..old };
     };
     let flags = MemoryValues {
         bytes: common(reports.iter().map(|it| it.flags.bytes)).unwrap_or(old.flags.bytes),
         eviction: common(reports.iter().map(|it| it.flags.eviction)).unwrap_or(old.flags.eviction),
     };
-    // If all machines are too small, none of them may hold `maxmemory` down.
-    let machine_bytes = smallest.unwrap_or(old.machine_bytes.max(old.values.bytes.unwrap_or(0)));
     MemorySettings { flags, machine_bytes, ..old }
 }
 
@@ -225,6 +231,7 @@ mod tests {
             ([Some(200), Some(100), Some(200)], 110, 100, "eviction is under way"),
             ([Some(200), None, Some(200)], 0, 100, "the smallest machine may be down"),
             ([Some(200), Some(300), Some(200)], 0, 200, "all machines have grown"),
+            ([Some(99), Some(400), Some(400)], 100, 100, "the smallest machine has shrunk"),
             ([Some(50), Some(50), Some(50)], 60, 100, "all machines are too small"),
         ] {
             let report = |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes };

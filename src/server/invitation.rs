@@ -180,6 +180,9 @@ pub async fn answer(
     } else if own.cluster.is_none() || own.cluster == hello.sender.cluster {
         // This node has restarted since the leader's last probe.
         Ok(())
+    } else if own.name == hello.sender.name {
+        Err("it has the leader's name: start it with another --id and an empty directory"
+            .to_owned())
     } else {
         consider(hello, source, was_closed, peers)
     };

@@ -140,6 +140,21 @@ fn a_wrong_name_or_a_join_flag_keeps_a_node_in_its_cluster() {
     assert_eq!(node.count_set_aside(), 0);
 }
 
+/// It would leave its own cluster, and then be refused for its name.
+#[test]
+fn a_node_with_the_name_of_the_leader_stays_in_its_cluster() {
+    let mut cluster = Cluster::one(&FLAGS);
+    cluster.add();
+    let [member, node] = &mut cluster.nodes[..] else { panic!("there are two nodes") };
+    node.name = member.name.clone();
+    start(node, "");
+    wait_voter(node);
+    let address = node.peer_address.clone();
+    let joined = member.user().ask(async |client| client.join(String::new(), address).await);
+    assert!(joined.unwrap_err().to_string().contains("another --id"));
+    assert_eq!(node.count_set_aside(), 0);
+}
+
 #[test]
 fn a_node_with_a_password_moves_only_for_a_cluster_that_proves_it() {
     let mut cluster = closed(1);

@@ -231,3 +231,17 @@ fn a_newcomer_is_admitted_only_if_its_machine_can_hold_the_data() {
     wait_settings(&cluster, 4 * MIB, "noeviction");
     assert_eq!(keys(&cluster.nodes[newcomer]), ":3000");
 }
+
+/// It has given up its copy by the time that it asks to join.
+#[test]
+fn a_member_whose_machine_is_too_small_can_be_rebuilt() {
+    let mut cluster = Cluster::of(3, &[]);
+    if !disk::is_permitted() {
+        return;
+    }
+    fill(&cluster, 0..3000);
+    cluster.nodes[2].kill9();
+    cluster.nodes[2].show_memory(4 * MIB);
+    cluster.rebuild(2);
+    assert_eq!(keys(&cluster.nodes[2]), ":3000");
+}

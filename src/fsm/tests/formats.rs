@@ -85,7 +85,7 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
     let flags = MemoryValues { bytes: Some(7), eviction: NoEviction };
     let first = MemorySettings { values: flags, flags, machine_bytes: 9 };
     let with_policy = MemoryValues { eviction: AllKeysLru, ..flags };
-    let mut hashes = vec![fsm.contents_hash()];
+    let (mut hashes, mut is_used) = (vec![fsm.contents_hash()], false);
     for (action, bytes, eviction) in [
         (Action::UpdateMemory(first), 7, NoEviction),
         (Action::SetWallOffset(5), 7, NoEviction),
@@ -94,13 +94,14 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
         (Action::UpdateMemory(MemorySettings { machine_bytes: 30, ..first }), 20, NoEviction),
         (Action::UpdateMemory(MemorySettings { flags: with_policy, ..first }), 9, AllKeysLru),
     ] {
+        is_used |= matches!(action, Action::SetMemory(_));
         let proposal = Proposal { stamp_ms: 5, action };
         assert_eq!(Proposal::decode(proposal.encode()).as_ref(), Ok(&proposal));
         assert_eq!(fsm.apply(fsm.applied() + 1, &proposal), Reply::Done);
+        assert_eq!(fsm.log_time_ms() > 0, is_used, "only a client's change counts as a write");
         assert!(!hashes.contains(&fsm.contents_hash()));
         hashes.push(fsm.contents_hash());
         fsm = restore(&fsm.begin_snapshot(), Vec::new(), Limits::default()).unwrap();
         assert_eq!(fsm.memory_settings().unwrap().limit(), MemoryLimit { bytes, eviction });
     }
-    assert_eq!(fsm.log_time_ms(), 0, "no client has written");
 }
