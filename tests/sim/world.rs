@@ -14,7 +14,7 @@ use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame
 use raftcache::raft::{ClusterId, Index, NodeId};
 use raftcache::request::{ErrorKind, Reply, Request};
 use raftcache::storage::JournalJob;
-use raftcache::wal::WalError;
+use raftcache::wal::{Disk, WalError};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
@@ -404,12 +404,16 @@ impl World {
         }
     }
 
-    /// Handles a refused start, which is only allowed if the disk was damaged. The node is rebuilt
-    /// from its peers.
+    /// Handles a refused start. A node that has no room for its first segment tries again. Otherwise
+    /// the disk must have been damaged, and the node is rebuilt from its peers.
     fn on_refused_start(&mut self, number: usize, error: &WalError) {
         let machine = &mut self.machines[number];
         self.trace.log(self.now, || format!("n{} does not start: {error}", number + 1));
         self.trace.record(self.now, "refused", &[number as u64]);
+        let has_journal = machine.disk.list().unwrap().iter().any(|it| it.starts_with("journal-0"));
+        if matches!(error, WalError::Full { .. }) && !has_journal {
+            return self.after(SECOND, Event::Start { machine: number });
+        }
         assert!(machine.damaged, "{} does not start: {error}", machine.name);
         self.trace.count("refused starts");
         self.rebuild(number);
