@@ -14,7 +14,7 @@ use crate::fsm::{Action, Proposal};
 use crate::protocol::resp::find_declaration;
 use crate::request::glob::Pattern;
 use crate::request::security::{KeyAccess, LoginMode, PasswordHash, Rule};
-use crate::request::{Category, Declaration, Request, SecurityChange};
+use crate::request::{Category, Command, Declaration, Many, Request, SecurityChange, Verb};
 
 const WORDS: &str = "on on off reset nopass resetpass >one >two <one ~* ~a* %R~a* %W~a* %R~* %W~* \
                      %W~?b ~[ab] ~a\\* resetkeys &* &news resetchannels +@all -@all +@read -@write \
@@ -186,6 +186,21 @@ fn a_cluster_counts_as_closed_only_if_strangers_can_do_no_more_than_check_its_he
     }
     for words in ["on", "-@admin", "-@all +@read", "-@all +mget", "-@all +config|set"] {
         assert_eq!(mode(words), LoginMode::Open, "{words}");
+    }
+}
+
+#[test]
+fn a_command_on_many_keys_needs_the_right_to_each_name() {
+    let users = after(&[set("u", "on nopass +@all ~a* %R~r*")]);
+    let is_allowed = |verb, last: &'static str| {
+        let words = ["a"; 20].into_iter().chain([last, "another"]).map(str::as_bytes);
+        let request = Request::run(Command::Many(Many::new(verb, 0, words).unwrap()));
+        users.find(b"u").unwrap().check_request(&Calls::Implied, &request).is_ok()
+    };
+    for (verb, reads) in
+        [(Verb::Get, true), (Verb::Exists, true), (Verb::Delete, false), (Verb::Set, false)]
+    {
+        assert_eq!(["a", "r", "x"].map(|last| is_allowed(verb, last)), [true, reads, false]);
     }
 }
 
