@@ -42,10 +42,10 @@ fn the_upgrade_takes_over_the_values_of_the_leader() {
 }
 
 #[test]
-fn memory_settings_leave_a_node_unused_at_every_moment() {
+fn flags_leave_a_node_unused_at_every_moment_and_config_set_does_not() {
     let mut cluster = Cluster::new(1);
     cluster.call(id(1), 1, UPGRADE);
-    cluster.call(id(1), 1, set_memory(1 << 20, EvictionPolicy::AllKeysLru));
+    cluster.run_ms(100);
     (cluster.memory.bytes, cluster.fsync_ms) = (2 << 20, 10);
     cluster.restart(id(1));
     cluster.run_until("the new flag is taken over", |cluster| {
@@ -53,4 +53,6 @@ fn memory_settings_leave_a_node_unused_at_every_moment() {
         assert!(is_pristine(group) || !group.is_current());
         group.is_current() && group.memory_limit().bytes == 2 << 20
     });
+    cluster.call(id(1), 1, set_memory(1 << 20, EvictionPolicy::AllKeysLru));
+    assert!(!is_pristine(cluster.nodes[&id(1)].router.group()));
 }

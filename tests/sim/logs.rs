@@ -39,6 +39,11 @@ fn proposal(entry: &Entry) -> Option<Proposal> {
     Some(Proposal::decode(command.clone()).expect("entries in a log can be decoded"))
 }
 
+/// Whether an entry's stamp counts while log time is 0. The leader's own settings leave it there.
+fn starts_log_time(proposal: &Proposal) -> bool {
+    !matches!(proposal.action, Action::SetWallOffset(_) | Action::UpdateMemory(_))
+}
+
 /// What an entry does to the key with TTLs.
 fn change(proposal: &Proposal) -> Option<Change> {
     let Action::Run { batch, session } = &proposal.action else { return None };
@@ -116,7 +121,8 @@ impl Logs {
             let is_new = !self.known.contains_key(&entry.id);
             let goes_on = proposal.as_ref().is_none_or(|it| it.stamp_ms >= log_time_ms);
             assert!(!is_new || goes_on, "log time decreases at {:?} of {node}", entry.id);
-            latest_ms = latest_ms.max(proposal.as_ref().map_or(0, |it| it.stamp_ms));
+            let counted = proposal.as_ref().filter(|it| latest_ms > 0 || starts_log_time(it));
+            latest_ms = latest_ms.max(counted.map_or(0, |it| it.stamp_ms));
             let change = proposal.as_ref().and_then(change);
             let new = Known { hash: hash(entry), log_time_ms: latest_ms, change };
             let known = *self.known.entry(entry.id).or_insert(new);
