@@ -182,6 +182,19 @@ pub fn put_bytes(buffer: &mut impl BufMut, bytes: &[u8]) {
     buffer.put_slice(bytes);
 }
 
+/// Returns the bytes before and after a large byte string in an encoding, without copying it.
+///
+/// `encode` has to return the encoding with a stand-in in the place of that string. It is called
+/// with two that differ in their length, so the first difference shows where the string belongs.
+pub fn encode_around(length: usize, encode: impl Fn(Bytes) -> Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let (mut before, other) = (encode(Bytes::new()), encode(Bytes::from_static(&[0])));
+    let at = before.iter().zip(&other).position(|(a, b)| a != b).expect("the lengths differ");
+    let after = before.split_off(at + size_of::<u32>());
+    before.truncate(at);
+    before.put_u32_le(u32::try_from(length).expect("all limits on sizes are far below 4 GiB"));
+    (before, after)
+}
+
 /// A type that has one encoding in the log, in snapshots and in messages between nodes.
 pub trait Wire: Sized {
     /// Appends the encoding.

@@ -237,6 +237,9 @@ impl User {
             Command::Operation(operation) => operation
                 .accesses()
                 .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
+            Command::Many(many) if self.has_keys_with_prefix(many.common_prefix(), needed) => {
+                Ok(())
+            }
             Command::Many(many) => {
                 let mut at = 0;
                 let mut keys = std::iter::from_fn(|| many.next_key(&mut at));

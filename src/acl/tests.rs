@@ -205,6 +205,19 @@ fn a_command_on_many_keys_needs_the_right_to_each_name() {
 }
 
 #[test]
+fn a_prefix_is_permitted_only_if_every_key_with_it_is() {
+    let users = after(&[set("u", "on nopass ~app:* %R~read:* ~exact ~a?c* ~x*y")]);
+    let has = |prefix: &str, needed| {
+        users.find(b"u").unwrap().has_keys_with_prefix(prefix.as_bytes(), needed)
+    };
+    assert!(has("app:", KeyAccess::ALL) && has("app:1", KeyAccess::WRITE));
+    assert!(has("read:", KeyAccess::READ) && !has("read:", KeyAccess::WRITE));
+    for prefix in ["", "app", "exact", "xy"] {
+        assert!(!has(prefix, KeyAccess::READ), "{prefix}");
+    }
+}
+
+#[test]
 fn a_new_user_of_the_same_name_inherits_no_login() {
     let create = || set("u", "on >one");
     let login = after(&[create()]).log_in(b"u", PasswordHash::of(b"one")).unwrap();

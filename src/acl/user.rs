@@ -171,6 +171,15 @@ impl User {
         self.may_run(command).then_some(()).ok_or_else(denial)
     }
 
+    /// Whether one pattern permits this access to every key with a prefix. If not, each key may
+    /// still be permitted.
+    pub fn has_keys_with_prefix(&self, prefix: &[u8], needed: KeyAccess) -> bool {
+        self.keys.iter().any(|(access, pattern)| {
+            access.with(needed) == *access
+                && plain_prefix(pattern).is_some_and(|it| prefix.starts_with(it))
+        })
+    }
+
     /// Checks the right to a key. As in Redis, a single pattern has to permit all that is needed.
     pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
         let permits = |(access, pattern): &(KeyAccess, Bytes)| {
@@ -186,9 +195,13 @@ impl User {
 
 /// Most patterns are a prefix and a star. For these, the length of the name doesn't matter.
 fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let is_plain = |text: &&[u8]| !text.iter().any(|byte| b"*?[\\".contains(byte));
-    match pattern.strip_suffix(b"*").filter(is_plain) {
+    match plain_prefix(pattern) {
         Some(prefix) => name.starts_with(prefix),
         None => Pattern::new(pattern).matches(name),
     }
+}
+
+/// The prefix of a pattern whose only special character is a star at its end.
+fn plain_prefix(pattern: &[u8]) -> Option<&[u8]> {
+    pattern.strip_suffix(b"*").filter(|text| !text.iter().any(|byte| b"*?[\\".contains(byte)))
 }

@@ -23,6 +23,10 @@ use crate::protocol::node_context::Buffers;
 /// Bytes that are read from one client, or written to it, before the next client is served.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// Bytes that are read at a time while a codec packs a long list of keys. Each of them then takes
+/// new memory three times over, and is parsed as well.
+const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 4;
+
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
 /// much again, if it looks for a reply only after it has sent a file that is too large.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
@@ -237,7 +241,10 @@ impl Connection {
             // A buffer that requests still refer to is copied, so it has to grow in large steps.
             input.reserve(BUFFER_BYTES.max(input.len() / 2));
         }
-        let room = (input.capacity() - input.len()).min(CHUNK_BYTES);
+        let is_packing = input.len() >= CHUNK_BYTES
+            && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.is_packing());
+        let chunk_bytes = if is_packing { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
+        let room = (input.capacity() - input.len()).min(chunk_bytes);
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),
             _ => unless_blocked(self.socket.receive(input, room))?,

@@ -142,6 +142,11 @@ pub trait Codec {
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError>;
 
+    /// Whether the codec copies the keys of an incomplete request into a list as they arrive.
+    fn is_packing(&self) -> bool {
+        false
+    }
+
     /// The keys that the next GETs in `input` will read, as far as they can be found cheaply. The
     /// state machine looks up several keys at a time faster than one after the other.
     fn peek_keys<'a>(&self, _input: &'a [u8]) -> Expected<'a> {

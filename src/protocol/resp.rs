@@ -70,7 +70,7 @@ use crate::request::{
     Answer, Consistency, Declaration, Expected, Guard, MAX_PARTS, Reply, Request,
 };
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
-use parse::{Parser, Words, keys_of_gets};
+use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};
 pub use session::REDIS_VERSION;
 use session::Session;
@@ -81,9 +81,6 @@ const MAX_IDLE_CAPACITY: usize = 64;
 
 /// Replaces a reply that exceeds the limit. The command has been executed.
 const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
-
-/// The commands that are planned with [`Call::for_each_key`].
-const TAKE_MANY_KEYS: [&str; 6] = ["del", "exists", "mget", "mset", "touch", "unlink"];
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
@@ -214,7 +211,7 @@ impl RespCodec {
         };
         // Each word may become a command of the state machine, which takes more memory than it.
         let usual = 2 * self.limits.batch_commands + 16;
-        let most = match count > usual && TAKE_MANY_KEYS.contains(&spec.name) {
+        let most = match count > usual && verb_of(spec.name.as_bytes()).is_some() {
             false => usual,
             true if self.session.is_in_transaction() => 2 * MAX_PARTS + 1,
             true => usize::MAX,
@@ -330,6 +327,10 @@ impl Codec for RespCodec {
         Ok(decoded)
     }
 
+    fn is_packing(&self) -> bool {
+        self.parser.packed_bytes() > 0
+    }
+
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
         Expected::new(keys_of_gets(input).map(|name| (self.session.settings.db, name)))
     }
@@ -388,7 +389,7 @@ impl Codec for RespCodec {
             Some(Continuation::Then(bytes, _)) => *bytes,
             _ => 0,
         };
-        let held = self.held.as_ref().map_or(0, Words::size_bytes);
+        let held = self.held.as_ref().map_or(self.parser.packed_bytes(), Words::size_bytes);
         held + queued + watched + gathered + self.pending_commands.size_bytes()
     }
 

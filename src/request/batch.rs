@@ -1,6 +1,7 @@
 //! Batches of commands, and their limits in each cluster format.
 
 use super::command::{self, Command, Key};
+use super::many::Many;
 use crate::format::Format;
 
 #[cfg(doc)]
@@ -67,6 +68,14 @@ impl Batch {
     /// The number of guards and commands, with the [parts](Command::parts) of each.
     pub fn parts(&self) -> usize {
         self.guards.len() + self.commands.iter().map(Command::parts).sum::<usize>()
+    }
+
+    /// The command on many keys, if the batch is one.
+    pub fn many(&self) -> Option<&Many> {
+        match &self.commands[..] {
+            [Command::Many(many)] if self.guards.is_empty() => Some(many),
+            _ => None,
+        }
     }
 
     /// Whether a [`Command::Many`] has other commands or guards beside it, which isn't allowed.

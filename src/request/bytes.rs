@@ -22,7 +22,8 @@
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
 //! operation | value type u8 | number u8 | number of keys u32 | key … | length u32 | arguments …
-//! many      | verb u8 (0 get, 1 exists, 2 delete, 3 set) | database u8 | length u32 | list …
+//! many      | verb u8 (0 get, 1 exists, 2 delete, 3 set) | database u8 | number of keys u32
+//!           | longest name u32 | longest value u32 | common prefix u32 | length u32 | list …
 //! reply     | kind u8 | …
 //!             0 guard failed
 //!             1 answers        number of answers u32, answer …
@@ -55,8 +56,8 @@ use bytes::BufMut;
 pub use reply::{decode_reply, encode_reply};
 
 use super::{
-    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Many, Only, Operation,
-    RebuildReason, Request, SessionStamp, Test, Verb,
+    Batch, Command, Condition, Consistency, DATABASES, Expiry, Guard, Key, Only, Operation,
+    RebuildReason, Request, SessionStamp, Test,
 };
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 
@@ -285,23 +286,6 @@ wire_enum! { Command, "unknown command";
     CHAIN (Command::Chain { tests, then }) tests, then = decode_steps;
     OPERATION (Command::Operation(operation)) operation;
     22 (Command::Many(many)) many;
-}
-
-wire_enum! { Verb, "unknown verb";
-    0 (Verb::Get);
-    1 (Verb::Exists);
-    2 (Verb::Delete);
-    3 (Verb::Set);
-}
-
-impl Wire for Many {
-    fn encode(&self, buffer: &mut Vec<u8>) {
-        (self.verb(), self.db(), self.list().clone()).encode(buffer);
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        Self::from_list(Wire::decode(reader)?, decode_db(reader)?, reader.bytes()?)
-    }
 }
 
 impl Wire for Operation {

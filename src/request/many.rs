@@ -1,18 +1,23 @@
 //! One command on up to a million keys, such as the `DEL` that clears a cache.
 //!
 //! A million commands of their own would take 100 MB, and a node would be busy with them for longer
-//! than an election timeout. So the names stay in one list of bytes. It is copied as a whole into
-//! the log, and becomes single commands only while its entry is applied, a part in each turn.
+//! than an election timeout. So the names stay in one list of bytes, and become single commands
+//! only while their entry is applied, a part in each turn.
 //!
 //! ```text
 //! list | length u32 | name … | length u32 | name … | …
 //! ```
 //!
 //! In the list of a `Set`, each name is followed by its value, in the same form.
+//!
+//! Even a walk through the list takes milliseconds. So the [`Packer`] notes all that the checks of
+//! limits and rights need, and this summary is encoded with the list. Decoding doesn't read the
+//! list. If a list contradicts its summary, it ends at the first word that is incomplete or too
+//! long, which is the same word on every node.
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
-use crate::encoding::Malformed;
+use crate::encoding::{Malformed, Reader, Wire, put_bytes, wire_enum, wire_structs};
 
 /// The maximum number of keys.
 pub const MAX_KEYS: usize = 1_000_000;
@@ -32,15 +37,91 @@ pub enum Verb {
     Set,
 }
 
+impl Verb {
+    /// The number of words for each key: its name, and for `Set` its value.
+    pub fn words_per_key(self) -> usize {
+        if self == Self::Set { 2 } else { 1 }
+    }
+}
+
+wire_enum! { Verb, "unknown verb";
+    0 (Verb::Get);
+    1 (Verb::Exists);
+    2 (Verb::Delete);
+    3 (Verb::Set);
+}
+
+/// What is known about a list without reading it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Summary {
+    keys: u32,
+    longest_name: u32,
+    longest_value: u32,
+    /// The length of the prefix that all names have in common.
+    prefix_bytes: u32,
+}
+
+wire_structs! { Summary { keys, longest_name, longest_value, prefix_bytes } }
+
+/// Makes a [`Many`] word by word, so that the work can be spread over several turns.
+#[derive(Debug)]
+pub struct Packer {
+    verb: Verb,
+    list: Vec<u8>,
+    words: usize,
+    summary: Summary,
+}
+
+impl Packer {
+    /// Begins an empty list with room for this many bytes.
+    pub fn new(verb: Verb, capacity: usize) -> Self {
+        Self { verb, list: Vec::with_capacity(capacity), words: 0, summary: Summary::default() }
+    }
+
+    /// The number of words in the list.
+    pub fn words(&self) -> usize {
+        self.words
+    }
+
+    /// The length of the list.
+    pub fn size_bytes(&self) -> usize {
+        self.list.len()
+    }
+
+    /// Appends a name or, after a name of a `Set`, its value.
+    pub fn push(&mut self, word: &[u8]) {
+        put_bytes(&mut self.list, word);
+        let (summary, length) = (&mut self.summary, word.len() as u32);
+        if self.verb == Verb::Set && self.words % 2 == 1 {
+            summary.longest_value = summary.longest_value.max(length);
+        } else {
+            let known = if self.words == 0 { length } else { summary.prefix_bytes };
+            let prefix = &self.list[LENGTH_BYTES..][..known as usize];
+            summary.prefix_bytes =
+                prefix.iter().zip(word).take_while(|(a, b)| a == b).count() as u32;
+            summary.longest_name = summary.longest_name.max(length);
+        }
+        self.words += 1;
+    }
+
+    /// Returns the command for database 0, or an error if the last name lacks its value.
+    pub fn finish(self) -> Result<Many, Malformed> {
+        let Self { verb, list, words, summary } = self;
+        if !words.is_multiple_of(verb.words_per_key()) {
+            return Err(Malformed("a list of keys ends early"));
+        }
+        let summary = Summary { keys: (words / verb.words_per_key()) as u32, ..summary };
+        Ok(Many { verb, db: 0, list: list.into(), summary })
+    }
+}
+
 /// The same command on many keys of one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Many {
     verb: Verb,
     db: u8,
+    summary: Summary,
     list: Bytes,
-    count: usize,
-    /// The lengths of the longest name and of the longest value.
-    longest: [u32; 2],
 }
 
 impl Many {
@@ -48,26 +129,22 @@ impl Many {
     pub fn new<'a>(
         verb: Verb,
         db: u8,
-        words: impl Iterator<Item = &'a [u8]> + Clone,
+        words: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Self, Malformed> {
-        let mut list = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
-        for word in words {
-            list.put_u32_le(word.len().try_into().map_err(|_| Malformed("a word is too long"))?);
-            list.extend_from_slice(word);
-        }
-        Self::from_list(verb, db, list.into())
+        let mut packer = Packer::new(verb, 0);
+        words.for_each(|word| packer.push(word));
+        Ok(packer.finish()?.in_db(db))
     }
 
-    /// Makes the command of a [`list`](Self::list), which it checks.
-    pub fn from_list(verb: Verb, db: u8, list: Bytes) -> Result<Self, Malformed> {
-        let (mut count, mut longest, mut at) = (0, [0; 2], 0);
-        while at < list.len() {
-            let (name, value) =
-                next_key(verb, &list, &mut at).ok_or(Malformed("a list of keys ends early"))?;
-            longest = [longest[0].max(name.len() as u32), longest[1].max(value.len() as u32)];
-            count += 1;
-        }
-        Ok(Self { verb, db, list, count, longest })
+    /// Returns the same command for the keys of another database.
+    pub fn in_db(&self, db: u8) -> Self {
+        Self { db, ..self.clone() }
+    }
+
+    /// Returns the command with a stand-in for its list; see
+    /// [`encode_around`](crate::encoding::encode_around). It is only good for being encoded.
+    pub fn with_stand_in(&self, list: Bytes) -> Self {
+        Self { list, ..*self }
     }
 
     /// The command that is executed for each key.
@@ -87,49 +164,112 @@ impl Many {
 
     /// The number of keys. A key that is named twice counts twice.
     pub fn count(&self) -> usize {
-        self.count
+        self.summary.keys as usize
     }
 
     /// The lengths of the longest name and of the longest value.
     pub fn longest(&self) -> [usize; 2] {
-        self.longest.map(|length| length as usize)
+        [self.summary.longest_name as usize, self.summary.longest_value as usize]
+    }
+
+    /// The longest prefix that all names have in common.
+    pub fn common_prefix(&self) -> &[u8] {
+        let first = self.next_key(&mut 0);
+        first.and_then(|(name, _)| name.get(..self.summary.prefix_bytes as usize)).unwrap_or(&[])
     }
 
     /// The length of all names and values together.
     pub fn content_bytes(&self) -> usize {
-        let words = if self.verb == Verb::Set { 2 * self.count } else { self.count };
-        self.list.len() - LENGTH_BYTES * words
+        self.list.len() - LENGTH_BYTES * self.verb.words_per_key() * self.count()
     }
 
     /// Returns the name and the value at an offset of the list, and advances the offset. The first
     /// key is at 0. The value is empty unless the verb is `Set`.
+    #[inline]
     pub fn next_key(&self, at: &mut usize) -> Option<(&[u8], &[u8])> {
-        next_key(self.verb, &self.list, at)
+        let mut rest = self.list.get(*at..)?;
+        let mut next_word = |longest: u32| {
+            let (length, after) = rest.split_first_chunk()?;
+            let length = Some(u32::from_le_bytes(*length)).filter(|&it| it <= longest)?;
+            let word;
+            (word, rest) = after.split_at_checked(length as usize)?;
+            Some(word)
+        };
+        let name = next_word(self.summary.longest_name)?;
+        let value =
+            if self.verb == Verb::Set { next_word(self.summary.longest_value)? } else { &[] };
+        *at = self.list.len() - rest.len();
+        Some((name, value))
     }
 }
 
-#[inline]
-fn next_key<'a>(verb: Verb, list: &'a [u8], at: &mut usize) -> Option<(&'a [u8], &'a [u8])> {
-    let mut next_word = || {
-        let (length, rest) = list.get(*at..)?.split_first_chunk()?;
-        let word = rest.get(..u32::from_le_bytes(*length) as usize)?;
-        *at += LENGTH_BYTES + word.len();
-        Some(word)
-    };
-    Some((next_word()?, if verb == Verb::Set { next_word()? } else { &[] }))
+impl Wire for Many {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.verb, self.db, self.summary).encode(buffer);
+        self.list.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (verb, db, summary) = Wire::decode(reader)?;
+        let many = Self { verb, db, summary, list: reader.bytes()? };
+        if db >= super::DATABASES {
+            return Err(Malformed("there is no such database"));
+        } else if many.count() > many.list.len() / LENGTH_BYTES / verb.words_per_key() {
+            return Err(Malformed("a count exceeds its input"));
+        }
+        Ok(many)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn pack(verb: Verb, words: &str) -> Many {
+        Many::new(verb, 1, words.split(' ').map(str::as_bytes)).unwrap()
+    }
+
+    fn decode(many: &Many) -> Result<Many, Malformed> {
+        Many::decode(&mut Reader::new(many.encoded().into()))
+    }
+
+    fn names(many: &Many) -> Vec<&[u8]> {
+        let mut at = 0;
+        std::iter::from_fn(|| many.next_key(&mut at)).map(|(name, _)| name).collect()
+    }
+
     #[test]
     fn a_list_is_measured_and_must_be_complete() {
-        let words: [&[u8]; 4] = [b"a", b"value", b"bc", b""];
-        let many = Many::new(Verb::Set, 1, words.into_iter()).unwrap();
-        assert_eq!((many.count(), many.longest(), many.content_bytes()), (2, [2, 5], 8));
-        let cut = |end| Many::from_list(Verb::Set, 1, many.list().slice(..end));
-        let complete: Vec<_> = (0..=many.list().len()).filter(|&end| cut(end).is_ok()).collect();
-        assert_eq!(complete, [0, 14, 24]);
+        let many = pack(Verb::Set, "ab value abc ");
+        assert_eq!((many.count(), many.longest(), many.content_bytes()), (2, [3, 5], 10));
+        assert_eq!(decode(&many), Ok(many));
+        assert!(Many::new(Verb::Set, 1, [&b"name"[..]].into_iter()).is_err());
+    }
+
+    #[test]
+    fn the_common_prefix_is_that_of_all_names() {
+        for (verb, words, prefix) in [
+            (Verb::Delete, "app:1", "app:1"),
+            (Verb::Delete, "app:12 app:1 app:13", "app:1"),
+            (Verb::Delete, "app:1 other app:2", ""),
+            (Verb::Delete, " app", ""),
+            (Verb::Set, "app:1 other app:2 app:1", "app:"),
+        ] {
+            assert_eq!(pack(verb, words).common_prefix(), prefix.as_bytes(), "{words}");
+        }
+    }
+
+    /// The limits are checked against the summary, so no word may exceed it.
+    #[test]
+    fn a_list_ends_where_it_contradicts_its_summary() {
+        let many = pack(Verb::Set, "a v b long cc v");
+        let with = |summary| decode(&Many { summary, ..many.clone() });
+        assert_eq!(names(&with(Summary { longest_name: 1, ..many.summary }).unwrap()).len(), 2);
+        assert_eq!(names(&with(Summary { longest_value: 3, ..many.summary }).unwrap()), [b"a"]);
+        assert_eq!(with(Summary { prefix_bytes: 9, ..many.summary }).unwrap().common_prefix(), b"");
+        assert!(with(Summary { keys: 5, ..many.summary }).is_err());
+        assert!(decode(&many.in_db(16)).is_err());
+        let cut = many.with_stand_in(many.list().slice(..many.list().len() - 1));
+        assert_eq!(names(&decode(&cut).unwrap()), [b"a", b"b"]);
     }
 }

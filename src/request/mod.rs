@@ -62,7 +62,7 @@ pub use eviction::{
 };
 pub use expected::Expected;
 pub use health::{Availability, Health, Replica};
-pub use many::{Many, Verb};
+pub use many::{Many, Packer, Verb};
 pub use operation::Operation;
 pub use security::{Password, Security, SecurityChange};
 pub use value::Value;

@@ -73,7 +73,13 @@ pub(super) fn needs_no_login(spec: &Spec) -> bool {
 /// Checks the rights to the call that begins at word `first`.
 fn check(user: &User, spec: &Spec, words: &Words, first: usize) -> Result<(), Denial> {
     user.check_command(spec)?;
-    let mut keys = spec.keys_of(words.count() - first, |i| words.get(first + i));
+    let mut keys = spec.keys_of(words.count() - first, |i| words.get(first + i)).peekable();
+    // All keys of a packed command need the same access.
+    if let (Some(many), Some(&(_, access))) = (words.packed(), keys.peek())
+        && user.has_keys_with_prefix(many.common_prefix(), access.into())
+    {
+        return Ok(());
+    }
     keys.try_for_each(|(i, access)| user.check_key(words.get(first + i), access.into()))
 }
 

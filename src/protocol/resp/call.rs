@@ -212,12 +212,16 @@ impl Call<'_> {
 
     /// Plans a command whose arguments are all keys, or for `Set` keys with their values.
     pub(super) fn for_each_key(&self, verb: Verb) -> PlanResult {
-        let step = if verb == Verb::Set { 2 } else { 1 };
+        let step = verb.words_per_key();
         let count = (self.count() - 1) / step;
         let is_packed = count > FORMAT_1_PARTS && !self.session.is_in_transaction();
         let commands = if is_packed {
-            let words = (1..self.count()).map(|i| self.get(i));
-            let many = Many::new(verb, self.session.settings.db, words).map_err(|_| SYNTAX)?;
+            let (db, words) = (self.session.settings.db, (1..self.count()).map(|i| self.get(i)));
+            let many = match self.words.packed() {
+                Some(many) => many.in_db(db),
+                // The parser doesn't pack an inline command, which is short.
+                None => Many::new(verb, db, words).map_err(|_| SYNTAX)?,
+            };
             vec![Command::Many(many)]
         } else {
             let command = |i| match verb {

@@ -7,7 +7,8 @@
 //!
 //! The parser remembers how far it has read an incomplete command. Starting again with each piece
 //! would take quadratic time for a command with a million arguments. The arguments are slices of
-//! the input buffer, so they aren't copied.
+//! the input buffer, so they aren't copied. Only those of a command on very many keys are also
+//! packed into a [`Many`] as they arrive, because packing them all at the end would take too long.
 
 use std::ops::Range;
 
@@ -15,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::encoding::parse_i64;
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
+use crate::request::{FORMAT_1_PARTS, Many, Packer, Verb};
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -25,14 +27,37 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 /// A connection keeps the memory for at most this many arguments.
 const MAX_KEPT_ARGUMENTS: usize = 16;
 
+/// An incomplete command is packed once it has this size. A client can't send as much before its
+/// login, so a stranger can't make the parser reserve memory.
+const PACK_FROM_BYTES: usize = 256 << 10;
+
+/// Returns the verb of a command whose arguments are all keys, or keys with their values.
+pub(super) fn verb_of(name: &[u8]) -> Option<Verb> {
+    const VERBS: [(&str, Verb); 6] = [
+        ("del", Verb::Delete),
+        ("unlink", Verb::Delete),
+        ("exists", Verb::Exists),
+        ("touch", Verb::Exists),
+        ("mget", Verb::Get),
+        ("mset", Verb::Set),
+    ];
+    VERBS.iter().find(|(it, _)| name.eq_ignore_ascii_case(it.as_bytes())).map(|&(_, verb)| verb)
+}
+
 /// The words of a command: its name and arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Words {
     bytes: Bytes,
     ranges: Vec<Range<usize>>,
+    packed: Option<Box<Many>>,
 }
 
 impl Words {
+    /// The arguments as one command for database 0, if the parser has packed them.
+    pub(super) fn packed(&self) -> Option<&Many> {
+        self.packed.as_deref()
+    }
+
     /// The number of words. An empty line and `*0` have none.
     pub(super) fn count(&self) -> usize {
         self.ranges.len()
@@ -40,12 +65,13 @@ impl Words {
 
     /// Returns a copy that doesn't keep the input buffer in memory.
     pub(super) fn copied(&self) -> Self {
-        Self { bytes: Bytes::copy_from_slice(&self.bytes), ranges: self.ranges.clone() }
+        Self { bytes: Bytes::copy_from_slice(&self.bytes), ..self.clone() }
     }
 
     /// The approximate memory that the words take, in bytes.
     pub(super) fn size_bytes(&self) -> usize {
-        self.bytes.len() + size_of_val(&self.ranges[..])
+        let packed_bytes = self.packed().map_or(0, |many| many.list().len());
+        self.bytes.len() + size_of_val(&self.ranges[..]) + packed_bytes
     }
 
     /// Returns word `i`.
@@ -70,6 +96,8 @@ pub(super) struct Parser {
     ranges: Vec<Range<usize>>,
     /// The current line doesn't end before this offset, so the search continues here.
     searched: usize,
+    /// The arguments that have arrived, if the command is one on very many keys.
+    packer: Option<Box<Packer>>,
 }
 
 impl Parser {
@@ -84,6 +112,11 @@ impl Parser {
             Some(&first) if self.position > 0 || first == b'*' => self.multibulk(input, limits),
             Some(_) => self.inline(input),
         }
+    }
+
+    /// The size of the arguments of an incomplete command that are packed already.
+    pub(super) fn packed_bytes(&self) -> usize {
+        self.packer.as_ref().map_or(0, |packer| packer.size_bytes())
     }
 
     /// Keeps the memory of an executed command for the next one.
@@ -108,14 +141,36 @@ impl Parser {
             self.position = after;
             self.missing = usize::try_from(count).unwrap_or(0);
         }
-        while self.missing > 0 {
-            if !self.bulk(input, limits)? {
-                return Ok(None);
-            }
+        while self.missing > 0 && self.bulk(input, limits)? {}
+        if self.ranges.len() > FORMAT_1_PARTS {
+            self.pack(input, limits);
+        }
+        if self.missing > 0 {
+            return Ok(None);
         }
         let bytes = input.split_to(self.position).freeze();
-        let Self { ranges, .. } = std::mem::take(self);
-        Ok(Some(Words { bytes, ranges }))
+        let Self { ranges, packer, .. } = std::mem::take(self);
+        let packed = packer.and_then(|packer| packer.finish().ok().map(Box::new));
+        Ok(Some(Words { bytes, ranges, packed }))
+    }
+
+    /// Packs the arguments that have arrived since the last call, if the command has a verb.
+    #[cold]
+    fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
+        let is_due = self.missing == 0 || self.position >= PACK_FROM_BYTES;
+        let Some(verb) = verb_of(&input[self.ranges[0].clone()]).filter(|_| is_due) else { return };
+        let packer = self.packer.get_or_insert_with(|| {
+            // A buffer that grows may be copied. So all three get room for missing arguments of
+            // twice the size so far, within the limits. It takes no memory until they arrive.
+            let expected = self.missing.saturating_mul(2 * self.position / self.ranges.len());
+            let room = expected.min(limits.request_bytes);
+            input.reserve(room);
+            self.ranges.reserve_exact(self.missing);
+            Box::new(Packer::new(verb, self.position + room))
+        });
+        for range in &self.ranges[1 + packer.words()..] {
+            packer.push(&input[range.clone()]);
+        }
     }
 
     /// Reads one argument. Returns false if it is incomplete.
@@ -237,7 +292,7 @@ pub(super) fn split_words(line: &[u8]) -> Result<Words, ProtocolError> {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();
         if at == line.len() {
             // The boxed slice gives back the memory that was reserved for white space.
-            return Ok(Words { bytes: bytes.into_boxed_slice().into(), ranges });
+            return Ok(Words { bytes: bytes.into_boxed_slice().into(), ranges, packed: None });
         }
         let start = bytes.len();
         at += take_word(&line[at..], &mut bytes)?;

@@ -689,3 +689,40 @@ fn too_many_words_are_refused_before_they_become_commands() {
     let words = [&["WATCH"][..], &["k"; 30_000]].concat();
     assert_eq!(reply_of(&mut codec(), &words), "-ERR 30001 words exceed the limit of 20016\r\n");
 }
+
+#[test]
+fn many_keys_are_packed_as_they_arrive() {
+    use crate::request::{Many, Verb::*};
+    let names: Vec<_> = (0..30_000).map(|number| format!("key:{number}")).collect();
+    let verbs = [Delete, Delete, Exists, Exists, Get, Set];
+    for (name, verb) in ["DEL", "unlink", "EXISTS", "Touch", "MGET", "MSET"].into_iter().zip(verbs)
+    {
+        let (mut codec, mut input) = (codec(), BytesMut::new());
+        reply_of(&mut codec, &["SELECT", "3"]);
+        let words: Vec<_> = [name].into_iter().chain(names.iter().map(String::as_str)).collect();
+        let bytes = command_bytes(&words);
+        for piece in bytes[..bytes.len() - 1].chunks(9973) {
+            input.extend_from_slice(piece);
+            assert!(codec.decode(&mut input).unwrap().is_none());
+        }
+        let many = Many::new(verb, 3, names.iter().map(String::as_bytes)).unwrap();
+        assert_eq!(codec.buffered_bytes(), many.list().len() - 4 - "key:29999".len());
+        assert!(codec.is_packing());
+        input.extend_from_slice(b"\n");
+        let Some(Decoded::Request(request)) = codec.decode(&mut input).unwrap() else { panic!() };
+        assert!(!codec.is_packing());
+        assert!(request == Request::run(Command::Many(many)), "{name}");
+    }
+}
+
+#[test]
+fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
+    let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
+    let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
+    let capacities = [9000, 2000, 100_000].map(|count| {
+        input.extend_from_slice(&key.repeat(count));
+        assert!(codec.decode(&mut input).unwrap().is_none());
+        input.capacity() >> 20
+    });
+    assert_eq!(capacities, [0, 32, 32]);
+}
