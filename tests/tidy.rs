@@ -69,7 +69,7 @@ const FOLDERS: [(&str, &str); 5] = [
         "group",
         "key_ring key_holders evidence \
          clock clock_note config pending snapshot_jobs messages turn usage eviction reads writes \
-         early_users core node_keys runs disk_check \
+         draft early_users core node_keys runs disk_check \
          wall_clocks memory passwords stopping await_durable removal replacement joining rebuild \
          upgrade admin agreement own_snapshots \
          backups snapshots admission streams log_time apply group status lease_reads requests",

@@ -109,6 +109,14 @@ impl Applier {
         };
         let proposal = self.unfinished.take().or_else(|| begin(core, streams, now, id, command))?;
         let first = core.fsm.finished_commands().unwrap_or(0);
+        // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
+        // are rarely in the processor's caches, so even the usual limit would make a long turn.
+        let max_bytes = match &proposal.action {
+            Action::Run { batch, .. } if batch.many().is_some() => {
+                core.config.applied_bytes_per_turn / 2
+            }
+            _ => max_bytes,
+        };
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
         if let Action::Run { batch, .. } = &proposal.action
             && !matches!(reply, Some(Reply::Error(..)))

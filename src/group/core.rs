@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::clock::{ClockReading, LogClock, Now};
 use super::config::Config;
+use super::draft::Draft;
 use super::early_users::EarlyUsers;
 use super::eviction::Evictions;
 use super::key_holders::KeyHolders;
@@ -77,6 +78,7 @@ pub struct Core {
     pub out: Effects,
     /// The outputs that the router has not taken yet.
     pub outputs: VecDeque<Output>,
+    pub draft: Draft,
     /// Memory for the commands that this node proposes.
     command_arena: Arena,
     last_probe: u64,
@@ -99,6 +101,7 @@ impl Core {
             fault: None,
             out: Effects::default(),
             outputs: VecDeque::new(),
+            draft: Draft::default(),
             command_arena: Arena::default(),
             last_probe: 0,
             config,
@@ -175,7 +178,8 @@ impl Core {
     /// its command.
     pub fn propose(&mut self, now: Now, action: Action) -> Result<(EntryId, usize), ProposeError> {
         let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
-        let command = self.command_arena.write(|buffer| proposal.encode_to(buffer));
+        let encode = || self.command_arena.write(|buffer| proposal.encode_to(buffer));
+        let command = self.draft.finish(&proposal).unwrap_or_else(encode);
         let entry_bytes = command.len();
         let entry = self.raft.propose(command)?;
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);

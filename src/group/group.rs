@@ -289,6 +289,7 @@ impl Group {
     pub(crate) fn end_turn(&mut self, now: Now, Turn { ready, has_more_work }: Turn) -> Effects {
         let core = &mut self.core;
         let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
+        let has_more_work = core.draft.end_turn() || has_more_work;
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());
         }

@@ -31,6 +31,7 @@
 //! | `passwords` | comparing the password that a node was started with to the replicated users |
 //! | `node_keys` | when the leader draws, hands out and drops a node key |
 //! | `core`, `early_users` | the state that these parts share; the users until the log is replayed |
+//! | `draft` | copying a long list of keys into its entry, over several turns |
 //! | `writes`, `reads` | the queues of writes that wait for their entry, and of reads |
 //! | [`eviction`], [`usage`] | which keys are deleted when memory is full |
 //! | `turn`, `messages`, `snapshot_jobs`, `pending`, `config`, `clock_note`, [`clock`] | inputs and effects, messages between nodes, tickets, settings, log time |
@@ -50,6 +51,7 @@ mod clock_note;
 mod config;
 mod core;
 mod disk_check;
+mod draft;
 mod early_users;
 pub mod eviction;
 mod evidence;

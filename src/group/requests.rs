@@ -146,6 +146,13 @@ impl Group {
         }
     }
 
+    /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether that takes
+    /// more turns, in each of which this has to be called.
+    pub(crate) fn prepare_entry(&mut self, request: &Request) -> bool {
+        let Request::Run { batch, .. } = request else { return false };
+        batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
+    }
+
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest) {
         let PendingRequest { ticket, deadline, .. } = pending;

@@ -254,6 +254,7 @@ impl Router {
         let Self { group, clients, forwarding, .. } = self;
         let ticket = pending.ticket;
         match group.route(&pending, forwarding.has(ticket.connection)) {
+            Route::Local if group.prepare_entry(&pending.request) => clients.queue.push(pending),
             Route::Local => group.submit(now, pending),
             // The connection's pending reads are forwarded ahead of the request, to keep the order.
             // Otherwise each write would have to wait until the reads before it are served here,

@@ -4,7 +4,8 @@ use raftcache::fsm::Fsm;
 use raftcache::group::{Input, PeerMessage, StateMessage};
 use raftcache::raft::{Index, NodeId, Raft};
 use raftcache::request::{
-    Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, MemoryLimit, Reply, Request,
+    Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, Many, MemoryLimit, Reply,
+    Request, Verb,
 };
 
 use crate::cluster::{Cluster, id};
@@ -136,4 +137,28 @@ fn a_long_entry_lets_no_write_past_the_memory_limit() {
     cluster.input(leader, Input::MemoryLimit(MemoryLimit { bytes, eviction }));
     begin(&mut cluster, vec![Command::Delete(Key::new("absent")); 500]);
     assert_eq!(error(&cluster.call(leader, 2, set("k", "v"))).0, ErrorKind::OutOfMemory);
+}
+
+#[test]
+fn long_lists_of_keys_are_copied_over_several_turns_and_keep_their_order() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(100);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.call(leader, 1, Request::Upgrade { check: false });
+    cluster.run_ms(100);
+    let filler = [b'x'; 60_000];
+    let delete = |name: &str| {
+        let names = [&filler[..]; 50].into_iter().chain([name.as_bytes()]);
+        Request::run(Command::Many(Many::new(Verb::Delete, 0, names).unwrap()))
+    };
+    let asked = [(leader, "a"), (follower, "b")].map(|(node, name)| {
+        [set(name, "5"), delete(name), increment(name)].map(|it| cluster.send(node, 1, it))
+    });
+    let other = cluster.call(leader, 2, set("c", "v"));
+    assert!(matches!(other, Reply::Answers(_)) && raft(&cluster, leader).memory_bytes() < 60_000);
+    for [_, deleted, incremented] in asked {
+        for asked in [deleted, incremented] {
+            assert_eq!(cluster.wait_for(asked), Reply::Answers(vec![Answer::Integer(1)]));
+        }
+    }
 }
