@@ -99,13 +99,15 @@ mod channel;
 mod frames;
 mod fuzz;
 mod handshake;
+mod large_frames;
 mod standing;
 #[cfg(test)]
 mod tests;
 
 pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
-pub use frames::{Endpoints, FRAME_HEAD_BYTES, decode_frame, encode_frame};
+pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
+pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
 pub use standing::{Stage, Standing};
 
 use crate::encoding::Malformed;

@@ -15,23 +15,24 @@ use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
+use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::yield_now;
 use tokio::time::timeout;
-use tokio_stream::StreamExt;
-use tokio_util::codec::{Decoder, FramedRead};
 
 use super::conversation::{Conversation, Stream};
 use super::dial::configure_socket;
+use super::frame_queue::PIECE_BYTES;
 use super::invitation;
 use super::peers::Peers;
 use super::{listen, reception};
 use crate::format::{Format, Program};
 use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
-    Endpoints, FRAME_HEAD_BYTES, Hello, PeerError, Proof, Refusal, Side, Step, Welcome,
-    decode_frame,
+    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, LARGE_FRAME_BYTES, PeerError, Proof, Refusal,
+    Side, Step, Welcome,
 };
 use crate::raft::NodeId;
 
@@ -40,6 +41,9 @@ const READ_BYTES: usize = 64 << 10;
 
 /// A connection that has delivered this many bytes waits for the next turn.
 const TURN_BYTES: usize = 256 << 10;
+
+/// The buffer of a large frame reserves at most this many times the bytes that have arrived.
+const MAX_GROWTH: usize = 128;
 
 /// Connections in one stage of their handshake, the oldest first.
 #[derive(Default)]
@@ -138,9 +142,7 @@ async fn exchange(
     };
     let mut changes = access.changes();
     let outdated = async { while is_valid() && changes.changed().await.is_ok() {} };
-    let decoder = LinkDecoder::new(endpoints, peers);
-    let mut frames = FramedRead::with_capacity(talk.stream, decoder, READ_BYTES);
-    frames.read_buffer_mut().extend_from_slice(&talk.input);
+    let mut frames = LinkReader::new(talk, endpoints, peers);
     let close_requested = peers.register_incoming(&hello, source);
     let ended = tokio::select! {
         // The check comes first, so that no frame passes after a change.
@@ -186,13 +188,13 @@ async fn welcome(
 }
 
 async fn receive(
-    frames: &mut FramedRead<Stream, LinkDecoder>,
+    frames: &mut LinkReader,
     from: NodeId,
     proofs: &RefCell<Vec<Proof>>,
     peers: &Peers,
 ) -> Result<(), LinkError> {
-    while let Some(message) = frames.next().await {
-        match message? {
+    while let Some(message) = frames.next().await? {
+        match message {
             PeerMessage::KeyProofs(new) => {
                 proofs.replace(new.iter().copied().take(2).collect());
                 continue;
@@ -200,8 +202,8 @@ async fn receive(
             message => peers.inbox.submit(Input::Peer { from, message }),
         }
         // The inbox has no limit, so this waits until the next turn has emptied it.
-        if frames.decoder().bytes_this_turn >= TURN_BYTES {
-            frames.decoder_mut().bytes_this_turn = 0;
+        if frames.bytes_this_turn >= TURN_BYTES {
+            frames.bytes_this_turn = 0;
             peers.inbox.next_turn().await;
         }
     }
@@ -247,9 +249,11 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
     }
 }
 
-/// Decodes the messages between two endpoints.
-struct LinkDecoder {
-    endpoints: Endpoints,
+/// Reads the messages of a connection.
+struct LinkReader {
+    stream: Stream,
+    input: BytesMut,
+    decoder: FrameDecoder,
     peers: Rc<Peers>,
     /// Bytes of messages that were decoded since the connection last waited for a turn.
     bytes_this_turn: usize,
@@ -257,9 +261,45 @@ struct LinkDecoder {
     partial_frame_bytes: usize,
 }
 
-impl LinkDecoder {
-    fn new(endpoints: Endpoints, peers: &Rc<Peers>) -> Self {
-        Self { endpoints, peers: Rc::clone(peers), bytes_this_turn: 0, partial_frame_bytes: 0 }
+impl LinkReader {
+    fn new(talk: Conversation, endpoints: Endpoints, peers: &Rc<Peers>) -> Self {
+        let mut input = BytesMut::with_capacity(READ_BYTES);
+        input.extend_from_slice(&talk.input);
+        let decoder = FrameDecoder::new(endpoints, peers.limits.frame_bytes);
+        let (stream, peers) = (talk.stream, Rc::clone(peers));
+        Self { stream, input, decoder, peers, bytes_this_turn: 0, partial_frame_bytes: 0 }
+    }
+
+    /// Returns the next message, or `None` if the connection has ended between two frames.
+    async fn next(&mut self) -> Result<Option<PeerMessage>, LinkError> {
+        let mut read_bytes = 0;
+        loop {
+            let before = self.input.len();
+            let message = self.decoder.decode(&mut self.input)?;
+            self.bytes_this_turn += before - self.input.len();
+            self.count(self.input.len())?;
+            if message.is_some() {
+                return Ok(message);
+            }
+            let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
+            if length >= LARGE_FRAME_BYTES && read_bytes >= PIECE_BYTES {
+                // A buffer that grows may be copied, so a large frame gets its room in one step.
+                let rest = FRAME_HEAD_BYTES + length - before;
+                if rest <= MAX_GROWTH * before {
+                    self.input.reserve(rest + READ_BYTES);
+                }
+                // The sender may keep the socket full, and the event loop has to run meanwhile.
+                read_bytes = 0;
+                yield_now().await;
+            }
+            // The declared size alone is not trusted: memory grows only as bytes arrive.
+            self.input.reserve(if before >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
+            match self.stream.read_buf(&mut (&mut self.input).limit(PIECE_BYTES)).await? {
+                0 if before == 0 => return Ok(None),
+                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                count => read_bytes += count,
+            }
+        }
     }
 
     /// Updates the share of this connection, which now holds `now` bytes of an incomplete frame.
@@ -275,28 +315,10 @@ impl LinkDecoder {
     }
 }
 
-impl Drop for LinkDecoder {
+impl Drop for LinkReader {
     fn drop(&mut self) {
         // This can't fail, because only a growing share can exceed the limit.
         let _ = self.count(0);
-    }
-}
-
-impl Decoder for LinkDecoder {
-    type Item = PeerMessage;
-    type Error = LinkError;
-
-    fn decode(&mut self, input: &mut BytesMut) -> Result<Option<PeerMessage>, LinkError> {
-        let before = input.len();
-        let message = decode_frame(&self.endpoints, self.peers.limits.frame_bytes, input)?;
-        self.bytes_this_turn += before - input.len();
-        self.count(input.len())?;
-        if message.is_none() && before >= FRAME_HEAD_BYTES {
-            // The frame is incomplete. Its declared size is not trusted: memory grows only as bytes
-            // arrive.
-            input.reserve(READ_BYTES);
-        }
-        Ok(message)
     }
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A link connects when there is a frame to send, and then stays connected. The frames of a turn
 //! are gathered in a buffer, and the event loop writes them to the socket at the end of the turn.
-//! The link's task connects, writes what didn't fit into the socket, and notices when the
-//! connection breaks.
+//! The link's task connects, writes what didn't fit into the socket and the further pieces of a
+//! large frame, and notices when the connection breaks.
 //!
 //! Every frame is either sent, in order, or followed by an [`Input::LinkLost`], so that the replica
 //! can repeat what matters. If the queue is full, frames are dropped. The replica is told when the
@@ -22,19 +22,18 @@ use bytes::{Buf, BytesMut};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_rustls::TlsStream;
 
 use super::conversation::{Conversation, Stream};
+use super::frame_queue::FrameQueue;
 use super::peers::Peers;
 use crate::group::{Input, LeaderReply, PeerMessage, Run};
-use crate::protocol::peer::{Endpoints, LinkClass, Side, encode_frame};
+use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
 use crate::tls::Session;
-
-/// An empty buffer that has grown larger than this is freed.
-const KEPT_BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes of frames that are encrypted at a time.
 const PIECE_BYTES: usize = 64 << 10;
@@ -62,9 +61,7 @@ struct State {
     /// The address that the link last connected to, and the run that it found there.
     address: String,
     run: Run,
-    output: Vec<u8>,
-    /// Number of bytes of `output` that are written.
-    written: usize,
+    output: FrameQueue,
     tls: Option<Session>,
     /// Encrypted bytes that aren't written yet. In `output`, they count as written.
     encrypted: BytesMut,
@@ -84,8 +81,7 @@ impl State {
             stream: None,
             address: String::new(),
             run: Run::default(),
-            output: Vec::new(),
-            written: 0,
+            output: FrameQueue::default(),
             tls: None,
             encrypted: BytesMut::new(),
             stalled_since: Instant::now(),
@@ -96,21 +92,26 @@ impl State {
     }
 
     fn queued_bytes(&self) -> usize {
-        self.output.len() - self.written + self.encrypted.len()
+        self.output.size_bytes() + self.encrypted.len()
     }
 
-    /// Writes some of the queued bytes.
-    fn write_to(&mut self, stream: &TcpStream) -> io::Result<()> {
-        let waiting = &self.output[self.written..];
-        let Some(tls) = &mut self.tls else {
-            return stream.try_write(waiting).map(|count| self.written += count);
-        };
+    /// Writes some of the queued bytes. Returns false if the queue needs a pause instead.
+    fn write_to(&mut self, stream: &TcpStream) -> io::Result<bool> {
         if self.encrypted.is_empty() {
-            let count = waiting.len().min(PIECE_BYTES);
-            tls.encrypt(&waiting[..count], &mut self.encrypted)?;
-            self.written += count;
+            let waiting = self.output.front();
+            let count = match &mut self.tls {
+                _ if waiting.is_empty() => return Ok(false),
+                None => stream.try_write(waiting)?,
+                Some(tls) => {
+                    let count = waiting.len().min(PIECE_BYTES);
+                    tls.encrypt(&waiting[..count], &mut self.encrypted).map(|()| count)?
+                }
+            };
+            self.output.advance(count);
+        } else {
+            self.encrypted.advance(stream.try_write(&self.encrypted)?);
         }
-        stream.try_write(&self.encrypted).map(|count| self.encrypted.advance(count))
+        Ok(true)
     }
 }
 
@@ -132,8 +133,11 @@ impl Link {
         if queued == 0 {
             state.stalled_since = Instant::now();
         }
-        let start = state.output.len();
-        let size = encode_frame(&self.endpoints, message, &mut state.output);
+        let (start, large) = (state.output.buffer.len(), LargeFrame::of(&self.endpoints, message));
+        let size = match &large {
+            Some(frame) => frame.size_bytes(),
+            None => encode_frame(&self.endpoints, message, &mut state.output.buffer),
+        };
         let limits = &self.peers.limits;
         let queue_bytes = match self.class {
             _ if matches!(message, PeerMessage::ForwardReply { .. }) => limits.replies_queue_bytes,
@@ -142,12 +146,12 @@ impl Link {
         };
         let is_full = queued > 0 && queued + size > queue_bytes;
         if !is_full && size <= limits.frame_bytes {
-            return;
+            return large.into_iter().for_each(|frame| state.output.push_large(frame));
         }
-        state.output.truncate(start);
+        state.output.buffer.truncate(start);
         match without_reply(message) {
             // A client waits for this reply, so it is queued even if the queue is full.
-            Some(shorter) => drop(encode_frame(&self.endpoints, &shorter, &mut state.output)),
+            Some(shorter) => _ = encode_frame(&self.endpoints, &shorter, &mut state.output.buffer),
             None => {
                 state.dropped += 1;
                 if state.dropped == 1 {
@@ -170,7 +174,12 @@ impl Link {
         let Some(stream) = state.stream.clone() else { return };
         while state.queued_bytes() > 0 {
             match state.write_to(&stream) {
-                Ok(()) => state.stalled_since = Instant::now(),
+                Ok(may_continue) => {
+                    state.stalled_since = Instant::now();
+                    if !may_continue {
+                        break;
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => {
                     state.broken = Some(error.to_string());
@@ -178,18 +187,13 @@ impl Link {
                 }
             }
         }
+        state.output.pause();
         if state.queued_bytes() == 0 {
-            state.output.clear();
-            state.output.shrink_to(KEPT_BUFFER_BYTES);
-            state.written = 0;
             self.idle.notify_one();
             // The replica knows only of the first dropped frame.
             if std::mem::take(&mut state.dropped) > 1 {
                 self.peers.inbox.submit(Input::LinkLost(self.to));
             }
-        } else if state.written >= state.output.len() / 2 {
-            state.output.drain(..state.written);
-            state.written = 0;
         }
     }
 
@@ -312,6 +316,8 @@ impl Link {
                             return reason;
                         }
                         self.flush(&mut self.state.borrow_mut());
+                        // The socket may take the next piece of a large frame at once.
+                        yield_now().await;
                     }
                     Err(error) => return error.to_string(),
                 },

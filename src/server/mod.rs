@@ -60,6 +60,7 @@
 //! | [`clients`] | starts the front end |
 //! | [`inbox`] | queues the messages of other nodes for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
+//! | `frame_queue` | holds the frames of a link, and hands out a large one in pieces |
 //! | [`incoming`] | receives what other nodes send |
 //! | [`reception`], [`conversation`] | shake hands with a node that connects; encrypt a handshake |
 //! | [`access`], [`key_file`], [`key_reset`] | hold and store the node keys; replace lost ones |
@@ -94,6 +95,7 @@ pub mod disk;
 mod error;
 pub mod evidence_file;
 pub mod founding;
+mod frame_queue;
 mod host;
 pub mod inbox;
 pub mod incoming;

@@ -77,3 +77,17 @@ fn large_values_are_taken_out_together_or_not_at_all() {
     assert!(transaction(&mut client, "GETDEL", &keys[..7]) == expected);
     assert_eq!(ask(&mut client, "EXISTS", &keys).integer(), Some(7));
 }
+
+/// The list has 5 MB, so its frames are sent and received in pieces.
+#[test]
+fn a_long_list_of_keys_reaches_all_nodes_from_each_of_them() {
+    let cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
+    let keys: Vec<_> = (0..KEYS).map(|number| format!("key:{number:096}")).collect();
+    for node in 0..3 {
+        let mut clients =
+            [node, (node + 1) % 3].map(|it| RespClient::to(&cluster.nodes[it].address));
+        assert_eq!(clients[0].ask(&["MSET", &keys[0], "v", &keys[KEYS - 1], "v"]).text(), "+OK");
+        assert_eq!(ask(&mut clients[0], "DEL", &keys).integer(), Some(2));
+        assert_eq!(clients[1].ask(&["DBSIZE"]).integer(), Some(0));
+    }
+}

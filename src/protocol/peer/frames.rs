@@ -98,23 +98,48 @@ pub fn decode_frame(
     limit_bytes: usize,
     input: &mut BytesMut,
 ) -> Result<Option<PeerMessage>, PeerError> {
-    let Some(mut head) = input.get(..FRAME_HEAD_BYTES) else { return Ok(None) };
-    let (length, crc) = (head.get_u32_le() as usize, head.get_u32_le());
-    if length > limit_bytes.saturating_sub(FRAME_HEAD_BYTES) {
-        return Err(PeerError::OverLimit { size: length, limit: limit_bytes });
+    FrameDecoder::new(*endpoints, limit_bytes).decode(input)
+}
+
+/// Decodes the frames of a connection. It computes the checksum of a frame as its bytes arrive.
+#[derive(Debug)]
+pub struct FrameDecoder {
+    endpoints: Endpoints,
+    limit_bytes: usize,
+    /// The number of bytes of the incomplete frame's body that have arrived, and their checksum.
+    arrived: (usize, u32),
+}
+
+impl FrameDecoder {
+    /// Creates a decoder for frames of up to `limit_bytes`.
+    pub fn new(endpoints: Endpoints, limit_bytes: usize) -> Self {
+        Self { endpoints, limit_bytes, arrived: (0, endpoints.seed) }
     }
-    if input.len() < FRAME_HEAD_BYTES + length {
-        return Ok(None);
+
+    /// Like [`decode_frame`]. Between two calls, bytes may only be added to the end of `input`.
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<PeerMessage>, PeerError> {
+        let Some(mut head) = input.get(..FRAME_HEAD_BYTES) else { return Ok(None) };
+        let (length, crc) = (head.get_u32_le() as usize, head.get_u32_le());
+        if length > self.limit_bytes.saturating_sub(FRAME_HEAD_BYTES) {
+            return Err(PeerError::OverLimit { size: length, limit: self.limit_bytes });
+        }
+        let body = &input[FRAME_HEAD_BYTES..input.len().min(FRAME_HEAD_BYTES + length)];
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.arrived.1);
+        hasher.update(&body[self.arrived.0..]);
+        if body.len() < length {
+            self.arrived = (body.len(), hasher.finalize());
+            return Ok(None);
+        }
+        self.arrived = (0, self.endpoints.seed);
+        input.advance(FRAME_HEAD_BYTES);
+        let mut reader = Reader::new(input.split_to(length).freeze());
+        if hasher.finalize() != crc {
+            return Err(PeerError::Checksum);
+        }
+        let message = decode_message(&self.endpoints, &mut reader)?;
+        reader.finish()?;
+        Ok(Some(message))
     }
-    input.advance(FRAME_HEAD_BYTES);
-    let body = input.split_to(length).freeze();
-    if endpoints.checksum(&body) != crc {
-        return Err(PeerError::Checksum);
-    }
-    let mut reader = Reader::new(body);
-    let message = decode_message(endpoints, &mut reader)?;
-    reader.finish()?;
-    Ok(Some(message))
 }
 
 fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec<u8>) {

@@ -506,3 +506,31 @@ proptest! {
         prop_assert_ne!(decoded(&bytes), Err(PeerError::Checksum));
     }
 }
+
+#[test]
+fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
+    use crate::request::{Many, Verb};
+    let names: Vec<_> = (0..=255).map(|byte| [byte; LARGE_FRAME_BYTES / 256]).collect();
+    let many = Many::new(Verb::Delete, 1, names.iter().map(|name| &name[..])).unwrap();
+    let (list, request) = (many.list().clone(), Request::run(Command::Many(many)));
+    let (term, timeout, claim) = (Term(2), Duration::from_secs(3), Some(Claim::OF_NODE));
+    let message =
+        PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, claim });
+    let mut frame = LargeFrame::of(&endpoints(), &message).unwrap();
+    assert!(frame.advance(LARGE_FRAME_BYTES).is_none());
+    let parts = frame.advance(LARGE_FRAME_BYTES).unwrap();
+    assert_eq!(parts[1].as_ptr(), list.as_ptr());
+    let mut bytes = parts.concat();
+    assert_eq!(bytes.len(), frame.size_bytes());
+
+    let (mut decoder, mut input) = (FrameDecoder::new(endpoints(), 4 * LIMIT), BytesMut::new());
+    let mut receive = |bytes: &[u8]| {
+        bytes.chunks(99_991).find_map(|piece| {
+            input.extend_from_slice(piece);
+            decoder.decode(&mut input).transpose()
+        })
+    };
+    assert!((0..2).all(|_| receive(&bytes) == Some(Ok(message.clone()))));
+    bytes[1000] ^= 1;
+    assert!(receive(&bytes) == Some(Err(PeerError::Checksum)));
+}
