@@ -3,11 +3,15 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use raftcache::server::allocator::Allocator;
 use raftcache::server::config::EXIT_WITH_STDIN;
 use raftcache::server::key_reset::{self, NewNodeKey};
 use raftcache::server::password_reset::{self, ResetPassword};
 use raftcache::server::restore::{Recover, Restore};
 use raftcache::server::{Flags, ServerConfig, logging, os, run};
+
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator::unstarted();
 
 fn main() -> ExitCode {
     let words = || std::env::args_os().skip(1);
@@ -26,6 +30,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     os::return_freed_blocks();
+    ALLOCATOR.start();
     os::survive_signals();
     let flags = Flags::of_process();
     end_with_stdin();

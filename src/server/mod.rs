@@ -10,7 +10,8 @@
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
 //! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
-//! clients, write the log, hash passwords, and do the cryptography of handshakes ([`conversation`]).
+//! clients, write the log, hash passwords, do the cryptography of handshakes ([`conversation`]), and
+//! free large blocks of memory ([`allocator`]).
 //!
 //! # The event loop
 //!
@@ -70,7 +71,7 @@
 //! | [`invitation`] | takes in a node that was started alone |
 //! | `host` | lets the front end read from the replica |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
-//! | [`discard`] | runs the thread for deleted files |
+//! | [`discard`], [`allocator`] | run the threads that free deleted files and large blocks of memory |
 //! | [`clock_file`], [`evidence_file`] | write down log time, and what the members have acknowledged |
 //! | [`turn_timer`] | warns about long turns |
 //! | [`memory`] | finds the limit of a container, and returns unused memory to the system |
@@ -82,6 +83,7 @@
 pub mod access;
 mod address_flags;
 pub mod admission;
+pub mod allocator;
 pub mod clients;
 pub mod clock_file;
 pub mod config;
