@@ -289,6 +289,8 @@ macro_rules! wire_options {
     )+ };
 }
 
+pub(crate) use wire_options;
+
 wire_options!(Bytes String u64 i64);
 
 /// An enum whose encoding is a number and then its fields. `wire_enum!` implements it.

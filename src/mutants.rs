@@ -87,6 +87,10 @@ mutants! {
     NoPromiseAtStart,
     /// A voter votes for another node, although it has promised its leader not to.
     VoteAgainstPromise,
+    /// A voter takes back its promise when the connection to its leader closes.
+    ClosedLinkEndsPromise,
+    /// In a failover, a node tries again without regard to how long disks need for a vote.
+    RetryIgnoresDisk,
     /// A voter grants a pre-vote, although it hears from a leader.
     PreVoteAgainstPromise,
     /// A voter votes for a candidate whose log is less up to date.
@@ -160,6 +164,8 @@ mutants! {
     LeaseFromAnswer,
     /// The lease lasts longer than the promises that it relies on.
     LeaseOutlivesPromise,
+    /// After the election timeout has grown, a leader takes earlier promises for longer ones.
+    LeaseFromShorterPromises,
     /// A leader keeps its lease after it has asked another node to start an election.
     LeaseAfterTimeoutNow,
     /// A leader serves reads without a lease, even if no node has answered it for a while.
@@ -269,6 +275,12 @@ mutants! {
     ForwardTermIgnored,
     /// A forwarded write of unknown outcome is sent to the next leader again.
     ForwardRetriesUnknown,
+    /// A forwarded write is sent again although a snapshot may have hidden its entry.
+    ResentAfterSnapshot,
+    /// A request goes to a new leader while an earlier one of its connection has no outcome yet.
+    ForwardOvertaken,
+    /// A forwarded request is sent again after a later one of its connection has taken effect.
+    ResentOutOfOrder,
     /// The leader writes the entry that raises the cluster format before all members can read it.
     NewRecordTooEarly,
     /// A node writes snapshots in its own newest format instead of the cluster's.

@@ -14,6 +14,8 @@ mod damage;
 mod disasters;
 #[path = "end_to_end/eviction.rs"]
 mod eviction;
+#[path = "end_to_end/failover.rs"]
+mod failover;
 #[path = "end_to_end/founding.rs"]
 mod founding;
 #[path = "end_to_end/full_disk.rs"]

@@ -23,7 +23,7 @@ use raftcache::protocol::peer::{
 };
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
-use raftcache::request::{Answer, Item, Reply, max_answer_bytes};
+use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 use raftcache::server::access::Access;
 use raftcache::server::config::PeerLimits;
 use raftcache::server::conversation::Stream;
@@ -714,6 +714,48 @@ fn queued_messages_are_sent_before_a_node_stops() {
         a.send(B, append(0, 40 << 20));
         let _stream = accepting.await.unwrap();
         a.peers.close(Duration::from_millis(10)).await;
+    });
+}
+
+#[test]
+fn a_reply_by_way_of_a_relay_is_replaced_too() {
+    run(async {
+        let limits = PeerLimits { replies_queue_bytes: 1, ..PeerLimits::default() };
+        let (a, b) = (Node::start_with(A, limits).await, Node::start(B, CLUSTER).await);
+        a.set_peers(&[&b]);
+        let passed_on = |reply| {
+            let answer = LeaderReply { reply, applied: EntryId::ZERO };
+            PeerMessage::PassedOn(A, Box::new(PeerMessage::ForwardReply { id: 1, answer }))
+        };
+        a.peers.dispatch(None, vec![(B, passed_on(Reply::Done)); 2], Vec::new());
+        let error = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
+        for expected in [Reply::Done, error].map(passed_on) {
+            let heard = b.next_input().await;
+            assert!(matches!(heard, Input::Peer { message, .. } if message == expected));
+        }
+    });
+}
+
+/// A pause could outlast the promises to a leader, which would lose its office.
+#[test]
+fn a_link_that_has_lasted_connects_again_without_a_pause() {
+    run(async {
+        let (backoff_min, dial_timeout) = (Duration::from_secs(3600), Duration::from_secs(1));
+        let limits = PeerLimits {
+            backoff_min,
+            backoff_max: Duration::ZERO,
+            dial_timeout,
+            ..PeerLimits::default()
+        };
+        let (a, b) = (Node::start_with(A, limits).await, Node::start(B, CLUSTER).await);
+        a.set_peers(&[&b]);
+        a.send(B, Message::Outdated);
+        b.next_message().await;
+        sleep(dial_timeout).await;
+        b.peers.close(Duration::ZERO).await;
+        assert!(matches!(a.next_input().await, Input::LinkLost(B)));
+        a.send(B, Message::TimeoutNow);
+        assert_eq!(b.next_message().await, (A, Message::TimeoutNow));
     });
 }
 

@@ -185,7 +185,7 @@ impl User {
             (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,
             (Request::Transfer { .. }, _) => TRANSFER,
             (Request::Upgrade { .. }, _) => UPGRADE,
-            (Request::SetMemory(_), _) => CONFIG_SET,
+            (Request::Configure(_), _) => CONFIG_SET,
             (Request::Secure(SecurityChange::DeleteUsers(_)), _) => DELUSER,
             (Request::Secure(_), _) => SETUSER,
         })

@@ -276,6 +276,7 @@ impl NodeContext for Context<'_> {
         NodeInfo {
             process_id: std::process::id(),
             format: common.counts.format,
+            election_timeout: common.counts.election_timeout,
             uptime_s: (self.now - common.metrics.started_at).as_secs(),
             clients: common.clients.len() as u64,
             blocked_clients: common.blocked.len() as u64,

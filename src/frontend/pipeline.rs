@@ -246,7 +246,7 @@ impl Pipeline {
                 *peer_address = address::with_host(peer_address, cx.client().address.ip());
             }
             // The next request has to be judged by the changed rights, and to show the new settings.
-            Request::Secure(_) | Request::SetMemory(_) => cx.client().gate.is_caught_up = None,
+            Request::Secure(_) | Request::Configure(_) => cx.client().gate.is_caught_up = None,
             _ => {}
         }
         let is_paused = cx.common.pause.holds_until(&request, cx.now).is_some();

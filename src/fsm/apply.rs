@@ -19,7 +19,7 @@ use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::{
-    Answer, Batch, Command, ErrorKind, MemoryChange, Reply, SecurityChange, SessionStamp,
+    Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
 };
 
 /// An entry that is applied in part.
@@ -86,9 +86,9 @@ impl Fsm {
                     Some(self.memory_settings.map_or(*new, |it| it.updated(*new)));
                 Reply::Done
             }
-            Action::SetMemory(change) => {
+            Action::Configure(change) => {
                 self.advance_log_time(proposal.stamp_ms);
-                self.change_memory(*change)
+                self.configure(*change)
             }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
@@ -139,12 +139,13 @@ impl Fsm {
         Reply::Answers(vec![Answer::Integer(count.saturating_sub(self.users.iter().len()) as i64)])
     }
 
-    fn change_memory(&mut self, change: MemoryChange) -> Reply {
+    fn configure(&mut self, change: SettingsChange) -> Reply {
         let Some(settings) = &mut self.memory_settings else {
             let reason = "the cluster has no memory settings yet, not applied: retry later";
             return Reply::Error(ErrorKind::Busy, reason.to_owned());
         };
-        settings.values = settings.values.changed(change);
+        settings.values = settings.values.changed(change.memory);
+        self.election_timeout = change.election_timeout.or(self.election_timeout);
         Reply::Done
     }
 

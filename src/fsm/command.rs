@@ -14,21 +14,25 @@
 //!             5 open session   user u64, if that isn't `default` (format 2)
 //!             6 wall offset    offset_ms i64 (format 2)
 //!             7 update memory  settings, as in `memory.rs` (format 2)
-//!             8 set memory     optional maxmemory u64, optional policy u8 (format 2)
+//!             8 configure      optional maxmemory u64, optional policy u8 (format 2)
+//!             9 configure      as 8, then the election timeout in ms u32 (format 2)
 //! ```
+//!
+//! The proposal of a forwarded write follows its [`Origin`].
 //!
 //! Old entries must stay readable, with the same effect. So any change of their meaning needs a new
 //! cluster format. This includes the constants in this folder that are a part of the log's format.
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::item::OVERHEAD_BYTES;
 use super::limits::GROWN_VALUE_BYTES;
 use super::memory::MemorySettings;
+use super::origin::Origin;
 use super::sessions::SESSION_BYTES;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
-use crate::request::{Batch, Command, MemoryChange, SecurityChange, SessionStamp, Verb};
+use crate::request::{Batch, Command, SecurityChange, SessionStamp, SettingsChange, Verb};
 
 const VERSION: u8 = 1;
 const SECURE: u8 = 4;
@@ -78,8 +82,8 @@ pub enum Action {
     /// Gives the cluster its first memory settings. Later, it changes the flags and the machine's
     /// limit in them, and with each flag its value.
     UpdateMemory(MemorySettings),
-    /// Changes the memory settings, for CONFIG SET.
-    SetMemory(MemoryChange),
+    /// Changes the settings of the cluster, for CONFIG SET.
+    Configure(SettingsChange),
 }
 
 impl Action {
@@ -96,7 +100,7 @@ impl Action {
     pub fn growth_bytes(&self) -> u64 {
         match self {
             Self::Tick | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
-            Self::UpdateMemory(_) | Self::SetMemory(_) => 0,
+            Self::UpdateMemory(_) | Self::Configure(_) => 0,
             Self::Run { batch, .. } => growth_bytes(batch),
             Self::OpenSession(_) => SESSION_BYTES,
         }
@@ -150,7 +154,7 @@ impl Proposal {
     /// Returns the encoding.
     pub fn encode(&self) -> Bytes {
         let mut buffer = Vec::new();
-        self.encode_to(&mut buffer);
+        self.encode_after(None, &mut buffer);
         buffer.into()
     }
 
@@ -160,7 +164,7 @@ impl Proposal {
     pub fn first_key(encoded: &[u8]) -> Option<(u8, &[u8])> {
         // The version, the stamp, a batch without a session, no guards, and the number of commands.
         let (&[VERSION, _, _, _, _, _, _, _, _, 1, 0, 0, 0, 0, _, _, _, _], batch) =
-            encoded.split_first_chunk()?
+            encoded[Origin::length_in(encoded)..].split_first_chunk()?
         else {
             return None;
         };
@@ -171,13 +175,15 @@ impl Proposal {
 
     /// Finds the change of security in an encoded proposal, without decoding any other action.
     pub fn security_change(encoded: &Bytes) -> Option<SecurityChange> {
-        let &[VERSION, _, _, _, _, _, _, _, _, SECURE, ..] = &encoded[..] else { return None };
-        Wire::decode(&mut Reader::new(encoded.slice(10..))).ok()
+        let start = Origin::length_in(encoded);
+        let &[VERSION, _, _, _, _, _, _, _, _, SECURE, ..] = &encoded[start..] else { return None };
+        Wire::decode(&mut Reader::new(encoded.slice(start + 10..))).ok()
     }
 
-    /// Appends the encoding to a buffer.
-    pub fn encode_to(&self, buffer: &mut Vec<u8>) {
-        buffer.reserve(64 + self.action.size_bytes());
+    /// Appends the encoding to a buffer, after the origin if there is one.
+    pub fn encode_after(&self, origin: Option<Origin>, buffer: &mut Vec<u8>) {
+        buffer.reserve(128 + self.action.size_bytes());
+        origin.inspect(|origin| origin.encode_to(buffer));
         buffer.put_u8(VERSION);
         buffer.put_u64_le(self.stamp_ms);
         match &self.action {
@@ -195,7 +201,10 @@ impl Proposal {
             Action::OpenSession(user) => (5u8, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
             Action::UpdateMemory(settings) => (7u8, *settings).encode(buffer),
-            Action::SetMemory(change) => (8u8, *change).encode(buffer),
+            Action::Configure(change) => match change.election_timeout {
+                None => (8u8, change.memory).encode(buffer),
+                Some(timeout) => (9u8, change.memory, timeout).encode(buffer),
+            },
             Action::Secure { change, by } => {
                 buffer.put_u8(SECURE);
                 change.encode(buffer);
@@ -205,7 +214,8 @@ impl Proposal {
     }
 
     /// Reads what [`Proposal::encode`] wrote. Values share the memory of the input.
-    pub fn decode(bytes: Bytes) -> Result<Self, Malformed> {
+    pub fn decode(mut bytes: Bytes) -> Result<Self, Malformed> {
+        bytes.advance(Origin::length_in(&bytes));
         let mut reader = Reader::new(bytes);
         if reader.u8()? != VERSION {
             return Err(Malformed("unknown version of a proposal"));
@@ -232,7 +242,10 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
         5 => Action::OpenSession(reader.u64()?),
         6 => Action::SetWallOffset(reader.i64()?),
         7 => Action::UpdateMemory(Wire::decode(reader)?),
-        8 => Action::SetMemory(Wire::decode(reader)?),
+        kind @ (8 | 9) => Action::Configure(SettingsChange {
+            memory: Wire::decode(reader)?,
+            election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
+        }),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })

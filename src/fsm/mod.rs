@@ -48,7 +48,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`command`] | the content of a log entry, and its encoding |
+//! | [`command`], [`origin`] | the content of a log entry, and its encoding |
 //! | [`apply`] | applying an entry, at once or in parts |
 //! | [`execute`], [`edit`] | the effect of each command; `edit` has those that change a value in place |
 //! | [`operation`] | runs the commands that `request::operation` declares |
@@ -79,6 +79,7 @@ pub mod key_hash;
 pub mod limits;
 pub mod memory;
 pub mod operation;
+pub mod origin;
 pub mod reply;
 pub mod sessions;
 pub mod slots;
@@ -91,6 +92,7 @@ pub mod walk;
 pub use command::{Action, MAX_TIME_MS, Proposal, to_log_ms, to_wall_ms};
 pub use limits::{Limits, SessionLimits};
 pub use memory::MemorySettings;
+pub use origin::Origin;
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
 
@@ -104,7 +106,7 @@ use store::Store;
 
 use crate::acl::Users;
 use crate::format::Format;
-use crate::request::{Batch, Command, Expected, Key, Reply, SessionStamp};
+use crate::request::{Batch, Command, ElectionTimeout, Expected, Key, Reply, SessionStamp};
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -125,10 +127,11 @@ fn contents_hash(
     users: &Users,
     sessions: &Sessions,
     (now_ms, offset_ms): (u64, i64),
-    memory: Option<MemorySettings>,
+    (memory, election_timeout): (Option<MemorySettings>, Option<ElectionTimeout>),
     format: Format,
 ) -> u64 {
     let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory.map_or(0, |it| it.hash());
+    let keys = keys ^ election_timeout.map_or(0, |it| hash::words([it.millis().into(), 0, 0, 0]));
     hash::words([keys, sessions.state_hash(), now_ms, format.0.into()])
 }
 
@@ -141,6 +144,7 @@ pub struct Fsm {
     log_time_ms: u64,
     wall_offset_ms: i64,
     memory_settings: Option<MemorySettings>,
+    election_timeout: Option<ElectionTimeout>,
     store: Store,
     sessions: Sessions,
     users: Arc<Users>,
@@ -159,6 +163,7 @@ impl Fsm {
             log_time_ms: 0,
             wall_offset_ms: 0,
             memory_settings: None,
+            election_timeout: None,
             store: Store::default(),
             sessions: Sessions::default(),
             users: Arc::default(),
@@ -239,6 +244,11 @@ impl Fsm {
     /// The memory settings of the cluster; `None` in format 1, and until a leader has proposed any.
     pub fn memory_settings(&self) -> Option<MemorySettings> {
         self.memory_settings
+    }
+
+    /// The election timeout of the cluster; `None` unless an operator has set one.
+    pub fn election_timeout(&self) -> Option<ElectionTimeout> {
+        self.election_timeout
     }
 
     /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
@@ -348,15 +358,16 @@ impl Fsm {
         if fits { Ok(()) } else { Err(Reply::too_large_to_answer(limit_bytes)) }
     }
 
-    /// The hash of all keys, sessions, users, log time and its offset, the memory settings, the
-    /// cluster format and the secret.
+    /// The hash of all keys, sessions, users, log time and its offset, the settings, the cluster
+    /// format and the secret.
     pub fn contents_hash(&self) -> u64 {
         if let Some(entry) = &self.unfinished {
             return entry.hash_before;
         }
         let keys = self.store.totals().hash ^ self.store.hasher().salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
-        contents_hash(keys, &self.users, &self.sessions, time, self.memory_settings, self.format)
+        let settings = (self.memory_settings, self.election_timeout);
+        contents_hash(keys, &self.users, &self.sessions, time, settings, self.format)
     }
 
     /// The hash that nodes compare at the same index. It also covers the members of the cluster,

@@ -10,6 +10,7 @@
 //!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
 //!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
 //!          | from format 2 on, if there are any: the byte 3, memory settings |
+//!          | from format 2 on, if it was set: the byte 4, election timeout in ms u32 |
 //!          | from format 2 on, if they were ever changed: users, owners of sessions |
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
@@ -40,13 +41,15 @@ use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::{DATABASES, SecurityChange};
+use crate::request::{DATABASES, ElectionTimeout, SecurityChange};
 
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;
 
 /// Announces the memory settings in the same way.
 const HAS_MEMORY_SETTINGS: u8 = 3;
+/// Announces the election timeout in the same way.
+const HAS_ELECTION_TIMEOUT: u8 = 4;
 
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +63,7 @@ pub struct SnapshotHead {
     pub log_time_ms: u64,
     wall_offset_ms: i64,
     memory_settings: Option<MemorySettings>,
+    election_timeout: Option<ElectionTimeout>,
     /// [`Fsm::contents_hash`] at that index.
     pub contents_hash: u64,
     totals: [Totals; DATABASES as usize],
@@ -107,14 +111,9 @@ impl SnapshotHead {
         let keys = self.totals.iter().fold(0_u64, |sum, totals| sum.wrapping_add(totals.hash));
         let keys = keys ^ Hasher::new(self.secret).salt();
         let time = (self.log_time_ms, self.wall_offset_ms);
-        self.contents_hash = contents_hash(
-            keys,
-            &self.users,
-            &self.sessions,
-            time,
-            self.memory_settings,
-            self.format,
-        );
+        let settings = (self.memory_settings, self.election_timeout);
+        self.contents_hash =
+            contents_hash(keys, &self.users, &self.sessions, time, settings, self.format);
     }
 
     /// The encoding of the head.
@@ -145,6 +144,9 @@ impl SnapshotHead {
         if let Some(settings) = self.memory_settings {
             (HAS_MEMORY_SETTINGS, settings).encode(buffer);
         }
+        if let Some(timeout) = self.election_timeout {
+            (HAS_ELECTION_TIMEOUT, timeout).encode(buffer);
+        }
         if !self.users.is_initial() {
             self.users.encode(buffer);
             self.sessions.encode_owners(buffer);
@@ -173,6 +175,10 @@ impl SnapshotHead {
         if announces(&reader, HAS_MEMORY_SETTINGS) {
             memory_settings = Some(<(u8, MemorySettings)>::decode(&mut reader)?.1);
         }
+        let mut election_timeout = None;
+        if announces(&reader, HAS_ELECTION_TIMEOUT) {
+            election_timeout = Some(<(u8, ElectionTimeout)>::decode(&mut reader)?.1);
+        }
         if format >= Format::V2 && reader.remaining() > 0 {
             users = Users::decode(&mut reader)?.into();
             sessions.decode_owners(&mut reader)?;
@@ -188,6 +194,7 @@ impl SnapshotHead {
             log_time_ms,
             wall_offset_ms,
             memory_settings,
+            election_timeout,
             contents_hash,
             totals,
             sessions,
@@ -242,6 +249,7 @@ impl Fsm {
             },
             wall_offset_ms: self.wall_offset_ms,
             memory_settings: self.memory_settings,
+            election_timeout: self.election_timeout,
             contents_hash: self.contents_hash(),
             totals,
             users: Arc::clone(&self.users),
@@ -300,7 +308,7 @@ impl Restore {
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
         fsm.applied = head.applied;
-        fsm.memory_settings = head.memory_settings;
+        (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
         if !mutants::on(Mutant::SessionsNotRestored) {

@@ -13,11 +13,12 @@ use bytes::Bytes;
 use super::agreement::Agreement;
 use super::clock::Now;
 use super::core::Core;
+use super::pending::Reclaim;
 use super::streams::Streams;
-use crate::fsm::{Action, Proposal};
+use crate::fsm::{Action, Origin, Proposal};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
-use crate::request::{Command, Expected, Reply};
+use crate::request::{Command, ElectionTimeout, Expected, Reply};
 
 /// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
 /// much as may arrive in a turn. Otherwise a follower whose disk is faster than its processor would
@@ -44,6 +45,7 @@ impl Applier {
         streams: &mut Streams,
         agreement: &mut Agreement,
         now: Now,
+        reclaim: Reclaim<'_>,
     ) -> bool {
         self.record_proposal_time(core, now.time);
         let usual_bytes = core.config.applied_bytes_per_turn;
@@ -61,7 +63,9 @@ impl Applier {
             }
             prefetched -= 1;
             // Each entry gets the whole limit, so that a short one is never split.
-            let Some(reply) = self.apply_next(core, streams, now, max_bytes) else { break };
+            let Some(reply) = self.apply_next(core, streams, now, max_bytes, reclaim) else {
+                break;
+            };
             let entry = core.raft.next_committed().expect("the entry was just applied");
             work_bytes += entry.size() + core.fsm.last_work_bytes();
             core.applied = entry.id;
@@ -93,6 +97,7 @@ impl Applier {
         streams: &mut Streams,
         now: Now,
         max_bytes: usize,
+        reclaim: Reclaim<'_>,
     ) -> Option<Reply> {
         let &Entry { id, ref payload } = core.raft.peek_committed().next()?;
         let command = match payload {
@@ -107,7 +112,8 @@ impl Applier {
                 return Some(Reply::Done);
             }
         };
-        let proposal = self.unfinished.take().or_else(|| begin(core, streams, now, id, command))?;
+        let proposal =
+            self.unfinished.take().or_else(|| begin(core, streams, now, id, command, reclaim))?;
         let first = core.fsm.finished_commands().unwrap_or(0);
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
         // are rarely in the processor's caches, so even the usual limit would make a long turn.
@@ -135,7 +141,13 @@ impl Applier {
                 id.index
             );
         }
-        if let Action::UpdateMemory(_) | Action::SetMemory(_) = proposal.action
+        if let Action::Configure(change) = proposal.action
+            && let Some(millis) = change.election_timeout.map(ElectionTimeout::millis)
+        {
+            let name = &core.config.name;
+            log::info!("{name}: at index {}, the election timeout is {millis} ms", id.index);
+        }
+        if let Action::UpdateMemory(_) | Action::Configure(_) = proposal.action
             && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
         {
             let (name, bytes, policy) = (&core.config.name, limit.bytes, limit.eviction.name());
@@ -184,14 +196,20 @@ fn begin(
     now: Now,
     id: EntryId,
     command: Bytes,
+    reclaim: Reclaim<'_>,
 ) -> Option<Proposal> {
     let explain =
         |error| format!("can't decode entry {id} ({error}): run one version on all nodes");
+    let is_own = |it: &Origin| (it.node, it.run) == (core.raft.id().0, core.config.run.0);
+    let own = Origin::of(&command).filter(is_own);
     let mut proposal = Proposal::decode(command).map_err(|error| core.fail(explain(error))).ok()?;
     if mutants::on(Mutant::ExpiryByLocalClock) {
         proposal.stamp_ms = now.wall_ms;
     }
     streams.serve_reads_before(core, now, id, proposal.stamp_ms);
+    if let Some(reclaimed) = own.and_then(|origin| reclaim(origin.number)) {
+        streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
+    }
     Some(proposal)
 }
 

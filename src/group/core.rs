@@ -17,7 +17,7 @@ use super::writes::Writes;
 use crate::acl::Users;
 use crate::encoding::Arena;
 use crate::format::{Format, Program};
-use crate::fsm::{Action, Fsm, Proposal, to_log_ms};
+use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::{ErrorKind, Reply};
@@ -32,6 +32,8 @@ pub struct Counts {
     pub serves: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
+    /// The shortest election timeout that it uses.
+    pub election_timeout: Duration,
     /// The largest size that its data set has had, in bytes.
     pub peak_memory_bytes: u64,
     /// Number of expired keys that it has deleted.
@@ -177,9 +179,19 @@ impl Core {
     /// Proposes an entry that is stamped with the current log time. Returns its id and the size of
     /// its command.
     pub fn propose(&mut self, now: Now, action: Action) -> Result<(EntryId, usize), ProposeError> {
+        self.propose_from(now, None, action)
+    }
+
+    /// Like [`Core::propose`], with the origin of a forwarded write.
+    pub fn propose_from(
+        &mut self,
+        now: Now,
+        origin: Option<Origin>,
+        action: Action,
+    ) -> Result<(EntryId, usize), ProposeError> {
         let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
-        let encode = || self.command_arena.write(|buffer| proposal.encode_to(buffer));
-        let command = self.draft.finish(&proposal).unwrap_or_else(encode);
+        let encode = || self.command_arena.write(|buffer| proposal.encode_after(origin, buffer));
+        let command = self.draft.finish(origin, &proposal).unwrap_or_else(encode);
         let entry_bytes = command.len();
         let entry = self.raft.propose(command)?;
         self.clock.last_stamp_ms = self.clock.last_stamp_ms.max(proposal.stamp_ms);

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::encoding::encode_around;
-use crate::fsm::{Action, Proposal};
+use crate::fsm::{Action, Origin, Proposal};
 use crate::request::{Batch, Command};
 
 /// The number of bytes that are copied in a turn.
@@ -53,8 +53,8 @@ impl Draft {
         self.is_for(list) && self.entry.len() == MARGIN_BYTES + list.len()
     }
 
-    /// Returns the encoding of a proposal, if its list is the one that was prepared.
-    pub fn finish(&mut self, proposal: &Proposal) -> Option<Bytes> {
+    /// Returns the encoding of a proposal with its origin, if its list is the one that was prepared.
+    pub fn finish(&mut self, origin: Option<Origin>, proposal: &Proposal) -> Option<Bytes> {
         let Action::Run { batch, .. } = &proposal.action else { return None };
         let many = batch.many().filter(|many| self.has_all_of(many.list()))?;
         let (before, after) = encode_around(many.list().len(), |stand_in| {
@@ -62,7 +62,9 @@ impl Draft {
             if let Action::Run { batch, .. } = &mut proposal.action {
                 *batch = Batch::of(Command::Many(many.with_stand_in(stand_in)));
             }
-            proposal.encode().into()
+            let mut buffer = Vec::new();
+            proposal.encode_after(origin, &mut buffer);
+            buffer
         });
         let start = MARGIN_BYTES.checked_sub(before.len())?;
         let mut entry = std::mem::take(&mut self.entry);
@@ -103,14 +105,19 @@ mod tests {
     #[test]
     fn a_turn_copies_one_piece_and_the_result_is_the_usual_encoding() {
         let (mut draft, many) = (Draft::default(), many(0));
-        for session in [None, Some(SessionStamp { session: 5, sequence: 6 })] {
-            let proposal = proposal(&many, session);
+        let forwarded = (
+            Some(SessionStamp { session: 5, sequence: 6 }),
+            Some(Origin { node: 1, run: 2, number: 3 }),
+        );
+        for (session, origin) in [(None, None), forwarded] {
+            let (proposal, mut usual) = (proposal(&many, session), Vec::new());
+            proposal.encode_after(origin, &mut usual);
             for _ in 0..2 {
                 assert!(draft.prepare(many.list()) && draft.prepare(many.list()));
-                assert!(draft.finish(&proposal).is_none() && draft.end_turn());
+                assert!(draft.finish(None, &proposal).is_none() && draft.end_turn());
             }
             assert!(!draft.prepare(many.list()));
-            assert!(draft.finish(&proposal) == Some(proposal.encode()));
+            assert!(draft.finish(origin, &proposal) == Some(usual.into()));
             assert!(draft.end_turn() && !draft.end_turn());
         }
     }
@@ -121,10 +128,12 @@ mod tests {
         for is_last in [false, false, true] {
             assert_eq!(draft.prepare(first.list()), !is_last);
             assert!(draft.prepare(second.list()));
-            assert!(draft.finish(&proposal(&second, None)).is_none() && draft.end_turn());
+            assert!(draft.finish(None, &proposal(&second, None)).is_none() && draft.end_turn());
         }
         let turns = (1..9).find(|_| !(draft.prepare(second.list()) && draft.end_turn()));
         assert_eq!(turns, Some(4));
-        assert!(draft.finish(&proposal(&second, None)) == Some(proposal(&second, None).encode()));
+        assert!(
+            draft.finish(None, &proposal(&second, None)) == Some(proposal(&second, None).encode())
+        );
     }
 }

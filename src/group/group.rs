@@ -10,6 +10,7 @@ use super::disk_check::DiskCheck;
 use super::memory::Memory;
 use super::messages::PeerMessage;
 use super::passwords::Passwords;
+use super::pending::Reclaim;
 use super::replacement::Replacements;
 use super::runs::Runs;
 use super::snapshot_jobs::SnapshotInfo;
@@ -49,6 +50,13 @@ pub struct Turn {
     ready: Ready,
     /// Whether the next turn has to follow at once.
     pub has_more_work: bool,
+}
+
+impl Turn {
+    /// Whether the next step takes over a snapshot, and so skips entries.
+    pub fn restores_snapshot(&self) -> bool {
+        self.ready.restore.is_some()
+    }
 }
 
 impl Group {
@@ -107,6 +115,7 @@ impl Group {
                 self.runs.on_event(core, now.time, node, event);
             }
             Input::PeerDisconnected(node) => {
+                core.raft.connection_closed(now.time, node);
                 self.runs.forget(node);
                 self.memory.forget(node);
                 self.passwords.tags.remove(&node);
@@ -114,7 +123,10 @@ impl Group {
                 upgrade::note_program(core, node, None);
             }
             Input::Peer { from, message } => self.on_peer(now, from, message),
-            Input::LinkLost(node) => core.raft.link_lost(node),
+            Input::LinkLost(node) => {
+                core.raft.link_lost(node);
+                core.raft.connection_closed(now.time, node);
+            }
             Input::Durable { seq, journal_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.update_journal(now.time, journal_bytes, room_bytes);
@@ -197,9 +209,12 @@ impl Group {
             PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
             PeerMessage::Removed => core.raft.note_removed(),
             PeerMessage::KeyProofs(_) => {}
-            PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
-                unreachable!("the router handles forwarding")
-            }
+            PeerMessage::Forward(_)
+            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::RelayQuestion
+            | PeerMessage::RelayOffer { .. }
+            | PeerMessage::PassOn(..)
+            | PeerMessage::PassedOn(..) => unreachable!("the router handles forwarding"),
         }
     }
 
@@ -242,6 +257,9 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
+        if let Some(timeout) = core.fsm.election_timeout() {
+            core.raft.set_election_timeout(now.time, timeout.duration());
+        }
         self.runs.advance(core, now.time);
         self.disk_check.restrain_raft(core, &self.runs, now.time);
         node_keys::begin_turn(core);
@@ -256,7 +274,7 @@ impl Group {
     }
 
     /// The second step: applies entries, serves reads, and continues snapshots and state checks.
-    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn) {
+    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn, reclaim: Reclaim<'_>) {
         let Self { core, streams, snapshots, agreement, .. } = self;
         if let Some(meta) = &turn.ready.restore {
             snapshots.restore(core, meta.last);
@@ -266,7 +284,7 @@ impl Group {
         }
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= self.applier.apply(core, streams, agreement, now);
+            turn.has_more_work |= self.applier.apply(core, streams, agreement, now, reclaim);
         }
         core.note_memory();
         if core.fault.is_none() {

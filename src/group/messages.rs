@@ -42,8 +42,8 @@ pub enum PeerMessage {
     RunAnswer(u64),
     /// The hashes of keys that were read on a follower, for eviction. This needs format 2.
     ReadKeys(Vec<u64>),
-    /// A client's request that a follower forwards to the leader. The receiver never forwards it
-    /// again.
+    /// A client's request that a follower forwards to the leader. The receiver executes it or
+    /// refuses it.
     Forward(Forward),
     /// The reply to a forwarded request.
     ForwardReply {
@@ -52,6 +52,30 @@ pub enum PeerMessage {
         /// The reply of the other node.
         answer: LeaderReply,
     },
+    /// Asks whether the receiver leads, or reaches a leader. This and the following messages need
+    /// format 2.
+    RelayQuestion,
+    /// The answer: the sender reaches this leader, or is the leader.
+    RelayOffer {
+        /// The leader.
+        leader: NodeId,
+        /// The term that it leads.
+        term: Term,
+    },
+    /// A forwarded request or its reply, which the receiver has to pass on to this node.
+    PassOn(NodeId, Box<PeerMessage>),
+    /// The same message on its second hop, with the node that it came from.
+    PassedOn(NodeId, Box<PeerMessage>),
+}
+
+impl PeerMessage {
+    /// The message itself, or the one that a relay passes on.
+    pub fn content(&self) -> &Self {
+        match self {
+            Self::PassOn(_, inner) | Self::PassedOn(_, inner) => inner,
+            _ => self,
+        }
+    }
 }
 
 /// The memory flags of a node, and the limit of its machine.
@@ -87,8 +111,20 @@ pub struct Forward {
     pub connection: u64,
     /// The request itself.
     pub request: Request,
-    /// The client and its commands; `None` in format 1, which has no users.
-    pub claim: Option<Claim>,
+    /// `None` in format 1.
+    pub author: Option<Author>,
+}
+
+/// What a forwarded request tells about its client and its sender, from format 2 on.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Author {
+    /// The client and its commands.
+    pub claim: Claim,
+    /// The run of the sender. The entry of a write has to name it.
+    pub run: Run,
+    /// The highest id of a write whose deadline has passed there. Requests up to this id are not
+    /// executed any more, because later ones of their connections may have taken another path.
+    pub expired_id: u64,
 }
 
 /// What a node at an address has told about itself.

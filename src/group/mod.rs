@@ -6,8 +6,9 @@
 //! write, a read or a failover through both modules.
 //!
 //! The group knows clients only as *streams*: sequences of requests that take effect in order. It
-//! doesn't know whether a stream comes from a client of this node or of another, and it never calls
-//! the router. Outcomes and messages go into one queue, from which the router takes them.
+//! doesn't know whether a stream comes from a client of this node or of another, and outcomes and
+//! messages go into one queue, from which the router takes them. The group calls back only to ask
+//! for a forwarded write whose entry it is about to apply.
 //!
 //! # Which file has what
 //!
@@ -86,6 +87,7 @@ mod wall_clocks;
 mod writes;
 
 pub use self::core::Counts;
+pub use crate::fsm::Origin;
 pub use clock::Now;
 pub use clock_note::ClockNote;
 pub use config::Config;
@@ -94,7 +96,9 @@ pub use group::Group;
 pub use key_holders::{KeyReport, Recipient, Visit};
 pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use lease_reads::ReadPermit;
-pub use messages::{Forward, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage};
+pub use messages::{
+    Author, Forward, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
+};
 pub use node_keys::KeyWork;
 pub use pending::Ticket;
 pub use runs::RunVerdict;

@@ -1,7 +1,7 @@
 //! Requests without a reply: their tickets, their deadlines, and where they go next.
 
 use crate::acl::Claim;
-use crate::raft::{NodeId, Time};
+use crate::raft::Time;
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
 /// The reason for an error after which the client can retry.
@@ -79,12 +79,25 @@ impl PendingRequest {
     }
 }
 
+/// A forwarded write whose entry this node is about to apply, and the forwarded reads without a
+/// reply that its connection has sent before it. The group answers them instead of the leader.
+#[derive(Debug)]
+pub struct Reclaimed {
+    /// The write.
+    pub write: PendingRequest,
+    /// The reads, in order.
+    pub reads: Vec<PendingRequest>,
+}
+
+/// Returns the forwarded write with this number, unless its client has a reply already.
+pub type Reclaim<'a> = &'a mut dyn FnMut(u64) -> Option<Reclaimed>;
+
 /// Where a request is handled next.
 pub enum Route {
     /// On this node.
     Local,
     /// On the leader, which is another node.
-    Leader(NodeId),
+    Leader,
     /// In the request queue, until it can be routed.
     Queue,
     /// Nowhere: it is refused for this reason.
@@ -120,4 +133,13 @@ pub fn reads_of(request: &Request) -> Option<&Batch> {
 pub fn is_retryable(request: &Request) -> bool {
     reads_of(request).is_some()
         || matches!(request, Request::AwaitDurable { .. } | Request::Upgrade { check: true })
+}
+
+/// Whether a request has no effect but that of one entry in the log.
+pub fn is_one_entry(request: &Request) -> bool {
+    match request {
+        Request::Run { batch, .. } => batch.is_write(),
+        Request::OpenSession | Request::Secure(_) | Request::Configure(_) => true,
+        _ => false,
+    }
 }

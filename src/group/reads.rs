@@ -14,10 +14,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::pending::{EarliestDeadline, Ticket};
+use super::pending::{EarliestDeadline, PendingRequest, Ticket};
 use crate::acl::Claim;
 use crate::raft::{EntryId, ReadId, Time};
-use crate::request::Batch;
+use crate::request::{Batch, Consistency, Request};
 
 /// A read that is not served yet.
 #[derive(Debug, Clone)]
@@ -40,6 +40,15 @@ pub struct Read {
     pub deadline: Time,
     /// Memory that the read takes.
     pub bytes: usize,
+}
+
+impl Read {
+    /// The request that lets the leader serve this read.
+    pub fn into_request(self) -> PendingRequest {
+        let (batch, consistency) = (self.batch, Consistency::Linearizable);
+        let request = Request::Run { batch, consistency, session: None };
+        PendingRequest::new(self.ticket, request, self.claim, self.deadline)
+    }
 }
 
 /// The reads that are not served yet, by what they wait for.
@@ -163,7 +172,7 @@ impl Reads {
     }
 
     /// Removes the reads that were sent before any of these writes on the same connection.
-    pub fn take_before_writes(&mut self, writes: &[(EntryId, Ticket)]) -> Vec<Ticket> {
+    pub fn take_before_writes(&mut self, writes: &[(EntryId, Ticket)]) -> Vec<Read> {
         let mut last: BTreeMap<u64, u64> = BTreeMap::new();
         for (_, Ticket { connection, number }) in writes {
             let last = last.entry(*connection).or_default();
@@ -189,7 +198,7 @@ impl Reads {
     }
 
     /// Removes the reads whose deadline has passed.
-    pub fn take_expired(&mut self, now: Time) -> Vec<Ticket> {
+    pub fn take_expired(&mut self, now: Time) -> Vec<Read> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
@@ -202,12 +211,8 @@ impl Reads {
         taken
     }
 
-    /// Removes all reads.
-    pub fn take_all(&mut self) -> Vec<Ticket> {
-        self.take(|_| true)
-    }
-
-    fn take(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Ticket> {
+    /// Removes the matching reads.
+    pub fn take(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Read> {
         let (taken, rest): (VecDeque<Read>, VecDeque<Read>) =
             self.for_read_index.drain(..).partition(&is_taken);
         self.for_read_index = rest;
@@ -215,7 +220,7 @@ impl Reads {
         taken.extend(self.for_entry.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
         taken.extend(self.for_log_time.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
         taken.extend(self.ready.extract_if(.., |_, r| is_taken(r)).map(|(_, read)| read));
-        self.deduct(taken).into_iter().map(|read| read.ticket).collect()
+        self.deduct(taken)
     }
 
     /// Number of reads.

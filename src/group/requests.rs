@@ -6,12 +6,13 @@ use super::group::Group;
 use super::messages::PeerMessage;
 use super::pending::{PendingRequest, Route, Ticket, is_retryable, reads_of};
 use super::reads::Read;
+use super::streams::Streams;
 use super::turn::Output;
 use super::writes::PendingWrite;
 use super::{node_keys, upgrade};
 use crate::acl::{Calls, Users};
 use crate::format::Format;
-use crate::fsm::Action;
+use crate::fsm::{Action, Origin};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::{
@@ -68,8 +69,13 @@ impl Group {
 
     /// Says where a request can be executed: a read on the node that received it, all others on the
     /// leader. `is_at_leader` says that an earlier request of its stream was forwarded and has no
-    /// reply yet.
-    pub(crate) fn route(&self, pending: &PendingRequest, is_at_leader: bool) -> Route {
+    /// reply yet. `leader` is the leader that the router can reach.
+    pub(crate) fn route(
+        &self,
+        pending: &PendingRequest,
+        is_at_leader: bool,
+        leader: Option<NodeId>,
+    ) -> Route {
         let raft = &self.core.raft;
         if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
             return route;
@@ -87,7 +93,7 @@ impl Group {
                 return Route::Local;
             }
         }
-        match raft.leader() {
+        match leader {
             // During a leadership transfer, requests wait for the next leader.
             _ if raft.is_transferring() => Route::Queue,
             // A new leader may not have applied the last change of rights yet.
@@ -107,7 +113,7 @@ impl Group {
             _ if self.core.early_users.is_some() && self.core.fsm.format() < Format::V2 => {
                 Route::Queue
             }
-            Some(leader) if self.can_take_back_reads(pending.ticket) => Route::Leader(leader),
+            Some(_) if self.can_take_back_reads(pending.ticket) => Route::Leader,
             _ => Route::Queue,
         }
     }
@@ -125,16 +131,27 @@ impl Group {
     pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
         let stream = self.streams.active.get_mut(&ticket.connection);
         let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
-        let to_request = |Read { ticket, batch, claim, deadline, .. }| {
-            let (consistency, session) = (Consistency::Linearizable, None);
-            PendingRequest::new(
-                ticket,
-                Request::Run { batch, consistency, session },
-                claim,
-                deadline,
-            )
-        };
-        self.streams.reads.take_last(count as usize).into_iter().map(to_request).collect()
+        self.streams.reads.take_last(count as usize).into_iter().map(Read::into_request).collect()
+    }
+
+    /// Removes the waiting reads of this node's open connections, in order.
+    pub(crate) fn take_back_all_reads(&mut self) -> Vec<PendingRequest> {
+        // A former leader can still have a write that was sent after the reads.
+        if !self.core.writes.is_empty() {
+            return Vec::new();
+        }
+        let Streams { reads, active, .. } = &mut self.streams;
+        let is_open =
+            |connection| connection < Ticket::CATCH_UP && active.contains_key(&connection);
+        let mut reads = reads.take(|read| is_open(read.ticket.connection));
+        reads.sort_by_key(|read| read.ticket);
+        reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
+        reads.into_iter().map(Read::into_request).collect()
+    }
+
+    /// Makes this node learn of the leader's first commit at once, not with the next heartbeat.
+    pub(crate) fn ask_for_commit_index(&mut self) {
+        self.core.raft.read();
     }
 
     /// Notes that a request has seen this entry on the leader. Later reads of its stream wait for
@@ -154,8 +171,11 @@ impl Group {
     }
 
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
-    pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest) {
+    /// The entry of a write names its `origin`.
+    pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {
         let PendingRequest { ticket, deadline, .. } = pending;
+        let propose =
+            |group: &mut Self, action| group.propose_write(now, ticket, origin, action, deadline);
         let user = pending.claim.login.user;
         // A read is judged when it is served.
         let is_read = reads_of(&pending.request).is_some();
@@ -192,7 +212,7 @@ impl Group {
                 {
                     return self.core.reply(ticket, error);
                 }
-                self.propose_write(now, ticket, Action::Run { batch, session }, deadline);
+                propose(self, Action::Run { batch, session });
             }
             Request::Usage(key) => {
                 let reply = self.usage(now, &key);
@@ -201,29 +221,32 @@ impl Group {
             Request::Backup(step) => {
                 self.snapshots.backups.submit(&mut self.core, now, step, pending)
             }
-            Request::OpenSession => {
-                self.propose_write(now, ticket, Action::OpenSession(user), deadline)
-            }
+            Request::OpenSession => propose(self, Action::OpenSession(user)),
             Request::Secure(change) => {
                 let user = self.core.users().get(user);
                 let by = user
                     .filter(|_| pending.claim.calls != Calls::Exempt)
                     .map(|user| user.name.clone());
-                self.propose_write(now, ticket, Action::Secure { change, by }, deadline);
+                propose(self, Action::Secure { change, by });
             }
-            Request::SetMemory(change) if self.core.fsm.memory_settings().is_none() => {
-                self.memory.change_own(&mut self.core, change);
+            Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
+                self.memory.change_own(&mut self.core, change.memory);
                 self.core.reply(ticket, Reply::Done);
             }
-            Request::SetMemory(change) => {
-                self.propose_write(now, ticket, Action::SetMemory(change), deadline);
-            }
+            Request::Configure(change) => propose(self, Action::Configure(change)),
             _ => self.tasks.start(&self.core, now.time, pending),
         }
     }
 
     /// Appends a write to the log. The client gets its reply when the entry is applied.
-    fn propose_write(&mut self, now: Now, ticket: Ticket, action: Action, deadline: Time) {
+    fn propose_write(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        origin: Option<Origin>,
+        action: Action,
+        deadline: Time,
+    ) {
         let Self { core, streams, .. } = self;
         // Writes in the log may still enlarge the values that this one copies.
         let writes = &core.writes;
@@ -231,7 +254,8 @@ impl Group {
         let growth = core.fsm.growth(&action, unapplied_bytes);
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
         let reserved = reserve_space(core, now, growth);
-        let proposed = reserved.and_then(|()| core.propose(now, action).map_err(explain));
+        let proposed =
+            reserved.and_then(|()| core.propose_from(now, origin, action).map_err(explain));
         let (entry, entry_bytes) = match proposed {
             Ok(proposed) => proposed,
             Err((kind, reason)) => return core.refuse(ticket, kind, reason),

@@ -16,7 +16,8 @@ use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::{
-    Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
+    Answer, ElectionTimeout, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status,
+    Version,
 };
 
 /// The share of the memory limit, in percent, from which the status has a warning.
@@ -109,6 +110,11 @@ impl Group {
         Counts {
             serves: self.serves(),
             format: self.core.fsm.format(),
+            election_timeout: self
+                .core
+                .fsm
+                .election_timeout()
+                .map_or(self.core.raft.election_timeout(), ElectionTimeout::duration),
             forwarded,
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),

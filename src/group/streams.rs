@@ -8,10 +8,12 @@ use hashbrown::HashMap;
 
 use super::clock::Now;
 use super::core::Core;
-use super::pending::{NO_LEADER, Ticket};
+use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
 use super::turn::Outcome;
+use super::writes::PendingWrite;
 use crate::acl::Claim;
+use crate::fsm::Growth;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, ReadId, Time};
 use crate::request::{Batch, Consistency, ErrorKind, Reply};
@@ -111,6 +113,28 @@ impl Streams {
         }
     }
 
+    /// Takes over a forwarded write just before its entry is applied, as if this node had proposed
+    /// it. The reads before it are served as in [`Self::serve_reads_before`].
+    pub fn reclaim(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        entry: EntryId,
+        stamp_ms: u64,
+        Reclaimed { write, reads }: Reclaimed,
+    ) {
+        for PendingRequest { ticket, request, claim, .. } in reads {
+            let batch = reads_of(&request).expect("the router passes only reads");
+            let reply = query(core, now, batch, &claim, stamp_ms);
+            core.reply(ticket, reply);
+        }
+        let PendingRequest { ticket, deadline, .. } = write;
+        let stream = self.open(ticket);
+        stream.last_write = stream.last_write.max(entry);
+        let growth = Growth::default();
+        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes: 0 });
+    }
+
     /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there
     /// are more. While an entry is applied in part, all reads wait.
     pub fn serve_ready(&mut self, core: &mut Core, now: Now) -> bool {
@@ -165,15 +189,7 @@ impl Streams {
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
-        if let Err(denial) = read.claim.check_batch(core.users(), &read.batch) {
-            self.end_read(core, read.ticket, Outcome::Reply(denial.into()));
-            return 0;
-        }
-        core.evictions.note_use(&read.batch.commands, &core.fsm, now.time);
-        if !core.leads {
-            core.evictions.keep_for_leader(&read.batch.commands, &core.fsm);
-        }
-        let reply = core.fsm.query(&read.batch, at_ms);
+        let reply = query(core, now, &read.batch, &read.claim, at_ms);
         let reply_bytes = reply.size_bytes();
         self.end_read(core, read.ticket, Outcome::Reply(reply));
         reply_bytes
@@ -202,7 +218,7 @@ impl Streams {
     pub fn on_restored(&mut self, core: &mut Core) {
         let skipped = core.writes.take_skipped(core.applied);
         // These reads were sent before a write that the snapshot may contain. They would see it.
-        for ticket in self.reads.take_before_writes(&skipped) {
+        for Read { ticket, .. } in self.reads.take_before_writes(&skipped) {
             self.end_read(core, ticket, Outcome::Overtaken);
         }
         self.abandon(core, skipped);
@@ -212,7 +228,7 @@ impl Streams {
     pub fn expire(&mut self, core: &mut Core, now: Time) {
         let expired = core.writes.take_expired(now);
         self.abandon(core, expired);
-        for ticket in self.reads.take_expired(now) {
+        for Read { ticket, .. } in self.reads.take_expired(now) {
             self.end_read(core, ticket, Outcome::Overtaken);
         }
     }
@@ -221,7 +237,7 @@ impl Streams {
     pub fn end_all(&mut self, core: &mut Core, error: &Reply) {
         let all = core.writes.take_all();
         self.abandon(core, all);
-        for ticket in self.reads.take_all() {
+        for Read { ticket, .. } in self.reads.take(|_| true) {
             self.end_read(core, ticket, Outcome::Reply(error.clone()));
         }
     }
@@ -241,6 +257,11 @@ impl Streams {
 
     fn end_read(&mut self, core: &mut Core, ticket: Ticket, outcome: Outcome) {
         core.end_request(ticket, outcome);
+        self.forget_read(core, ticket);
+    }
+
+    /// Notes that a read of a stream waits here no longer.
+    pub fn forget_read(&mut self, core: &Core, ticket: Ticket) {
         self.update(core, ticket, |it| it.pending_reads = it.pending_reads.saturating_sub(1));
     }
 
@@ -253,6 +274,18 @@ impl Streams {
             self.active.remove(&ticket.connection);
         }
     }
+}
+
+/// Executes a read as of a log time, if its client has the rights.
+fn query(core: &mut Core, now: Now, batch: &Batch, claim: &Claim, at_ms: u64) -> Reply {
+    if let Err(denial) = claim.check_batch(core.users(), batch) {
+        return denial.into();
+    }
+    core.evictions.note_use(&batch.commands, &core.fsm, now.time);
+    if !core.leads {
+        core.evictions.keep_for_leader(&batch.commands, &core.fsm);
+    }
+    core.fsm.query(batch, at_ms)
 }
 
 /// The log time as of which a read is executed. It is the leader's, so that no two nodes

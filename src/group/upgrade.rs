@@ -88,21 +88,18 @@ pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<Stri
 pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     match request {
         // In format 1, each node has its own memory settings.
-        Request::SetMemory(_) if core.latest_format() < Format::V2 && core.is_current() => {
-            Some(Route::Local)
+        Request::Configure(change) if core.latest_format() < Format::V2 && core.is_current() => {
+            let refusal = || Route::Refused(explain_format(core, Format::V2));
+            Some(change.election_timeout.map_or(Route::Local, |_| refusal()))
         }
-        Request::SetMemory(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
+        Request::Configure(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
         _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
-            let (needed, format) = (request.format(), core.fsm.format());
+            let needed = request.format();
             // A node that has just started or joined may not have applied the cluster's format yet.
             if needed <= core.latest_format() || !core.is_current() {
                 return Some(Route::Queue);
             }
-            Some(Route::Refused(format!(
-                "this command needs {needed}, and the cluster has {format}: run `cachecli \
-                 upgrade` once all nodes run {}",
-                needed.readers()
-            )))
+            Some(Route::Refused(explain_format(core, needed)))
         }
         // Version 0.1 would close the connection on which this request is forwarded.
         Request::Upgrade { .. } => match core.raft.leader()? {
@@ -111,6 +108,15 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
         },
         _ => None,
     }
+}
+
+fn explain_format(core: &Core, needed: Format) -> String {
+    format!(
+        "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all nodes \
+         run {}",
+        core.fsm.format(),
+        needed.readers()
+    )
 }
 
 /// Takes the next step towards the highest format that any member reads.

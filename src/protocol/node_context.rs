@@ -24,6 +24,8 @@ pub struct NodeInfo {
     pub port: u16,
     /// The cluster format at the last applied entry.
     pub format: Format,
+    /// The shortest election timeout.
+    pub election_timeout: Duration,
     /// Seconds since the start.
     pub uptime_s: u64,
     /// Number of connected clients.

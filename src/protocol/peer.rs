@@ -59,10 +59,13 @@
 //!        11 timeout now        12 outdated
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
 //!        33 reply to 32         id u64, applied id, reply
-//!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls
+//!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls,
+//!                               run u64, highest expired id u64
 //!        35 password tag        tag u64 (format 2)
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
+//!        38 relay question      (format 2)
+//!        39 answer to 38        leader u128, term u64
 //!        40 wall clock          offset in ms i64, is doubted u8 (format 2)
 //!        41 report (format 2)   term u64, leads u8, wants reply u8, evidence,
 //!                               count u32, witness u128 …, last id, count u32, voter u128 …,
@@ -72,6 +75,8 @@
 //!        44 keys that were read count u32, hash u64 … (format 2)
 //!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
 //!                               limit of the machine u64
+//!        46 pass on (format 2)  addressee u128, then kind and payload of 32, 33 or 34
+//!        47 passed on           sender u128, then the same
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
@@ -146,6 +151,8 @@ impl LinkClass {
             },
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::PassOn(..)
+            | PeerMessage::PassedOn(..)
             | PeerMessage::ReadKeys(_) => Self::Entries,
             PeerMessage::WallClock(_) | PeerMessage::Memory(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,
@@ -155,6 +162,8 @@ impl LinkClass {
             | PeerMessage::Report(_)
             | PeerMessage::RunQuestion(_)
             | PeerMessage::RunAnswer(_)
+            | PeerMessage::RelayQuestion
+            | PeerMessage::RelayOffer { .. }
             | PeerMessage::Removed => Self::Urgent,
         }
     }

@@ -185,7 +185,7 @@ impl RespCodec {
             _ => true,
         };
         let shown_length = match request {
-            Request::Secure(_) | Request::SetMemory(_) => {
+            Request::Secure(_) | Request::Configure(_) => {
                 self.pending_commands.push_redacted(words, 2)
             }
             _ => self.pending_commands.push(words),
@@ -280,13 +280,13 @@ impl RespCodec {
             (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
             (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
                 exec.answers.clone_from(answers);
-                return Some(match transaction::memory_change(&exec, session, node, limits) {
-                    Some(it) => (Request::SetMemory(it), Continuation::ExecAfterMemory(exec)),
+                return Some(match transaction::cluster_change(&exec, session, node, limits) {
+                    Some(it) => (Request::Configure(it), Continuation::ExecAfterConfigure(exec)),
                     None => (Request::Status, Continuation::Exec(exec)),
                 });
             }
-            (Continuation::ExecAfterMemory(mut exec), _) => {
-                exec.memory_error = (*reply != Reply::Done).then(|| reply.clone());
+            (Continuation::ExecAfterConfigure(mut exec), _) => {
+                exec.configure_error = (*reply != Reply::Done).then(|| reply.clone());
                 return Some((Request::Status, Continuation::Exec(exec)));
             }
             (Continuation::Configure(apply), Reply::Done) => {

@@ -32,9 +32,12 @@ pub struct Config {
     pub election_timeout_min: Duration,
     /// The longest election timeout. Each timeout is drawn at random between the two.
     pub election_timeout_max: Duration,
-    /// How long a voter votes for no other node after it has heard from a leader. The leader's
-    /// lease is nine tenths of this.
+    /// How long this node, as a leader, asks its voters to vote for no other node after a
+    /// heartbeat. Its lease is nine tenths of this.
     pub promise: Duration,
+    /// The longest promise that this node gives or asks for. It keeps one of this length after each
+    /// start, so no promise has to be written to the disk. Version 0.1 asks for all of it.
+    pub longest_promise: Duration,
     /// How a leader makes sure that it still leads before it serves a read.
     pub read_mode: ReadMode,
     /// The largest number of bytes of entries in one append message. A single entry may be larger.
@@ -57,15 +60,23 @@ impl Config {
         Self {
             id,
             seed,
-            heartbeat_interval: Duration::from_millis(50),
+            heartbeat_interval: Duration::from_millis(25),
             election_timeout_min: Duration::from_millis(300),
             election_timeout_max: Duration::from_millis(600),
-            promise: Duration::from_millis(300),
+            promise: Duration::from_millis(100),
+            longest_promise: Duration::from_millis(300),
             read_mode: ReadMode::default(),
             append_bytes: MIB,
             inflight_bytes: 4 * MIB,
             log_tail_bytes: 16 * MIB,
             disk_lag_bytes: 64 * MIB,
         }
+    }
+
+    /// Sets the shortest election timeout, and the other times in the proportions of the defaults.
+    pub fn set_election_timeout(&mut self, timeout: Duration) {
+        (self.election_timeout_min, self.election_timeout_max) = (timeout, 2 * timeout);
+        self.promise = (timeout / 3).min(self.longest_promise);
+        self.heartbeat_interval = self.promise / 4;
     }
 }

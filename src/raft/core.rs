@@ -1,6 +1,8 @@
 //! The state that a node keeps whatever its role: the log, what the disk holds of it, the
 //! membership, the node's promise to a leader, and the messages to send.
 
+use std::time::Duration;
+
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
@@ -8,6 +10,7 @@ use super::config::Config;
 use super::configurations::Configurations;
 use super::durability::{DiskWrite, Durability, Recovered};
 use super::entry::{Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term};
+use super::failover::Failover;
 use super::lease::Promise;
 use super::log::Log;
 use super::membership::Membership;
@@ -36,6 +39,9 @@ pub struct Core {
     pub(super) reads: Reads,
     /// The time at which the election timeout expires. A promise can delay the election further.
     pub(super) election_deadline: Time,
+    /// The time of the last message of a leader.
+    pub(super) leader_heard_at: Option<Time>,
+    pub(super) failover: Option<Failover>,
     /// The last term that had a leader, as far as this process knows.
     pub(super) last_led_term: Term,
     rng: Xoshiro256PlusPlus,
@@ -73,13 +79,15 @@ impl Core {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(config.seed);
         let mut core = Core {
             reads: Reads::starting_at(rng.random()),
-            promise: Promise::at_start(config.promise, now, false),
+            promise: Promise::at_start(config.longest_promise, now, false),
             was_member: membership.contains(config.id),
             configurations: Configurations::new(base.index, membership),
             log: Log::new(base),
             durability: Durability::default(),
             hard_state,
             election_deadline: now,
+            leader_heard_at: None,
+            failover: None,
             last_led_term: hard_state.term,
             rng,
             applied: base,
@@ -102,7 +110,7 @@ impl Core {
         core.hard_state.commit = hard_state.commit.max(base.index);
         core.durability = Durability::new(core.hard_state, last);
         if core.is_only_voter() {
-            core.promise = Promise::at_start(core.config.promise, now, true);
+            core.promise = Promise::at_start(core.config.longest_promise, now, true);
         } else {
             core.reset_election_timeout(now);
         }
@@ -221,7 +229,13 @@ impl Core {
     pub fn on_leader_message(&mut self, now: Time) {
         self.promise.renew(now);
         self.last_led_term = self.term();
+        (self.leader_heard_at, self.failover) = (Some(now), None);
         self.reset_election_timeout(now);
+    }
+
+    /// Whether a leader was heard within this time, and its connection hasn't closed since.
+    pub fn hears_leader(&self, now: Time, within: Duration) -> bool {
+        self.failover.is_none() && self.leader_heard_at.is_some_and(|at| now < at + within)
     }
 
     /// Draws a new election timeout.
@@ -234,7 +248,12 @@ impl Core {
         let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
         let leaderless_terms = self.term().0 - self.last_led_term.0;
         let factor = 1 << leaderless_terms.saturating_sub(3).min(3);
-        self.election_deadline = now + self.rng.random_range(min..=max) * factor;
+        self.election_deadline = now + self.draw(min, max) * factor;
+    }
+
+    /// A random duration between two others.
+    pub fn draw(&mut self, min: Duration, max: Duration) -> Duration {
+        self.rng.random_range(min..=max)
     }
 
     /// Appends an entry of the current term. Only a leader does this.

@@ -148,7 +148,7 @@ impl Follower {
 
     /// Renews the promise to the leader, and responds at once.
     pub fn on_heartbeat(&mut self, core: &mut Core, now: Time, from: NodeId, heartbeat: Heartbeat) {
-        if heartbeat.promise > core.config.promise {
+        if heartbeat.promise > core.config.longest_promise {
             // When this node restarts, it promises only the length in its own settings. The
             // leader's lease could then last longer than that promise.
             log::warn!(
@@ -156,7 +156,7 @@ impl Follower {
                  at most {:?}. Run the same version on all nodes",
                 core.name_of(from),
                 heartbeat.promise,
-                core.config.promise
+                core.config.longest_promise
             );
             return;
         }
@@ -205,7 +205,7 @@ impl Follower {
             let response = AppendResponse::Accepted { matched, received: self.verified };
             core.send(leader, Message::AppendResponse(response));
         }
-        let timeout = core.config.heartbeat_interval * 2;
+        let timeout = core.config.election_timeout_min / 3;
         if let Some(id) = core.reads.request_due(leader, timeout, now) {
             core.send(leader, Message::ReadIndex(ReadIndex { id }));
         }

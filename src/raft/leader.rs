@@ -66,7 +66,7 @@ impl Leader {
         now: Time,
         supporters: impl Iterator<Item = NodeId>,
     ) -> Self {
-        core.last_led_term = core.term();
+        (core.last_led_term, core.failover) = (core.term(), None);
         let noop = core.append(Payload::Noop).index;
         let mut leader = Self {
             progress: BTreeMap::new(),
@@ -159,6 +159,20 @@ impl Leader {
             && promised_at
                 .flatten()
                 .is_some_and(|promised_at| lease_holds(promised_at, core.config.promise, now))
+    }
+
+    /// Makes the lease rely only on heartbeats that are sent from now on.
+    pub(super) fn forget_promises(&mut self, now: Time) {
+        self.rounds.forget_times();
+        self.progress.values_mut().for_each(|progress| progress.promised_at = None);
+        self.heartbeat_due = now;
+    }
+
+    /// Whether a majority has responded lately, and no link to it was lost since.
+    pub fn reaches_majority(&self, core: &Core, now: Time) -> bool {
+        let is_linked = |voter| self.progress.get(&voter).is_none_or(|it| !it.is_link_lost);
+        let is_reached = |voter| is_linked(voter) && self.heard_lately(core, voter, now);
+        reached_by_majority(core.voters().map(is_reached)) == Some(true)
     }
 
     /// Whether reads can be served at once. No other node can have committed anything that this one
@@ -298,12 +312,12 @@ impl Leader {
         }
     }
 
-    /// Once per heartbeat interval, notes the commit index, and promotes a learner that keeps up.
+    /// Six times per election timeout, notes the commit index, and promotes a learner that keeps up.
     fn check_commit(&mut self, core: &mut Core, now: Time) {
         if now < self.commit_check_due {
             return;
         }
-        self.commit_check_due = now + core.config.heartbeat_interval;
+        self.commit_check_due = now + core.config.election_timeout_min / 6;
         // A new leader may not know yet that entries before its no-op are committed.
         let commit = core.commit().max(self.noop);
         self.earlier_commit = std::mem::replace(&mut self.commit_at_last_check, commit);

@@ -150,11 +150,13 @@ impl Leader {
     }
 
     /// Asks the next leader to start an election, once it has the whole log. From then on this
-    /// leader uses no lease, even if the transfer fails.
+    /// leader uses no lease, even if the transfer fails. The transfer ends if the link to that node
+    /// does, because writes wait for it.
     pub(super) fn advance_transfer(&mut self, core: &mut Core, now: Time) {
-        let Some(Transfer { to, deadline, sent_timeout_now: false }) = self.transfer else {
+        let Some(Transfer { to, deadline, sent_timeout_now }) = self.transfer else { return };
+        if sent_timeout_now && self.progress.get(&to).is_none_or(|it| !it.is_link_lost) {
             return;
-        };
+        }
         if !self.can_take_over(core, to, now) {
             let (name, successor_name) = (core.own_name(), core.name_of(to));
             log::warn!(

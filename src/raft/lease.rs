@@ -16,8 +16,9 @@
 //! from the promises of those who are voters at that moment.
 //!
 //! These cases could break it:
-//! - *A voter restarts and forgets its promise.* So each node makes a promise when it starts, and
-//!   votes for no node during that time. The only voter of a cluster doesn't need to.
+//! - *A voter restarts and forgets its promise.* So each node makes the longest possible promise
+//!   when it starts. The only voter of a cluster doesn't need to.
+//! - *The leader begins to ask for longer promises.* It then forgets the earlier ones.
 //! - *The leader asks another node to start an election* (a leadership transfer). Voters ignore
 //!   their promises then. So the leader uses no lease from that moment until the end of its term,
 //!   even if the transfer fails.
@@ -53,6 +54,11 @@ impl Promise {
     /// Promises again, because a message of the leader has arrived.
     pub fn renew(&mut self, now: Time) {
         self.until = self.until.max(now + self.length);
+    }
+
+    /// Used by a mutant only.
+    pub fn forget(&mut self) {
+        self.until = Time::ZERO;
     }
 
     /// Whether this node may not vote for another one now.

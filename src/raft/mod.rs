@@ -75,6 +75,7 @@
 //! | [`status`] | [`Raft`]: what a caller can ask about its state |
 //! | [`ready`] | the output and the errors |
 //! | [`election`] | granting votes, starting elections, and changing roles |
+//! | [`failover`] | early elections, after the connection to the leader has closed |
 //! | [`candidate`] | pre-candidate and candidate: requesting and counting votes |
 //! | [`follower`] | appending the leader's entries and acknowledging them |
 //! | [`leader`] | committing entries, confirming reads, heartbeats |
@@ -111,6 +112,7 @@ pub mod core;
 pub mod durability;
 pub mod election;
 pub mod entry;
+pub mod failover;
 pub mod follower;
 pub mod invariants;
 pub mod leader;

@@ -39,6 +39,8 @@ pub struct Progress {
     pub promised_at: Option<Time>,
     /// The time of its last response in this term. Its vote for this leader counts as one.
     pub heard_at: Option<Time>,
+    /// Whether messages to it were lost since its last response.
+    pub is_link_lost: bool,
     /// The time at which the leader began to send to it.
     pub created_at: Time,
     /// The latest heartbeat round when `matched` last grew. Only responses to later rounds can show
@@ -119,6 +121,7 @@ impl Progress {
             confirmed: 0,
             promised_at: None,
             heard_at: None,
+            is_link_lost: false,
             created_at: now,
             matched_round: 0,
             advanced_at: now,
@@ -142,7 +145,7 @@ impl Progress {
 
     /// Whether it could lead, leaving aside the room on its disk.
     pub fn can_lead(&self) -> bool {
-        self.is_serving && !self.rolled_back
+        self.is_serving && !self.rolled_back && !self.is_link_lost
     }
 
     /// Whether the leader can send another append now.

@@ -1,6 +1,7 @@
 //! [`Raft`]: it passes each input to the current role, and returns what there is to do.
 
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -19,6 +20,7 @@ use super::progress::Progress;
 use super::ready::{Fault, Fetch, ProposeError, Ready};
 use super::time::Time;
 use crate::format::Format;
+use crate::mutants::{self, Mutant};
 
 /// A node's current role, with the state that only this role needs.
 #[derive(Debug, Clone)]
@@ -279,7 +281,21 @@ impl Raft {
     /// Notes that the messages in flight to a node are lost.
     pub fn link_lost(&mut self, node: NodeId) {
         if let Some(progress) = self.progress_of(node) {
+            progress.is_link_lost = true;
             progress.on_link_lost();
+        }
+    }
+
+    /// Sets the shortest election timeout, and the times that follow from it.
+    pub fn set_election_timeout(&mut self, now: Time, timeout: Duration) {
+        if timeout == self.core.config.election_timeout_min {
+            return;
+        }
+        self.core.config.set_election_timeout(timeout);
+        if let Role::Leader(leader) = &mut self.role
+            && !mutants::on(Mutant::LeaseFromShorterPromises)
+        {
+            leader.forget_promises(now);
         }
     }
 

@@ -185,6 +185,11 @@ impl Rounds {
         self.latest
     }
 
+    /// Forgets when the rounds were sent, so that responses to them give no lease.
+    pub fn forget_times(&mut self) {
+        self.sent.clear();
+    }
+
     /// The time at which a round was sent. `None` if it is no longer kept.
     pub fn sent_at(&self, round: u64) -> Option<Time> {
         let place = self.sent.binary_search_by_key(&round, |&(round, _)| round).ok()?;

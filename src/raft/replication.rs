@@ -23,7 +23,7 @@ impl Leader {
         response: AppendResponse,
     ) {
         let Some(progress) = self.progress.get_mut(&from) else { return };
-        progress.heard_at = Some(now);
+        (progress.heard_at, progress.is_link_lost) = (Some(now), false);
         match response {
             AppendResponse::Accepted { matched, received } => {
                 if matched <= received && core.has_index(received) {
@@ -56,7 +56,7 @@ impl Leader {
             log::warn!("ignored an impossible heartbeat response from {}", core.name_of(from));
             return;
         }
-        progress.heard_at = Some(now);
+        (progress.heard_at, progress.is_link_lost) = (Some(now), false);
         if round > progress.confirmed {
             if has_room && !progress.has_room {
                 // Entries that the disk had no room for are sent again soon.

@@ -34,6 +34,22 @@ impl Raft {
         }
     }
 
+    /// Whether a leader was heard within the length of a promise, and the connection to it hasn't
+    /// closed since.
+    pub fn hears_leader(&self, now: Time) -> bool {
+        self.core.hears_leader(now, self.core.config.promise)
+    }
+
+    /// Whether this node leads, but too few voters respond to commit anything.
+    pub fn leads_without_majority(&self, now: Time) -> bool {
+        matches!(&self.role, Role::Leader(leader) if !leader.reaches_majority(&self.core, now))
+    }
+
+    /// The shortest election timeout.
+    pub fn election_timeout(&self) -> Duration {
+        self.core.config.election_timeout_min
+    }
+
     /// Number of elections that this node has started since the process started.
     pub fn elections(&self) -> u64 {
         self.elections

@@ -168,7 +168,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
             put_bytes(buffer, peer_address.as_bytes());
         }
         Request::Rebuild { name, reason } => (15_u8, name.clone(), *reason).encode(buffer),
-        Request::SetMemory(change) => (16_u8, *change).encode(buffer),
+        Request::Configure(change) => (16_u8, *change).encode(buffer),
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -199,7 +199,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         13 => Request::Secure(Wire::decode(reader)?),
         14 => Request::Replace { old: reader.string()?, peer_address: reader.string()? },
         15 => Request::Rebuild { name: reader.string()?, reason: Wire::decode(reader)? },
-        16 => Request::SetMemory(Wire::decode(reader)?),
+        16 => Request::Configure(Wire::decode(reader)?),
         _ => return Err(Malformed("unknown request")),
     })
 }

@@ -6,9 +6,11 @@ pub enum Availability {
     /// The node serves clients, or has lost its leader only a moment ago.
     #[default]
     Serving,
+    /// The node has had no leader for an election timeout, or leads without a majority.
+    Interrupted,
     /// The node has started, and hasn't caught up with a leader yet.
     Loading,
-    /// The node has been without a leader for longer than an election takes.
+    /// The node has been without a leader for longer than a slow election takes.
     NoLeader,
     /// The node refuses requests, because its data may be wrong.
     NotServing,
@@ -18,7 +20,7 @@ impl Availability {
     /// The error that PING returns instead of PONG. Its first word is that of Redis.
     pub fn error(self) -> Option<&'static str> {
         match self {
-            Self::Serving => None,
+            Self::Serving | Self::Interrupted => None,
             Self::Loading => Some("LOADING this node hasn't caught up with a leader yet"),
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),

@@ -26,6 +26,7 @@
 //! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
 //! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
+//! | [`settings`] | a change of the cluster's settings |
 //! | [`glob`] | the patterns of KEYS and SCAN |
 //! | [`expected`] | keys to load into the processor's caches in advance |
 
@@ -46,6 +47,7 @@ pub mod many;
 pub mod operation;
 mod rule;
 pub mod security;
+pub mod settings;
 pub mod syntax;
 pub mod value;
 
@@ -65,6 +67,7 @@ pub use health::{Availability, Health, Replica};
 pub use many::{Many, Packer, Verb};
 pub use operation::Operation;
 pub use security::{Password, Security, SecurityChange};
+pub use settings::{ElectionTimeout, SettingsChange};
 pub use value::Value;
 
 use crate::format::{Format, Program};
@@ -189,9 +192,9 @@ pub enum Request {
         /// The reason why it asks.
         reason: RebuildReason,
     },
-    /// Changes the memory settings of the cluster or, in format 1, of the node that is asked. Only
-    /// CONFIG SET makes this request. The reply is [`Reply::Done`].
-    SetMemory(MemoryChange),
+    /// Changes the settings of the cluster or, in format 1, the memory settings of the node that is
+    /// asked. Only CONFIG SET makes this request. The reply is [`Reply::Done`].
+    Configure(SettingsChange),
 }
 
 /// The reason why a node wants to set its data aside.
@@ -228,7 +231,7 @@ impl Request {
             | Self::Version
             | Self::Upgrade { .. }
             | Self::Backup(_)
-            | Self::SetMemory(_)
+            | Self::Configure(_)
             | Self::AwaitDurable { .. } => FIXED,
         }
     }
@@ -258,7 +261,7 @@ impl Request {
             Self::Found { .. } => "found",
             Self::Backup(_) => "backup",
             Self::Rebuild { .. } => "rebuild",
-            Self::SetMemory(_) => "set_memory",
+            Self::Configure(_) => "configure",
         }
     }
 
@@ -266,7 +269,7 @@ impl Request {
     pub fn format(&self) -> Format {
         match self {
             Self::Run { batch, .. } => batch.format(),
-            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::SetMemory(_) => {
+            Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::Configure(_) => {
                 Format::V2
             }
             _ => Format::V1,

@@ -1,7 +1,8 @@
 //! What clients hear. The client of a request is a connection of this node, or another node that
 //! has forwarded it.
 
-use super::forward_ids::{ReceivedForwards, is_from_peer};
+use super::forward_ids::{ReceivedForwards, Sender, is_from_peer};
+use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
 use crate::group::pending::{NO_LEADER, OUTCOME_UNKNOWN};
@@ -51,6 +52,23 @@ impl Clients {
         }
     }
 
+    /// Passes a forwarded request or its reply on, as a relay.
+    pub fn pass_on(&mut self, group: &Group, from: NodeId, to: NodeId, inner: Box<PeerMessage>) {
+        let raft = group.raft();
+        if to == raft.id() || !(raft.membership().contains(to) || raft.leader() == Some(to)) {
+            return;
+        }
+        // A second copy could reach a later process of the leader. That one would refuse it, and so
+        // claim that it had no effect.
+        let is_new = match &*inner {
+            PeerMessage::Forward(forward) => self.received.note_if_new(from, Some(to), forward),
+            _ => true,
+        };
+        if is_new {
+            self.messages.push((to, PeerMessage::PassedOn(from, inner)));
+        }
+    }
+
     pub fn reply(&mut self, group: &Group, ticket: Ticket, reply: Reply) {
         self.tell(ticket, Outcome::Reply(reply), group.applied());
     }
@@ -71,9 +89,9 @@ impl Clients {
             self.replies.push((ticket, reply));
             return;
         }
-        let Some((node, id)) = self.received.remove(ticket) else { return };
+        let Some(Sender { node, id, relay, .. }) = self.received.remove(ticket) else { return };
         let answer = LeaderReply { reply, applied };
-        self.messages.push((node, PeerMessage::ForwardReply { id, answer }));
+        self.messages.push(path::address(node, relay, PeerMessage::ForwardReply { id, answer }));
     }
 }
 

@@ -1,19 +1,24 @@
 //! Forwarding: requests that a follower passes on to the leader, and the replies.
 //!
 //! A node that doesn't lead forwards its clients' writes to the leader, together with the term in
-//! which it believes that node to lead. Then one of three things happens:
+//! which it believes that node to lead. The receiver executes a request in that term or never, and
+//! those of one connection in order. From format 2 on, a write is *traced*: its entry names its
+//! [`Origin`](crate::group::Origin). Then one of these things happens first:
 //!
 //! - *The leader replies.* The reply says which entry the leader had applied. Later reads of the
 //!   same connection on this node wait for that entry, so they see the client's own writes.
 //! - *The other node refuses*, because it doesn't lead in that term. The request had no effect, so
 //!   this node queues it until it knows a leader, and forwards it again.
-//! - *No reply comes* until another leader is known or the deadline passes. The write may have had
-//!   an effect, so it is not sent again, and the client is told that the outcome is unknown. A read
-//!   can be sent again.
+//! - *This node applies the entry of a traced write.* It then has the true reply itself.
+//! - *It applies an entry of a later term.* No entry of the earlier term can follow, so a traced
+//!   write had no effect. It is sent again, like a read. If this node has taken over a snapshot
+//!   meanwhile, it may have skipped the entry, so the write no longer counts as traced.
+//! - *Another leader is known*, and the connection has no traced write. A read is sent again. The
+//!   client of any other request is told that the outcome is unknown.
+//! - *The deadline passes.*
 //!
-//! The receiver of a forwarded request executes it or refuses it, but never forwards it. Requests
-//! of one connection travel on one ordered link, and the leader executes them in order, like those
-//! of a connection of its own.
+//! All forwarded requests of a connection have the same path. If the path changes, new requests of
+//! that connection wait until the forwarded ones have ended.
 
 use std::time::Duration;
 
@@ -21,8 +26,12 @@ use hashbrown::HashMap;
 
 use super::clients::{Clients, no_leader};
 use super::forward_ids::{SentForward, SentForwards};
-use crate::group::pending::{OUTCOME_UNKNOWN, PendingRequest, is_retryable};
-use crate::group::{Forward, Group, LeaderReply, Outcome};
+use super::path::{self, Path};
+use crate::format::Format;
+use crate::group::pending::{
+    OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
+};
+use crate::group::{Author, Forward, Group, LeaderReply, Outcome, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Raft, Term, Time};
 use crate::request::{ErrorKind, Reply, Request};
@@ -33,11 +42,28 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// The forwarded requests of one connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Forwarded {
-    /// Number of requests that have no reply yet.
+    /// Number of requests that have no reply yet, and of the traced writes among them.
     count: u32,
-    /// The highest number of a forwarded write, or of a forwarded request that has its reply. Reads
-    /// with lower numbers must not be forwarded again, because they would be executed out of order.
+    traced: u32,
+    path: Option<Path>,
+    /// The highest number of a request that has ended, or that writes without being traced.
+    /// Executing a request with a lower number now would be out of order.
     no_retry_before: u64,
+}
+
+impl Forwarded {
+    fn remove(&mut self, sent: &SentForward) {
+        self.count = self.count.saturating_sub(1);
+        self.traced = self.traced.saturating_sub(sent.is_traced.into());
+    }
+
+    fn forbid_retries_before(&mut self, pending: &PendingRequest) {
+        self.no_retry_before = self.no_retry_before.max(pending.ticket.number);
+    }
+
+    fn is_overtaken(&self, pending: &PendingRequest) -> bool {
+        self.no_retry_before > pending.ticket.number && !mutants::on(Mutant::ResentOutOfOrder)
+    }
 }
 
 /// The requests that this node forwards.
@@ -45,30 +71,75 @@ pub struct Forwarded {
 pub struct Forwarding {
     pub sent: SentForwards,
     /// The open connections that have forwarded a request.
-    pub connections: HashMap<u64, Forwarded, foldhash::fast::FixedState>,
+    connections: HashMap<u64, Forwarded, foldhash::fast::FixedState>,
+    /// The highest id of a write whose deadline has passed.
+    expired_id: u64,
     /// Number of requests since the start.
     pub total: u64,
 }
 
 impl Forwarding {
-    /// Whether a request of this connection is at the leader.
-    pub fn has(&self, connection: u64) -> bool {
-        self.connections.get(&connection).is_some_and(|forwarded| forwarded.count > 0)
+    /// `seed` has to differ between processes, so that the ids of their requests do.
+    pub fn new(seed: u64) -> Self {
+        Self { sent: SentForwards::starting_at(seed), ..Self::default() }
     }
 
-    /// Notes that a request is sent to the leader of a term, and returns the message.
-    pub fn start(&mut self, now: Time, to: NodeId, term: Term, pending: PendingRequest) -> Forward {
+    /// The path of a connection's requests that have no reply yet; `None` if there are none.
+    pub fn path_of(&self, connection: u64) -> Option<Path> {
+        self.connections.get(&connection).filter(|forwarded| forwarded.count > 0)?.path
+    }
+
+    /// Whether a request of this connection is at the leader.
+    pub fn has(&self, connection: u64) -> bool {
+        self.path_of(connection).is_some()
+    }
+
+    /// Forgets a connection. Its requests are neither answered nor sent again.
+    pub fn close(&mut self, connection: u64) {
+        self.connections.remove(&connection);
+    }
+
+    /// Sends a request to the leader.
+    pub fn send(
+        &mut self,
+        group: &Group,
+        clients: &mut Clients,
+        now: Time,
+        path: Path,
+        pending: PendingRequest,
+    ) {
         let (connection, request) = (pending.ticket.connection, pending.request.clone());
         let (timeout, bytes) = (pending.deadline.since(now), request.size_bytes());
+        let has_author = group.fsm().format() >= Format::V2;
+        let author = has_author.then(|| Author {
+            claim: pending.claim.clone(),
+            run: group.config().run,
+            expired_id: self.expired_id,
+        });
+        let is_traced = has_author && is_one_entry(&request);
         self.total += 1;
         let forwarded = self.connections.entry(connection).or_default();
         forwarded.count += 1;
-        if !is_retryable(&request) {
-            forwarded.no_retry_before = pending.ticket.number;
+        forwarded.traced += u32::from(is_traced);
+        forwarded.path = Some(path);
+        if !is_traced && !is_retryable(&request) {
+            forwarded.forbid_retries_before(&pending);
         }
-        let claim = Some(pending.claim.clone());
-        let id = self.sent.insert(SentForward { pending, to, term, bytes });
-        Forward { id, term, timeout, connection, request, claim }
+        let id = self.sent.next_id();
+        self.sent.insert(SentForward { id, pending, path, bytes, is_traced });
+        let forward = Forward { id, term: path.term, timeout, connection, request, author };
+        let message = path::address(path.leader, path.relay, PeerMessage::Forward(forward));
+        if mutants::on(Mutant::ForwardedTwice) {
+            clients.messages.push(message.clone());
+        }
+        clients.messages.push(message);
+    }
+
+    /// Notes that a request has left `sent`. Returns the state of its connection, if that is open.
+    fn note_ended(&mut self, sent: &SentForward) -> Option<&mut Forwarded> {
+        let forwarded = self.connections.get_mut(&sent.pending.ticket.connection)?;
+        forwarded.remove(sent);
+        Some(forwarded)
     }
 
     /// Handles the reply to a forwarded request. If the node refused because it doesn't lead, the
@@ -78,56 +149,109 @@ impl Forwarding {
         group: &mut Group,
         clients: &mut Clients,
         now: Time,
-        pending: PendingRequest,
+        (from, id): (NodeId, u64),
         LeaderReply { mut reply, applied }: LeaderReply,
     ) {
-        let ticket = pending.ticket;
+        // If the leader doesn't know the outcome, this node's own log will still show it. A node
+        // that needs a relay may get no entries, so it doesn't wait for that.
+        let is_unknown = matches!(reply, Reply::Error(ErrorKind::Unknown, _));
+        let knows_better = |sent: &SentForward| sent.is_traced && sent.path.relay.is_none();
+        let ends =
+            |sent: &SentForward| sent.path.leader == from && !(is_unknown && knows_better(sent));
+        let Some(sent) = self.sent.take_if(id, ends) else { return };
+        let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else { return };
         if !has_all_answers(&pending.request, &reply) {
             reply = Reply::Error(ErrorKind::Unknown, OUTCOME_UNKNOWN.to_owned());
         }
-        // If the connection is closed, its queued requests are dropped, so this one is dropped too.
-        let Some(forwarded) = self.connections.get_mut(&ticket.connection) else { return };
-        forwarded.count = forwarded.count.saturating_sub(1);
-        group.note_seen(ticket, applied);
+        group.note_seen(pending.ticket, applied);
         if !matches!(reply, Reply::Error(ErrorKind::NoLeader, _)) {
-            forwarded.no_retry_before = forwarded.no_retry_before.max(ticket.number);
+            forwarded.forbid_retries_before(&pending);
         } else if !group.refuses_writes() {
             let not_before = now + RETRY_AFTER;
             return clients.queue.requeue(PendingRequest { not_before, ..pending });
         }
-        clients.reply(group, ticket, reply);
+        clients.reply(group, pending.ticket, reply);
     }
 
-    /// Gives up forwarded requests that will get no reply any more, and tells their clients.
-    /// Returns the reads that can be sent again: those without a later write of the same
-    /// connection, which may have taken effect.
-    pub fn give_up(
-        &mut self,
-        group: &Group,
-        clients: &mut Clients,
-        taken: Vec<SentForward>,
-    ) -> Vec<PendingRequest> {
-        let mut reads = Vec::new();
-        for SentForward { pending, .. } in taken {
-            let ticket = pending.ticket;
-            let Some(forwarded) = self.connections.get_mut(&ticket.connection) else { continue };
-            forwarded.count = forwarded.count.saturating_sub(1);
-            let would_reorder = forwarded.no_retry_before > ticket.number;
+    /// Removes a write whose entry is about to be applied here, and the reads before it.
+    pub fn reclaim(&mut self, id: u64) -> Option<Reclaimed> {
+        let write = self.sent.take_if(id, |_| true)?;
+        let connection = write.pending.ticket.connection;
+        let forwarded = *self.note_ended(&write)?;
+        let is_earlier_read = |SentForward { pending, .. }: &SentForward| {
+            pending.ticket.connection == connection
+                && reads_of(&pending.request).is_some()
+                && !forwarded.is_overtaken(pending)
+        };
+        let has_reads = forwarded.count > forwarded.traced;
+        let reads = if has_reads { self.sent.take_before(id, is_earlier_read) } else { Vec::new() };
+        reads.iter().for_each(|read| _ = self.note_ended(read));
+        self.connections.get_mut(&connection)?.forbid_retries_before(&write.pending);
+        let reads = reads.into_iter().map(|read| read.pending).collect();
+        Some(Reclaimed { write: write.pending, reads })
+    }
+
+    /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
+    pub fn stop_tracing(&mut self) {
+        for sent in self.sent.iter_mut().filter(|_| !mutants::on(Mutant::ResentAfterSnapshot)) {
+            if std::mem::take(&mut sent.is_traced)
+                && let Some(forwarded) = self.connections.get_mut(&sent.pending.ticket.connection)
+            {
+                forwarded.traced = forwarded.traced.saturating_sub(1);
+                forwarded.forbid_retries_before(&sent.pending);
+            }
+        }
+    }
+
+    /// Ends the requests that were sent to leaders of earlier terms, as far as that is possible
+    /// yet. Those that had no effect are queued again. `led_term` is the term of the present path.
+    pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
+        let applied_term = group.applied().term;
+        let has_no_traced = |connection| {
+            self.connections.get(&connection).is_none_or(|forwarded| forwarded.traced == 0)
+                || mutants::on(Mutant::ForwardRetriesUnknown)
+        };
+        let term = led_term.map_or(applied_term, |term| term.max(applied_term));
+        let outdated = self.sent.take_outdated(term, |sent| {
+            sent.path.term < applied_term || has_no_traced(sent.pending.ticket.connection)
+        });
+        for sent in outdated {
+            let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else {
+                continue;
+            };
             match &pending.request {
                 // A transfer is done when the right node leads.
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
-                    clients.reply(group, ticket, Reply::Done);
+                    clients.reply(group, pending.ticket, Reply::Done);
                 }
-                request if is_retryable(request) && would_reorder => {
-                    clients.reply(group, ticket, no_leader());
+                request if !sent.is_traced && !is_retryable(request) => {
+                    clients.tell(pending.ticket, Outcome::Unknown, group.applied());
                 }
-                request if is_retryable(request) || mutants::on(Mutant::ForwardRetriesUnknown) => {
-                    reads.push(pending);
+                _ if forwarded.is_overtaken(&pending) => {
+                    clients.reply(group, pending.ticket, no_leader());
                 }
-                _ => clients.tell(ticket, Outcome::Unknown, group.applied()),
+                _ => clients.queue.requeue(pending),
             }
         }
-        reads
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub fn expire(&mut self, group: &Group, clients: &mut Clients, now: Time) {
+        for sent in self.sent.take_expired(now) {
+            if !is_retryable(&sent.pending.request) {
+                self.expired_id = self.expired_id.max(sent.id);
+            }
+            let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else {
+                continue;
+            };
+            let outcome = if is_retryable(&pending.request) {
+                Outcome::Overtaken
+            } else {
+                forwarded.forbid_retries_before(&pending);
+                Outcome::Unknown
+            };
+            clients.tell(pending.ticket, outcome, group.applied());
+        }
     }
 }
 

@@ -1,9 +1,13 @@
 //! The forwarded requests without a reply, on the sender and on the receiver, by their ids.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::hash::BuildHasher;
 
+use super::path::Path;
+
 use crate::group::pending::{EarliestDeadline, PendingRequest, Ticket};
+use crate::group::{Forward, Origin, Run};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
 
@@ -18,12 +22,14 @@ const COUNT_BITS: u32 = 40;
 /// A request that was forwarded to the leader.
 #[derive(Debug, Clone)]
 pub struct SentForward {
+    /// The id that its reply and its entry will have.
+    pub id: u64,
     /// The client's request, in case it has to be sent again.
     pub pending: PendingRequest,
-    /// The node that it was sent to.
-    pub to: NodeId,
-    /// The term in which that node was known to lead.
-    pub term: Term,
+    /// The leader that it was sent to, and the term of that leader.
+    pub path: Path,
+    /// Whether this node will see the request's entry, if it gets one.
+    pub is_traced: bool,
     /// Memory that the request takes.
     pub bytes: usize,
 }
@@ -35,6 +41,8 @@ pub(super) struct SentForwards {
     sent: BTreeMap<u64, SentForward>,
     bytes: usize,
     due: EarliestDeadline,
+    /// A lower bound for the terms of all requests.
+    lowest_term: Term,
 }
 
 impl SentForwards {
@@ -44,36 +52,65 @@ impl SentForwards {
         Self { last: random << COUNT_BITS, ..Self::default() }
     }
 
-    /// Adds a request, and returns the id that its reply will have.
-    pub fn insert(&mut self, sent: SentForward) -> u64 {
+    /// Returns a new id.
+    pub fn next_id(&mut self) -> u64 {
         self.last += 1;
-        self.bytes += sent.bytes;
-        self.due.note(sent.pending.deadline);
-        self.sent.insert(self.last, sent);
         self.last
     }
 
-    /// Removes the request that a reply from `from` belongs to, if it still waits for one.
-    pub fn take_answered(&mut self, from: NodeId, id: u64) -> Option<SentForward> {
-        if self.sent.get(&id)?.to != from {
-            return None;
-        }
-        let sent = self.sent.remove(&id)?;
+    /// Adds a request.
+    pub fn insert(&mut self, sent: SentForward) {
+        self.bytes += sent.bytes;
+        self.due.note(sent.pending.deadline);
+        self.lowest_term = self.lowest_term.min(sent.path.term);
+        self.sent.insert(sent.id, sent);
+    }
+
+    /// Removes the request with this id, if it still waits and fulfils a condition.
+    pub fn take_if(
+        &mut self,
+        id: u64,
+        is_taken: impl FnOnce(&SentForward) -> bool,
+    ) -> Option<SentForward> {
+        let Entry::Occupied(entry) = self.sent.entry(id) else { return None };
+        let sent = is_taken(entry.get()).then(|| entry.remove())?;
         self.bytes -= sent.bytes;
         Some(sent)
     }
 
     fn take(&mut self, is_taken: impl Fn(&SentForward) -> bool) -> Vec<SentForward> {
+        self.take_before(self.last + 1, is_taken)
+    }
+
+    /// Removes the matching requests with lower ids than this, in order.
+    pub fn take_before(
+        &mut self,
+        id: u64,
+        is_taken: impl Fn(&SentForward) -> bool,
+    ) -> Vec<SentForward> {
         let taken: Vec<SentForward> =
-            self.sent.extract_if(.., |_, sent| is_taken(sent)).map(|(_, sent)| sent).collect();
+            self.sent.extract_if(..id, |_, sent| is_taken(sent)).map(|(_, sent)| sent).collect();
         self.bytes -= taken.iter().map(|sent| sent.bytes).sum::<usize>();
         taken
     }
 
-    /// Removes the requests that were sent to leaders of earlier terms than this. No reply to them
-    /// is expected any more, but they may have been executed.
-    pub fn take_outdated(&mut self, term: Term) -> Vec<SentForward> {
-        self.take(|sent| sent.term < term)
+    /// Removes the matching requests that were sent to leaders of earlier terms than this.
+    pub fn take_outdated(
+        &mut self,
+        term: Term,
+        is_taken: impl Fn(&SentForward) -> bool,
+    ) -> Vec<SentForward> {
+        if self.lowest_term >= term {
+            return Vec::new();
+        }
+        let taken = self.take(|sent| sent.path.term < term && is_taken(sent));
+        self.lowest_term = self.sent.values().map(|sent| sent.path.term).fold(term, Term::min);
+        taken
+    }
+
+    /// All requests, in order.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut SentForward> {
+        self.sent.values_mut()
     }
 
     /// Removes the requests whose deadline has passed.
@@ -102,42 +139,81 @@ impl SentForwards {
     }
 }
 
+/// The node that has forwarded a request, and the request's id there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sender {
+    pub node: NodeId,
+    /// The run of that node; `None` in format 1.
+    pub run: Option<Run>,
+    pub id: u64,
+    /// The node that has passed the request on, and passes the reply back.
+    pub relay: Option<NodeId>,
+}
+
 /// The requests that other nodes have forwarded to this one, and that it has not replied to.
 #[derive(Debug, Clone, Default)]
 pub struct ReceivedForwards {
     last: u64,
-    waiting: BTreeMap<Ticket, (NodeId, u64)>,
-    seen: BTreeMap<NodeId, u64>,
+    waiting: BTreeMap<Ticket, Sender>,
+    /// The two latest processes of each node. A relay may still pass on requests of the earlier one.
+    seen: BTreeMap<NodeId, [Seen; 2]>,
+}
+
+/// The requests that have arrived from one process.
+#[derive(Debug, Clone, Default)]
+struct Seen {
+    /// The upper bits of its ids.
+    process: u64,
+    expired_id: u64,
+    /// The highest id that has come by way of each relay, and directly.
+    highest: BTreeMap<Option<NodeId>, u64>,
 }
 
 impl ReceivedForwards {
-    /// Notes the id of a forwarded request. Returns whether the request is new.
+    /// Notes the id of a forwarded request. Returns false if the request must not be executed,
+    /// because it could take effect twice, or after later requests of its connection:
     ///
-    /// After a link broke, frames can still arrive on it when the next link is already open. Their
-    /// ids are lower than those on the new link, so such requests are recognized and not executed.
-    /// Otherwise one could take effect after later requests of its connection. A restart of this
-    /// node forgets the ids, but it also closes all links, so no frame reaches two processes.
-    pub fn note_if_new(&mut self, from: NodeId, id: u64) -> bool {
-        let seen = self.seen.entry(from).or_default();
-        let is_new = id >> COUNT_BITS != *seen >> COUNT_BITS
-            || id > *seen
-            || mutants::on(Mutant::ForwardedTwice);
-        if is_new {
-            *seen = id;
-        }
-        is_new
+    /// - After a link broke, frames can still arrive on it when the next link is already open.
+    ///   Their ids are lower than those that have come on the same path since.
+    /// - A connection changes its path only when its earlier requests have ended. One of them can
+    ///   still arrive if it has ended by its deadline, which the later ones report.
+    ///
+    /// A restart of this node forgets the ids, but it also closes all links, so no frame reaches
+    /// two processes.
+    pub fn note_if_new(&mut self, from: NodeId, relay: Option<NodeId>, forward: &Forward) -> bool {
+        let (id, process) = (forward.id, forward.id >> COUNT_BITS);
+        let latest = self.seen.entry(from).or_default();
+        let place = latest.iter().position(|seen| seen.process == process).unwrap_or_else(|| {
+            latest[1] = std::mem::replace(&mut latest[0], Seen { process, ..Seen::default() });
+            0
+        });
+        let seen = &mut latest[place];
+        let expired_id = forward.author.as_ref().map_or(0, |author| author.expired_id);
+        seen.expired_id = seen.expired_id.max(expired_id);
+        let highest = seen.highest.entry(relay).or_default();
+        let is_new = id > seen.expired_id.max(*highest);
+        *highest = id.max(*highest);
+        is_new || mutants::on(Mutant::ForwardedTwice)
     }
 
-    /// Adds the request with this id, of a connection of another node, and returns its ticket here.
-    pub fn insert(&mut self, from: NodeId, connection: u64, id: u64) -> Ticket {
+    /// Adds a request of a connection of another node, and returns its ticket here.
+    pub fn insert(&mut self, sender: Sender, connection: u64) -> Ticket {
         self.last += 1;
-        let ticket = Ticket { connection: connection_of_peer(from, connection), number: self.last };
-        self.waiting.insert(ticket, (from, id));
+        let connection = connection_of_peer(sender.node, connection);
+        let ticket = Ticket { connection, number: self.last };
+        self.waiting.insert(ticket, sender);
         ticket
     }
 
-    /// Removes a request. Returns the node that forwarded it, and its id there.
-    pub fn remove(&mut self, ticket: Ticket) -> Option<(NodeId, u64)> {
+    /// What the entry of a request has to name. `None` unless it was forwarded in format 2.
+    pub fn origin_of(&self, ticket: Ticket) -> Option<Origin> {
+        let Sender { node, run, id, .. } =
+            is_from_peer(ticket).then(|| self.waiting.get(&ticket))??;
+        Some(Origin { node: node.0, run: (*run)?.0, number: *id })
+    }
+
+    /// Removes a request, and returns its sender.
+    pub fn remove(&mut self, ticket: Ticket) -> Option<Sender> {
         self.waiting.remove(&ticket)
     }
 }
@@ -155,34 +231,38 @@ fn connection_of_peer(from: NodeId, connection: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::group::Author;
     use crate::request::Request;
 
-    fn sent(term: u64, deadline: u64) -> SentForward {
+    fn add(sent_forwards: &mut SentForwards, term: u64, deadline: u64) -> u64 {
         let (ticket, deadline) = (Ticket { connection: 1, number: 1 }, Time::from_millis(deadline));
         let pending =
             PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
-        SentForward { pending, to: NodeId(1), term: Term(term), bytes: 0 }
+        let path = Path { leader: NodeId(1), term: Term(term), relay: None };
+        let id = sent_forwards.next_id();
+        sent_forwards.insert(SentForward { id, pending, path, bytes: 0, is_traced: true });
+        id
     }
 
     #[test]
-    fn only_the_first_reply_of_the_right_node_counts() {
+    fn a_request_is_taken_only_once() {
         let mut sent_forwards = SentForwards::default();
-        let id = sent_forwards.insert(sent(1, 10));
-        assert!(
-            sent_forwards.take_answered(NodeId(2), id).is_none(),
-            "the request was sent to another node"
-        );
-        assert!(sent_forwards.take_answered(NodeId(1), id).is_some());
-        assert!(sent_forwards.take_answered(NodeId(1), id).is_none(), "a second reply");
+        let id = add(&mut sent_forwards, 1, 10);
+        assert!(sent_forwards.take_if(id, |_| false).is_none());
+        assert!(sent_forwards.take_if(id, |_| true).is_some());
+        assert!(sent_forwards.take_if(id, |_| true).is_none());
     }
 
     #[test]
     fn requests_to_an_earlier_leader_are_outdated() {
         let mut sent_forwards = SentForwards::default();
-        sent_forwards.insert(sent(1, 10));
-        sent_forwards.insert(sent(2, 20));
-        assert_eq!(sent_forwards.take_outdated(Term(2)).len(), 1);
+        add(&mut sent_forwards, 1, 10);
+        add(&mut sent_forwards, 2, 20);
+        assert!(sent_forwards.take_outdated(Term(2), |_| false).is_empty());
+        assert_eq!(sent_forwards.take_outdated(Term(2), |_| true).len(), 1);
         assert!(sent_forwards.take_expired(Time::from_millis(19)).is_empty());
         assert_eq!(sent_forwards.take_expired(Time::from_millis(20)).len(), 1);
         assert_eq!(sent_forwards.len(), 0);
@@ -192,37 +272,39 @@ mod tests {
     /// reply must not reach a client of the new process.
     #[test]
     fn request_ids_of_two_processes_differ() {
-        let mut before = SentForwards::starting_at(7);
-        let mut after = SentForwards::starting_at(8);
-        assert_ne!(before.insert(sent(1, 10)), after.insert(sent(1, 10)));
+        assert_ne!(SentForwards::starting_at(7).next_id(), SentForwards::starting_at(8).next_id());
     }
 
     #[test]
-    fn a_request_that_arrives_twice_or_late_is_not_new() {
+    fn a_request_that_arrives_twice_or_too_late_is_not_new() {
         let mut received_forwards = ReceivedForwards::default();
-        let mut sent_forwards = SentForwards::starting_at(7);
-        let (first, second) =
-            (sent_forwards.insert(sent(1, 10)), sent_forwards.insert(sent(1, 10)));
-        assert!(received_forwards.note_if_new(NodeId(1), first));
-        assert!(received_forwards.note_if_new(NodeId(1), second));
-        assert!(
-            !received_forwards.note_if_new(NodeId(1), second)
-                && !received_forwards.note_if_new(NodeId(1), first)
-        );
-        assert!(received_forwards.note_if_new(NodeId(2), first), "an id of another node");
-        let next = SentForwards::starting_at(3).insert(sent(1, 10));
-        assert!(received_forwards.note_if_new(NodeId(1), next), "an id of another process");
+        let mut is_new = |node, relay, id, expired_id| {
+            let author = Some(Author { claim: Default::default(), run: Run(1), expired_id });
+            let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
+            let forward = Forward { id, term, timeout, connection: 1, request, author };
+            received_forwards.note_if_new(NodeId(node), relay, &forward)
+        };
+        let (relay, of_next_process) = (Some(NodeId(3)), SentForwards::starting_at(3).next_id());
+        assert!(is_new(1, None, 1, 0) && is_new(1, None, 3, 0));
+        assert!(!is_new(1, None, 3, 0) && !is_new(1, None, 2, 0));
+        assert!(is_new(2, None, 1, 0), "an id of another node");
+        assert!(is_new(1, relay, 5, 0) && is_new(1, None, 4, 0), "each path has its own order");
+        assert!(is_new(1, relay, 8, 6) && !is_new(1, None, 6, 0) && is_new(1, None, 7, 0));
+        assert!(is_new(1, None, of_next_process, 0));
+        assert!(is_new(1, relay, 9, 0), "a relay passes on a request of the earlier process");
+        assert!(!is_new(1, None, of_next_process, 0));
     }
 
     #[test]
     fn requests_of_one_remote_connection_get_the_same_connection_number() {
         let mut received_forwards = ReceivedForwards::default();
-        let first = received_forwards.insert(NodeId(1), 7, 100);
-        let second = received_forwards.insert(NodeId(1), 7, 101);
-        let other = received_forwards.insert(NodeId(2), 7, 100);
+        let sender = |node, id| Sender { node: NodeId(node), run: None, id, relay: None };
+        let first = received_forwards.insert(sender(1, 100), 7);
+        let second = received_forwards.insert(sender(1, 101), 7);
+        let other = received_forwards.insert(sender(2, 100), 7);
         assert!(first.connection == second.connection && first.number < second.number);
         assert_ne!(first.connection, other.connection);
         assert!(is_from_peer(first) && !is_from_peer(Ticket { connection: 7, number: 1 }));
-        assert_eq!(received_forwards.remove(second), Some((NodeId(1), 101)));
+        assert_eq!(received_forwards.remove(second), Some(sender(1, 101)));
     }
 }

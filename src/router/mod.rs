@@ -10,9 +10,10 @@
 //!  peers <-PeerMessage->+--------+                          +-------+
 //! ```
 //!
-//! The router can also take back a stream's waiting reads, and say that a stream has seen an entry
-//! on the leader. It sets each request's deadline, which travels with the request, so that no
-//! second list of all requests is needed.
+//! The router can also take back a stream's waiting reads, say that a stream has seen an entry on
+//! the leader, and hand over a forwarded write whose entry the group is about to apply. It sets
+//! each request's deadline, which travels with the request, so that no second list of all requests
+//! is needed.
 //!
 //! # A write
 //!
@@ -46,9 +47,8 @@
 //! `queue`, and linearizable reads in the group. Then:
 //!
 //! - The new leader continues log time where the last one left it.
-//! - The followers dispatch their queued requests. They forward reads again that the old leader had
-//!   not replied to. A write without a reply may have had an effect, so it is not sent again: its
-//!   client is told that the outcome is unknown.
+//! - The followers find in their own logs which of their forwarded writes the old leader has
+//!   committed, and reply to those. They forward the others again, and then the queued requests.
 //! - If the old leader was only cut off, the writes of its own clients are still in its log. When
 //!   it is back, they are applied if the new leader has them as well. Otherwise other entries
 //!   replace them. Either way, clients that still wait are told the outcome.
@@ -69,6 +69,7 @@
 //! |---|---|
 //! | `router` | turns; what happens to a request: executed here, forwarded, or queued |
 //! | `forward`, `forward_ids` | requests that a follower forwards to the leader |
+//! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
@@ -78,6 +79,7 @@ mod clients;
 mod forward;
 mod forward_ids;
 mod monitor;
+mod path;
 mod peers;
 mod queue;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]

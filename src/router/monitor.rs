@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use super::path::Path;
 use super::peers::Peers;
 use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
 use crate::request::{Availability, Health, Replica};
 
-/// A node without a leader counts as available for this long. Otherwise a balancer could take all
-/// nodes out during an ordinary election.
+/// A node without a leader answers PING for this long, and `/ready` for an election timeout.
+/// Otherwise a balancer could take all nodes out during an ordinary election.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
 /// The age of the commit index that a starting node has to reach: one heartbeat. Under a steady
@@ -27,7 +28,7 @@ struct Commits {
 /// What this node has seen of its leaders.
 #[derive(Debug, Default)]
 pub struct Monitor {
-    /// The time since which this node knows no leader.
+    /// The time since which this node has no path to a leader.
     pub leaderless_since: Option<Time>,
     /// Whether it has caught up since its start.
     has_caught_up: bool,
@@ -64,10 +65,10 @@ impl Monitor {
     }
 
     /// Notes the state in which a turn has left the group. Returns whether it has just caught up.
-    pub fn end_turn(&mut self, group: &Group, now: Time) -> bool {
+    pub fn end_turn(&mut self, group: &Group, now: Time, has_path: bool) -> bool {
         let raft = group.raft();
         let since = self.leaderless_since.unwrap_or(now);
-        self.leaderless_since = raft.leader().is_none().then_some(since);
+        self.leaderless_since = (!has_path).then_some(since);
         if self.has_caught_up || !group.is_current() {
             return false;
         }
@@ -79,10 +80,13 @@ impl Monitor {
 
     /// Whether clients should use this node.
     pub fn availability(&self, group: &Group, now: Time) -> Availability {
+        let raft = group.raft();
         match self.leaderless_since {
             _ if !group.serves() => Availability::NotServing,
             _ if !self.has_caught_up => Availability::Loading,
             Some(since) if now.since(since) >= ELECTION_GRACE => Availability::NoLeader,
+            Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,
+            _ if raft.leads_without_majority(now) => Availability::Interrupted,
             _ => Availability::Serving,
         }
     }
@@ -119,9 +123,16 @@ impl Monitor {
     }
 }
 
-/// The warning for a node without a leader, or with members that aren't heard.
-pub fn warning(raft: &Raft, health: &Health) -> Option<String> {
+/// The warning for a node without a leader, with a relay, or with members that aren't heard.
+pub fn warning(raft: &Raft, path: Option<Path>, health: &Health) -> Option<String> {
     const NO_LEADER: &str = "no leader: a majority of the voters must be up and reach each other";
+    if let Some(Path { leader, relay: Some(relay), .. }) = path {
+        let (leader, relay) = (raft.name_of(leader), raft.name_of(relay));
+        return Some(format!(
+            "this node has lost its link to the leader {leader}, so it sends requests by way of \
+             {relay}: check the network between the two"
+        ));
+    }
     let names = health.silent_members.join(" and ");
     Some(match (raft.leader(), names.is_empty()) {
         (Some(_), true) => return None,

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
-use super::forward_ids::SentForwards;
+use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
+use super::path::{Path, Pathfinder};
 use crate::acl::Claim;
-use crate::format::Format;
 use crate::group::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
     Counts, Effects, Forward, Group, Input, Now, Outcome, PeerMessage, ReadPermit, Ticket,
@@ -30,6 +30,7 @@ pub struct Router {
     group: Group,
     clients: Clients,
     forwarding: Forwarding,
+    pathfinder: Pathfinder,
     inbox: Vec<Input>,
     monitor: Monitor,
 }
@@ -37,13 +38,11 @@ pub struct Router {
 impl Router {
     /// Creates the router for a group.
     pub fn new(group: Group) -> Self {
-        // The seed is different for each process, and so are the ids of its forwarded requests.
-        let sent = SentForwards::starting_at(group.raft().seed());
-        let forwarding = Forwarding { sent, ..Forwarding::default() };
         Self {
+            forwarding: Forwarding::new(group.raft().seed()),
             group,
             clients: Clients::default(),
-            forwarding,
+            pathfinder: Pathfinder::default(),
             inbox: Vec::new(),
             monitor: Monitor::default(),
         }
@@ -71,8 +70,13 @@ impl Router {
 
     fn status(&self, now: Now) -> Status {
         let mut status = self.group.status(now);
-        status.warnings.extend(monitor::warning(self.group.raft(), &self.health(now.time)));
+        let warning = monitor::warning(self.group.raft(), self.path(), &self.health(now.time));
+        status.warnings.extend(warning);
         status
+    }
+
+    fn path(&self) -> Option<Path> {
+        self.pathfinder.path(self.group.raft())
     }
 
     /// Takes a turn: takes the inputs, reads the clock, and handles the inputs as of that time.
@@ -90,15 +94,19 @@ impl Router {
         self.follow_leader(now);
         let mut turn = self.group.decide(now);
         turn.has_more_work |= self.follow_leader(now);
-        self.group.serve(now, &mut turn);
+        if turn.restores_snapshot() {
+            self.forwarding.stop_tracing();
+        }
+        self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.expire(now.time);
+        self.relay_reads(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
         let mut effects = self.group.end_turn(now, turn);
-        if self.monitor.end_turn(&self.group, now.time) {
+        if self.monitor.end_turn(&self.group, now.time, self.path().is_some()) {
             self.group.fix_memory_limit();
         }
 
-        let Self { group, clients, forwarding, .. } = self;
+        let Self { group, clients, forwarding, pathfinder, .. } = self;
         clients.take_outputs(group);
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
@@ -108,7 +116,7 @@ impl Router {
         effects.peer_addresses = clients.peers.changed_addresses(group.raft());
         effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
-        effects.wake_at = times.into_iter().flatten().min();
+        effects.wake_at = times.into_iter().flatten().chain(pathfinder.wake_at()).min();
         effects
     }
 
@@ -142,11 +150,16 @@ impl Router {
     /// Starts an empty linearizable read, which is never forwarded.
     fn catch_up(&mut self, now: Now, connection: u64) {
         let ticket = Ticket { connection: Ticket::CATCH_UP, number: connection };
-        let since = self.monitor.leaderless_since.filter(|_| self.group.raft().leader().is_none());
-        let deadline = since.unwrap_or(now.time) + CATCH_UP_TIMEOUT;
+        let deadline = match self.path() {
+            // The read would get no read index.
+            Some(Path { relay: Some(_), .. }) => now.time,
+            Some(_) => now.time + CATCH_UP_TIMEOUT,
+            None => self.monitor.leaderless_since.unwrap_or(now.time) + CATCH_UP_TIMEOUT,
+        };
         let (batch, consistency) = (Batch::default(), Consistency::Linearizable);
         let request = Request::Run { batch, consistency, session: None };
-        self.group.submit(now, PendingRequest::new(ticket, request, Claim::OF_NODE, deadline));
+        let pending = PendingRequest::new(ticket, request, Claim::OF_NODE, deadline);
+        self.group.submit(now, pending, None);
     }
 
     fn step(&mut self, now: Now, input: Input) {
@@ -159,11 +172,16 @@ impl Router {
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
                 self.clients.queue.take(|pending| pending.ticket.connection == connection);
-                self.forwarding.connections.remove(&connection);
+                self.forwarding.close(connection);
                 self.group.step(now, input);
             }
             Input::LinkLost(node) => {
                 self.clients.peers.set_reachable(self.group.raft(), node, false);
+                self.pathfinder.doubt(&self.group, node);
+                self.group.step(now, input);
+            }
+            Input::PeerDisconnected(node) => {
+                self.pathfinder.doubt(&self.group, node);
                 self.group.step(now, input);
             }
             _ => self.group.step(now, input),
@@ -172,17 +190,29 @@ impl Router {
     }
 
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
-        let Self { group, clients, forwarding, monitor, .. } = self;
+        let Self { group, clients, pathfinder, monitor, .. } = self;
         clients.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, &message);
         match message {
-            PeerMessage::Forward(forward) => self.on_forward(now, from, forward),
-            PeerMessage::ForwardReply { id, answer } => {
-                if let Some(sent) = forwarding.sent.take_answered(from, id) {
-                    forwarding.on_reply(group, clients, now.time, sent.pending, answer);
-                }
+            PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
+                self.on_forwarding(now, from, None, message);
+            }
+            PeerMessage::PassedOn(sender, inner) => {
+                self.on_forwarding(now, sender, Some(from), *inner);
+            }
+            PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
+            PeerMessage::RelayQuestion => {
+                let offer = pathfinder.offer(group, now.time, from);
+                clients.messages.extend(offer.map(|offer| (from, offer)));
+            }
+            PeerMessage::RelayOffer { leader, term } => {
+                pathfinder.on_offer(group, from, leader, term);
             }
             _ => {
+                if matches!(&message, PeerMessage::Report(it) if it.silent.contains(&group.raft().id()))
+                {
+                    pathfinder.doubt(group, from);
+                }
                 let old_leader = (group.raft().term(), group.raft().leader());
                 group.step(now, Input::Peer { from, message });
                 // The other inputs of this turn depend on the role: a new leader must set its log
@@ -190,6 +220,10 @@ impl Router {
                 // to be queued before new ones.
                 if (group.raft().term(), group.raft().leader()) != old_leader {
                     self.follow_leader(now);
+                    if self.forwarding.sent.len() > 0 {
+                        // These requests wait for the first entry of the new term.
+                        self.group.ask_for_commit_index();
+                    }
                 }
             }
         }
@@ -211,14 +245,35 @@ impl Router {
         self.clients.reply(&self.group, ticket, reply);
     }
 
+    /// Handles a forwarded request, or the reply to one.
+    fn on_forwarding(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        relay: Option<NodeId>,
+        message: PeerMessage,
+    ) {
+        let Self { group, clients, forwarding, .. } = self;
+        match message {
+            PeerMessage::Forward(forward) => self.on_forward(now, from, relay, forward),
+            PeerMessage::ForwardReply { id, answer } => {
+                forwarding.on_reply(group, clients, now.time, (from, id), answer);
+            }
+            _ => unreachable!("the decoder lets a relay pass on nothing else"),
+        }
+    }
+
     /// Handles a request that another node has forwarded: executes it or refuses it.
-    fn on_forward(&mut self, now: Now, from: NodeId, forward: Forward) {
+    fn on_forward(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, forward: Forward) {
         use Request::{Members, Ping, Status, Usage, Version};
-        let Forward { id, term, timeout, connection, request, claim } = forward;
-        if !self.clients.received.note_if_new(from, id) {
+        let is_stranger = relay.is_some() && !self.group.raft().membership().contains(from);
+        if is_stranger || !self.clients.received.note_if_new(from, relay, &forward) {
             return;
         }
-        let ticket = self.clients.received.insert(from, connection, id);
+        let Forward { id, term, timeout, connection, request, author } = forward;
+        let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
+        let ticket =
+            self.clients.received.insert(Sender { node: from, run, id, relay }, connection);
         let error = match request {
             _ if !self.group.serves_as_leader(term) => no_leader(),
             Ping | Status | Members | Version | Usage(_) => {
@@ -251,23 +306,23 @@ impl Router {
     }
 
     fn dispatch(&mut self, now: Now, pending: PendingRequest) {
+        let (ticket, path) = (pending.ticket, self.path());
         let Self { group, clients, forwarding, .. } = self;
-        let ticket = pending.ticket;
-        match group.route(&pending, forwarding.has(ticket.connection)) {
+        let earlier_path = forwarding.path_of(ticket.connection);
+        // Earlier requests on another path may have to be sent again, ahead of this one.
+        let may_go = earlier_path.is_none_or(|earlier| Some(earlier) == path)
+            || mutants::on(Mutant::ForwardOvertaken);
+        let leader = path.filter(|_| may_go).map(|path| path.leader);
+        match group.route(&pending, earlier_path.is_some(), leader) {
             Route::Local if group.prepare_entry(&pending.request) => clients.queue.push(pending),
-            Route::Local => group.submit(now, pending),
+            Route::Local => group.submit(now, pending, clients.received.origin_of(ticket)),
             // The connection's pending reads are forwarded ahead of the request, to keep the order.
             // Otherwise each write would have to wait until the reads before it are served here,
             // and a pipeline of alternating reads and writes would take a round trip per request.
-            Route::Leader(leader) => {
+            Route::Leader => {
+                let path = path.expect("this route needs a leader");
                 for pending in group.take_back_reads(ticket).into_iter().chain([pending]) {
-                    let mut forward =
-                        forwarding.start(now.time, leader, group.raft().term(), pending);
-                    forward.claim.take_if(|_| group.fsm().format() < Format::V2);
-                    if mutants::on(Mutant::ForwardedTwice) {
-                        clients.messages.push((leader, PeerMessage::Forward(forward.clone())));
-                    }
-                    clients.messages.push((leader, PeerMessage::Forward(forward)));
+                    forwarding.send(group, clients, now.time, path, pending);
                 }
             }
             Route::Queue => clients.queue.push(pending),
@@ -277,11 +332,23 @@ impl Router {
         }
     }
 
-    /// Dispatches the queued requests in order, once a leader is known. Returns whether the
-    /// queue became shorter.
+    /// Sends the reads that wait here to the leader, if it is reached only by way of a relay. They
+    /// wait for a read index or an entry, which may never come.
+    fn relay_reads(&mut self, now: Time) {
+        let Self { group, clients, forwarding, pathfinder, .. } = self;
+        let Some(path) = pathfinder.relayed_path(group.raft()) else { return };
+        for pending in group.take_back_all_reads() {
+            forwarding.send(group, clients, now, path, pending);
+        }
+    }
+
+    /// Queues the forwarded requests again that an earlier leader hasn't executed. Then dispatches
+    /// the queued requests in order, if there is a leader. Returns whether the queue became shorter.
     fn dispatch_queued(&mut self, now: Now) -> bool {
-        let (raft, count_before) = (self.group.raft(), self.clients.queue.len());
-        if count_before == 0 || raft.leader().is_none() || raft.is_transferring() {
+        let path = self.path();
+        self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
+        let count_before = self.clients.queue.len();
+        if count_before == 0 || path.is_none() || self.group.raft().is_transferring() {
             return false;
         }
         let queued = self.clients.queue.take(|_| true);
@@ -306,15 +373,10 @@ impl Router {
     /// Adapts to a change of the role or the leader, and dispatches the queued requests. Returns
     /// whether the queue became shorter.
     fn follow_leader(&mut self, now: Now) -> bool {
-        let Self { group, clients, forwarding, .. } = self;
+        let Self { group, clients, pathfinder, .. } = self;
         group.update_role(now);
         clients.take_outputs(group);
-        if group.raft().leader().is_some() {
-            let outdated = forwarding.sent.take_outdated(group.raft().term());
-            for pending in forwarding.give_up(group, clients, outdated) {
-                clients.queue.requeue(pending);
-            }
-        }
+        pathfinder.advance(group, now.time, &mut clients.messages);
         self.dispatch_queued(now)
     }
 
@@ -324,9 +386,8 @@ impl Router {
         let now = if mutants::on(Mutant::LateNeverAnswered) { Time::ZERO } else { now };
         group.expire(now);
         clients.take_outputs(group);
-        let expired = forwarding.sent.take_expired(now);
-        let reads = forwarding.give_up(group, clients, expired);
-        for pending in reads.into_iter().chain(clients.queue.take_expired(now)) {
+        forwarding.expire(group, clients, now);
+        for pending in clients.queue.take_expired(now) {
             clients.tell(pending.ticket, Outcome::Overtaken, group.applied());
         }
     }

@@ -29,7 +29,7 @@ use tokio_rustls::TlsStream;
 use super::conversation::{Conversation, Stream};
 use super::frame_queue::FrameQueue;
 use super::peers::Peers;
-use crate::group::{Input, LeaderReply, PeerMessage, Run};
+use crate::group::{Input, PeerMessage, Run};
 use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
 use crate::raft::NodeId;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
@@ -139,8 +139,9 @@ impl Link {
             None => encode_frame(&self.endpoints, message, &mut state.output.buffer),
         };
         let limits = &self.peers.limits;
+        let is_reply = matches!(message.content(), PeerMessage::ForwardReply { .. });
         let queue_bytes = match self.class {
-            _ if matches!(message, PeerMessage::ForwardReply { .. }) => limits.replies_queue_bytes,
+            _ if is_reply => limits.replies_queue_bytes,
             LinkClass::Urgent => limits.urgent_queue_bytes,
             LinkClass::Entries | LinkClass::Snapshot => limits.entries_queue_bytes,
         };
@@ -149,7 +150,7 @@ impl Link {
             return large.into_iter().for_each(|frame| state.output.push_large(frame));
         }
         state.output.buffer.truncate(start);
-        match without_reply(message) {
+        match is_reply.then(|| without_reply(message)).flatten() {
             // A client waits for this reply, so it is queued even if the queue is full.
             Some(shorter) => _ = encode_frame(&self.endpoints, &shorter, &mut state.output.buffer),
             None => {
@@ -254,10 +255,11 @@ impl Link {
             }
             let subject = format!("no connection to {}", peers.describe(self.to));
             peers.log_rate_limited(subject, log::Level::Info, &reason);
-            // A connection that lasted this long didn't fail to connect, so the next attempt may
-            // follow soon.
+            // A connection that lasted this long didn't fail to connect, so the next attempt
+            // follows at once. A leader then keeps its office if its connections were only reset.
             if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
                 backoff = limits.backoff_min;
+                continue;
             }
             sleep(limits.backoff_min).await;
             timeout(backoff - limits.backoff_min, self.retry.notified()).await.ok();
@@ -383,11 +385,12 @@ fn end_reason(stream: &TcpStream) -> Option<String> {
 /// Replaces a reply that is too large by an error, so that the client gets an answer at all. The
 /// error says that the outcome is unknown, because a batch may have written something.
 fn without_reply(message: &PeerMessage) -> Option<PeerMessage> {
-    let PeerMessage::ForwardReply { id, answer } = message else { return None };
-    let why = TOO_LARGE_TO_SEND.to_owned();
-    let reply = Reply::Error(ErrorKind::Unknown, why);
-    Some(PeerMessage::ForwardReply {
-        id: *id,
-        answer: LeaderReply { reply, applied: answer.applied },
-    })
+    let mut shorter = message.clone();
+    let content = match &mut shorter {
+        PeerMessage::PassOn(_, inner) | PeerMessage::PassedOn(_, inner) => inner,
+        direct => direct,
+    };
+    let PeerMessage::ForwardReply { answer, .. } = content else { return None };
+    answer.reply = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
+    Some(shorter)
 }

@@ -444,6 +444,13 @@ impl EventLoop {
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
         self.peers.access.observe(router.group());
         drop(router);
+        // Messages go first, because a commit waits for a follower, whose way is the longer one.
+        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
+        self.peers.dispatch(
+            effects.peer_addresses.take(),
+            std::mem::take(&mut effects.messages),
+            std::mem::take(&mut effects.probes),
+        );
         if let Some(write) = effects.write.take() {
             self.journal.submit(JournalJob::Write(write));
         }
@@ -459,12 +466,6 @@ impl EventLoop {
         if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
             self.journal.submit(JournalJob::Pin(effects.pinned));
         }
-        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
-        self.peers.dispatch(
-            effects.peer_addresses.take(),
-            std::mem::take(&mut effects.messages),
-            std::mem::take(&mut effects.probes),
-        );
         self.stop_if_removed(effects.removed);
         let mut router = self.router.borrow_mut();
         self.outputs.push(Output::MemoryLimit(router.group().memory_limit()));

@@ -200,7 +200,7 @@ impl Fake {
                 Request::AwaitDurable { .. }
                 | Request::Usage(_)
                 | Request::Rebuild { .. }
-                | Request::SetMemory(_),
+                | Request::Configure(_),
                 _,
             ) => {
                 unreachable!("the binary protocol has no such request")

@@ -83,7 +83,7 @@ fn a_leader_whose_messages_are_lost_is_replaced() {
 }
 
 /// A follower and the leader can't reach each other, but the third node reaches both. It stays with
-/// the leader, however often the follower tries to be elected.
+/// the leader, however often the follower tries to be elected, and passes its requests on.
 #[test]
 fn a_follower_without_a_link_to_the_leader_can_not_depose_it() {
     let (cluster, network) = Network::around(3, &PATIENT);
@@ -101,6 +101,7 @@ fn a_follower_without_a_link_to_the_leader_can_not_depose_it() {
             }
         });
         clients.wait_at(bridge, 200);
+        clients.wait_at(follower, 50);
         clients.wait_anywhere(50);
     }
     network.heal();

@@ -55,6 +55,9 @@ impl Args {
 /// The settings of a node. A script can make the limits so small that it soon reaches them.
 pub fn settings(id: NodeId, args: &Args) -> Outcome<Config> {
     let mut config = Config::new(id, 0);
+    // The scripts count in these times, whatever the defaults are.
+    config.heartbeat_interval = Duration::from_millis(50);
+    config.promise = Duration::from_millis(300);
     let limit = |name: &str, default: usize| -> Outcome<usize> {
         Ok(args.number(name)?.map(usize::try_from).transpose()?.unwrap_or(default))
     };
@@ -64,6 +67,7 @@ pub fn settings(id: NodeId, args: &Args) -> Outcome<Config> {
     config.disk_lag_bytes = limit("lag", config.disk_lag_bytes)?;
     if let Some(length) = args.number("promise")? {
         config.promise = Duration::from_millis(length);
+        config.longest_promise = config.longest_promise.max(config.promise);
     }
     if args.key("reads") == Some("index") {
         config.read_mode = ReadMode::ReadIndex;

@@ -118,6 +118,19 @@ impl Cluster {
         Self::with(count, |cluster| cluster.read_mode = read_mode)
     }
 
+    /// Like [`Cluster::new`], in the newest format.
+    pub fn upgraded(count: u128) -> Self {
+        Self::new(count).upgrade()
+    }
+
+    /// Raises the format, and waits until all nodes have applied that.
+    pub fn upgrade(mut self) -> Self {
+        let reply = self.call(id(1), 99, Request::Upgrade { check: false });
+        assert!(matches!(reply, Reply::Upgrade(_)), "{reply:?}");
+        self.run_ms(200);
+        self
+    }
+
     /// Like [`Cluster::new`], with other settings.
     pub fn with(count: u128, set: impl FnOnce(&mut Self)) -> Self {
         let mut membership = Membership::default();
@@ -274,6 +287,28 @@ impl Cluster {
         let Node { router, journal, .. } = self.nodes.remove(&node).expect("the node runs");
         self.evidence.insert(node, router.group().evidence().clone());
         journal
+    }
+
+    /// Like [`Cluster::kill`], but the machine stays up, so the other nodes see the connections end.
+    pub fn end_process(&mut self, node: NodeId) -> Recovered {
+        let journal = self.kill(node);
+        self.nodes.values_mut().for_each(|it| it.inbox.push(Input::PeerDisconnected(node)));
+        journal
+    }
+
+    /// Loses all messages between two nodes.
+    pub fn cut(&mut self, one: NodeId, another: NodeId) {
+        self.cut_links.extend([(one, another), (another, one)]);
+    }
+
+    pub fn raft(&self, node: NodeId) -> &Raft {
+        self.nodes[&node].router.group().raft()
+    }
+
+    /// The leader and the two followers of three nodes.
+    pub fn roles(&self) -> [NodeId; 3] {
+        let (leader, follower) = (self.leader().expect("there is a leader"), self.follower());
+        [leader, follower, remaining_node(leader, follower)]
     }
 
     /// Like [`Cluster::kill`], but the disk completes all writes first, and no node learns that.

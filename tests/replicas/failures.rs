@@ -168,7 +168,7 @@ fn reply_to_forward(
     number: u64,
 ) -> Reply {
     let (request, timeout) = (increment("n"), Duration::from_secs(3));
-    let forward = Forward { id: number, term, timeout, connection: 1, request, claim: None };
+    let forward = Forward { id: number, term, timeout, connection: 1, request, author: None };
     let message = PeerMessage::Forward(forward);
     let now = cluster.now();
     let node = cluster.nodes.get_mut(&to).unwrap();

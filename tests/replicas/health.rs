@@ -1,6 +1,7 @@
 //! What a node tells balancers and operators: whether it can serve, which members are silent, and
 //! how full its memory is.
 
+use raftcache::group::Input;
 use raftcache::raft::NodeId;
 use raftcache::request::{
     Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Reply, Request,
@@ -27,8 +28,10 @@ fn a_node_is_available_during_an_election_but_not_without_a_majority() {
     cluster.run_until("the leader to be missed", |it| {
         it.nodes[&follower].router.group().raft().leader().is_none()
     });
-    cluster.run_ms(1990);
+    cluster.run_ms(290);
     assert_eq!(availability(&cluster, follower), Availability::Serving);
+    cluster.run_ms(1700);
+    assert_eq!(availability(&cluster, follower), Availability::Interrupted);
     cluster.run_ms(20);
     assert_eq!(availability(&cluster, follower), Availability::NoLeader);
     assert!(warnings(&mut cluster, follower).contains("no leader"));
@@ -156,4 +159,16 @@ fn without_an_eviction_policy_idle_times_count_from_the_first_question() {
     assert_eq!(idle_s(&mut cluster), Answer::Integer(3));
     cluster.call(id(1), 1, get("k"));
     assert_eq!(idle_s(&mut cluster), Answer::Integer(0));
+}
+
+#[test]
+fn a_leader_is_not_ready_once_its_links_to_a_majority_are_lost() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, one, another] = cluster.roles();
+    for (node, expected) in [(one, Availability::Serving), (another, Availability::Interrupted)] {
+        cluster.end_process(node);
+        cluster.input(leader, Input::LinkLost(node));
+        cluster.run_ms(1);
+        assert_eq!(availability(&cluster, leader), expected);
+    }
 }

@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, id};
 const UPGRADE: Request = Request::Upgrade { check: false };
 
 fn set_memory(bytes: u64, eviction: EvictionPolicy) -> Request {
-    Request::SetMemory(MemoryChange { bytes: Some(bytes), eviction: Some(eviction) })
+    Request::Configure(MemoryChange { bytes: Some(bytes), eviction: Some(eviction) }.into())
 }
 
 fn limits(cluster: &Cluster) -> Vec<MemoryLimit> {

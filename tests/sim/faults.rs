@@ -1,7 +1,7 @@
 //! Single faults, and how they are healed.
 
 use raftcache::group::Ticket;
-use raftcache::request::Request;
+use raftcache::request::{ElectionTimeout, Request, SettingsChange};
 use rand::RngExt;
 
 use super::faulty_disk::Crash;
@@ -11,6 +11,12 @@ use super::plan::{Fault, MS, SECOND, SLOWEST};
 use super::world::{Event, World};
 
 impl World {
+    fn send_as_operator(&mut self, machine: usize, request: Request) {
+        let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
+        let epoch = self.machines[machine].epoch;
+        self.after(1, Event::Request { machine, epoch, ticket, request: Box::new(request) });
+    }
+
     /// Causes a fault, and schedules the next one.
     pub fn fault(&mut self) {
         if !self.has_faults {
@@ -127,12 +133,15 @@ impl World {
             Fault::SplitChange => self.split_change(),
             Fault::ReturningLeader => self.returning_leader(),
             Fault::LateSnapshot => self.scenarios.delays_snapshot = true,
+            Fault::Transfer if self.rng.random_bool(0.2) => {
+                self.trace.count("changes of the election timeout");
+                let election_timeout = ElectionTimeout::from_millis(self.within((300, 900)) as u32);
+                let change = SettingsChange { election_timeout, ..SettingsChange::default() };
+                self.send_as_operator(victim, Request::Configure(change));
+            }
             Fault::Transfer => {
                 self.trace.count("requested transfers");
-                let ticket = Ticket { connection: OPERATOR, number: self.next_number() };
-                let (machine, epoch) = (victim, self.machines[victim].epoch);
-                let request = Box::new(Request::Transfer { to: None });
-                self.after(1, Event::Request { machine, epoch, ticket, request });
+                self.send_as_operator(victim, Request::Transfer { to: None });
             }
             Fault::Membership => self.change_members(),
             Fault::SameName => self.add_namesake(victim),

@@ -68,7 +68,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 69] = [
+const EVENT_KINDS: [&str; 71] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -82,6 +82,7 @@ const EVENT_KINDS: [&str; 69] = [
     "crashes of all nodes with wrong clocks",
     "crashes of new leaders",
     "crashes while recovering",
+    "changes of the election timeout",
     "crashes",
     "delayed answers",
     "disks damaged",
@@ -118,6 +119,7 @@ const EVENT_KINDS: [&str; 69] = [
     "refused starts",
     "removals",
     "removals while a disk hangs",
+    "relayed requests",
     "requested transfers",
     "restarts of voters",
     "returning leaders",

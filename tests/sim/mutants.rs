@@ -117,6 +117,12 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OldNodeAdmitted, "replicas", "upgrade"),
     (Mutant::ForwardedOn, "replicas", "failures"),
     (Mutant::ForwardTermIgnored, "replicas", "failures"),
+    (Mutant::ClosedLinkEndsPromise, "replicas", "while_the_lease_holds"),
+    (Mutant::RetryIgnoresDisk, "replicas", "slow_disks_cost"),
+    (Mutant::LeaseFromShorterPromises, "replicas", "the_present_lease"),
+    (Mutant::ResentAfterSnapshot, "replicas", "forwarded_writes"),
+    (Mutant::ForwardOvertaken, "replicas", "forwarded_writes"),
+    (Mutant::ResentOutOfOrder, "replicas", "forwarded_writes"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

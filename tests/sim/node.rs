@@ -241,7 +241,7 @@ pub fn boot(
             fsm
         }
     };
-    let raft_config = raft_config(plan, identity.node, seed);
+    let raft_config = raft_config(plan, &machine.program, identity.node, seed);
     let raft = Raft::new(raft_config, recovered.clone(), machine.clock.read(now_us).time);
     let run = run_of(machine.epoch, machine.program.reads);
     let evidence = machine.evidence.clone().filter(|it| it.0 == identity.node);
@@ -298,13 +298,14 @@ fn empty_state(applied: u64) -> Fsm {
     fsm
 }
 
-fn raft_config(plan: &Plan, node: NodeId, seed: u64) -> raft::Config {
+fn raft_config(plan: &Plan, program: &Program, node: NodeId, seed: u64) -> raft::Config {
     let ms = std::time::Duration::from_millis;
     raft::Config {
         heartbeat_interval: ms(plan.heartbeat_ms),
         election_timeout_min: ms(plan.promise_ms()),
         election_timeout_max: ms(2 * plan.promise_ms()),
-        promise: ms(plan.promise_ms()),
+        promise: ms(plan.promise_ms() / if program.reads == Format::V1 { 1 } else { 2 }),
+        longest_promise: ms(plan.promise_ms()),
         read_mode: plan.read_mode,
         append_bytes: plan.append_bytes,
         inflight_bytes: plan.inflight_bytes(),

@@ -19,10 +19,14 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
         | PeerMessage::Report(_)
         | PeerMessage::RunQuestion(_)
         | PeerMessage::ReadKeys(_)
+        | PeerMessage::RelayQuestion
+        | PeerMessage::RelayOffer { .. }
+        | PeerMessage::PassOn(..)
+        | PeerMessage::PassedOn(..)
         | PeerMessage::RunAnswer(_) => true,
         PeerMessage::Forward(forward) => {
-            forward.claim.is_some()
-                || matches!(forward.request, Request::Upgrade { .. } | Request::SetMemory(_))
+            forward.author.is_some()
+                || matches!(forward.request, Request::Upgrade { .. } | Request::Configure(_))
         }
         PeerMessage::ForwardReply { answer, .. } => matches!(answer.reply, Reply::Upgrade(_)),
         _ => false,

@@ -76,7 +76,7 @@ pub enum Fault {
     ReturningLeader,
     /// A node learns late that it has received a snapshot, and there is a new leader by then.
     LateSnapshot,
-    /// The leader is asked to hand over leadership.
+    /// The leader is asked to hand over leadership, or the election timeout is changed.
     Transfer,
     /// A node is added, removed or replaced.
     Membership,
@@ -218,7 +218,7 @@ impl Plan {
         sane.then(|| 2 * run_us / 1_000_000 * self.drift_ppm as u64 + delay_us + 600 * MS)
     }
 
-    /// How long a follower that hears from its leader votes for no other node.
+    /// The shortest election timeout, and the longest promise. Only version 0.1 asks for all of it.
     pub fn promise_ms(&self) -> u64 {
         self.heartbeat_ms * 6
     }

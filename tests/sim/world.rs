@@ -229,6 +229,14 @@ fn crash_points_in(effects: &Effects, before: (bool, Index), process: &Process) 
     points
 }
 
+/// The index that the leader had applied, if the input is its reply by way of a relay. Later entries
+/// can overtake such a reply.
+fn index_of_relayed_reply(input: &Input) -> Option<u64> {
+    let Input::Peer { message: PeerMessage::PassedOn(_, inner), .. } = input else { return None };
+    let PeerMessage::ForwardReply { answer, .. } = &**inner else { return None };
+    Some(answer.applied.index.0)
+}
+
 impl World {
     pub fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
@@ -542,6 +550,7 @@ impl World {
         // The process was suspended just before it took its inputs.
         let stopped = process.paused.take().map(|(since, _)| machine.clock.read(since));
         let shows = machine.clock.read(now);
+        let relayed_index = process.inbox.iter().filter_map(index_of_relayed_reply).min();
         let is_drained = Cell::new(false);
         let arrived = std::mem::take(&mut process.inbox).into_iter().chain(iter::from_fn(|| {
             is_drained.set(true);
@@ -568,7 +577,7 @@ impl World {
             took_us = self.rng.random_range(1..5 * MS);
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
-        self.dispatch(number, epoch, effects);
+        self.dispatch(number, epoch, effects, relayed_index);
         if let Some(at) = wake_at {
             self.wake(number, at);
         }
@@ -581,7 +590,13 @@ impl World {
         }
     }
 
-    fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects) {
+    fn dispatch(
+        &mut self,
+        number: usize,
+        epoch: u64,
+        effects: Effects,
+        relayed_index: Option<u64>,
+    ) {
         self.check_formats(number, &effects);
         let fault = effects.fault.clone();
         let machine = &mut self.machines[number];
@@ -608,7 +623,7 @@ impl World {
             let node = process.node();
             self.invariants.writes(number, node, write);
         }
-        let applied = self.invariants.applied(number);
+        let applied = self.invariants.applied(number).min(relayed_index.unwrap_or(u64::MAX));
         let Machine { process: Some(process), is_copy, .. } = &mut self.machines[number] else {
             return;
         };
@@ -634,6 +649,9 @@ impl World {
         for (to, message) in effects.messages {
             if mutants::on(Mutant::StateHashIgnored) && matches!(message, PeerMessage::State(_)) {
                 continue;
+            }
+            if matches!(message, PeerMessage::PassedOn(..)) {
+                self.trace.count("relayed requests");
             }
             self.check_copy(number, &message);
             self.invariants.check_vote(&message);

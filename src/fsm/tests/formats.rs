@@ -89,12 +89,12 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
     for (action, bytes, eviction) in [
         (Action::UpdateMemory(first), 7, NoEviction),
         (Action::SetWallOffset(5), 7, NoEviction),
-        (Action::SetMemory(MemoryChange { bytes: Some(20), eviction: None }), 9, NoEviction),
+        (Action::Configure(MemoryChange { bytes: Some(20), eviction: None }.into()), 9, NoEviction),
         // The leader proposed these before it had applied the CONFIG SET, which has to stay.
         (Action::UpdateMemory(MemorySettings { machine_bytes: 30, ..first }), 20, NoEviction),
         (Action::UpdateMemory(MemorySettings { flags: with_policy, ..first }), 9, AllKeysLru),
     ] {
-        is_used |= matches!(action, Action::SetMemory(_));
+        is_used |= matches!(action, Action::Configure(_));
         let proposal = Proposal { stamp_ms: 5, action };
         assert_eq!(Proposal::decode(proposal.encode()).as_ref(), Ok(&proposal));
         assert_eq!(fsm.apply(fsm.applied() + 1, &proposal), Reply::Done);

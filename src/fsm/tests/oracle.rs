@@ -48,7 +48,7 @@ impl Oracle {
             }
             Action::Run { batch, session: None } => self.run(batch),
             Action::Run { batch, session: Some(stamp) } => self.run_once(batch, *stamp),
-            Action::SetWallOffset(_) | Action::UpdateMemory(_) | Action::SetMemory(_) => {
+            Action::SetWallOffset(_) | Action::UpdateMemory(_) | Action::Configure(_) => {
                 unreachable!("the random actions don't include it")
             }
         }

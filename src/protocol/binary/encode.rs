@@ -130,7 +130,7 @@ impl Writer<'_> {
             Request::AwaitDurable { .. }
             | Request::Usage(_)
             | Request::Rebuild { .. }
-            | Request::SetMemory(_) => Err(ProtocolError::Unspoken),
+            | Request::Configure(_) => Err(ProtocolError::Unspoken),
         }
     }
 

@@ -267,7 +267,7 @@ impl Awaited {
             Request::Upgrade { .. } => Self::Upgrade,
             Request::Login { .. } | Request::Replace { .. } | Request::Found { .. } => Self::Done,
             Request::Backup(BackupStep::Read(_)) => Self::Backup,
-            Request::Backup(_) | Request::Rebuild { .. } | Request::SetMemory(_) => Self::Done,
+            Request::Backup(_) | Request::Rebuild { .. } | Request::Configure(_) => Self::Done,
             Request::Security => Self::Security,
             Request::Secure(_) => Self::One(Form::Integer),
             Request::AwaitDurable { .. } | Request::Usage(_) => Self::List(vec![Form::Integer; 2]),

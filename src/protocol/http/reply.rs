@@ -7,7 +7,9 @@ use super::json;
 use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
-use crate::request::{Answer, Command, ErrorKind, Item, Reply, Request, TOO_LARGE_TO_SEND, Value};
+use crate::request::{
+    Answer, Availability, Command, ErrorKind, Item, Reply, Request, TOO_LARGE_TO_SEND, Value,
+};
 
 /// What has to be encoded in a segment of a path.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -77,6 +79,10 @@ impl ReplyFormat {
                 Response::unavailable(why)
             }
             (_, Reply::Error(kind, why)) => error_response(*kind, why),
+            (Self::Ready, _) if node_context.availability() != Availability::Serving => {
+                let error = node_context.availability().error();
+                Response::unavailable(error.unwrap_or("this node waits for a leader"))
+            }
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
             (Self::Status, Reply::Status(status)) => {
                 let (format, security) = (node_context.node_info().format, node_context.security());

@@ -74,7 +74,13 @@ impl Route {
             }
             [""] => allow("GET, HEAD").and(Err(Response::text(INDEX))),
             ["health"] => check(Request::Ping, ReplyFormat::Health),
-            ["ready"] => check(Request::run(Command::Count { db: 0 }), ReplyFormat::Ready),
+            ["ready"] => {
+                // The read only checks the client's rights, and waits for no leader. The node's
+                // availability decides the status.
+                let (batch, consistency) =
+                    (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
+                check(Request::Run { batch, consistency, session: None }, ReplyFormat::Ready)
+            }
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["metrics"] => {
                 let mut accepted = head.list_elements("Accept");

@@ -259,7 +259,8 @@ fn compatible_exchanges() -> Vec<Exchange> {
 }
 
 fn count() -> Request {
-    Request::run(Command::Count { db: 0 })
+    let (batch, consistency) = (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
+    Request::Run { batch, consistency, session: None }
 }
 
 fn node_exchanges() -> Vec<Exchange> {

@@ -10,7 +10,7 @@ use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, w
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::eviction::MAX_READ_KEYS;
 use crate::group::{
-    Acknowledged, Evidence, Forward, LeaderReply, MemoryReport, PeerMessage, Report, Run,
+    Acknowledged, Author, Evidence, Forward, LeaderReply, MemoryReport, PeerMessage, Report, Run,
     SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
@@ -35,16 +35,20 @@ const DURATION_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
-const FORWARD_WITH_CLAIM: u8 = 34;
+const FORWARD_WITH_AUTHOR: u8 = 34;
 const PASSWORD_TAG: u8 = 35;
 const KEY_PROOFS: u8 = 36;
 const REMOVED: u8 = 37;
+const RELAY_QUESTION: u8 = 38;
+const RELAY_OFFER: u8 = 39;
 const WALL_CLOCK: u8 = 40;
 const REPORT: u8 = 41;
 const RUN_QUESTION: u8 = 42;
 const RUN_ANSWER: u8 = 43;
 const READ_KEYS: u8 = 44;
 const MEMORY: u8 = 45;
+const PASS_ON: u8 = 46;
+const PASSED_ON: u8 = 47;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -156,19 +160,29 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             });
         }
         PeerMessage::Forward(forward) => {
-            buffer.put_u8(if forward.claim.is_some() { FORWARD_WITH_CLAIM } else { FORWARD });
+            buffer.put_u8(if forward.author.is_some() { FORWARD_WITH_AUTHOR } else { FORWARD });
             forward.id.encode(buffer);
             forward.term.encode(buffer);
             forward.timeout.encode(buffer);
             forward.connection.encode(buffer);
             encode_request(buffer, &forward.request);
-            forward.claim.iter().for_each(|claim| encode_claim(claim, buffer));
+            if let Some(Author { claim, run, expired_id }) = &forward.author {
+                encode_claim(claim, buffer);
+                (*run, *expired_id).encode(buffer);
+            }
         }
         PeerMessage::ForwardReply { id, answer } => {
             buffer.put_u8(FORWARDED);
             id.encode(buffer);
             answer.applied.encode(buffer);
             encode_reply(buffer, &answer.reply);
+        }
+        PeerMessage::RelayQuestion => buffer.put_u8(RELAY_QUESTION),
+        PeerMessage::RelayOffer { leader, term } => (RELAY_OFFER, *leader, *term).encode(buffer),
+        PeerMessage::PassOn(node, inner) | PeerMessage::PassedOn(node, inner) => {
+            let kind = if matches!(message, PeerMessage::PassOn(..)) { PASS_ON } else { PASSED_ON };
+            (kind, *node).encode(buffer);
+            encode_message(endpoints, inner, buffer);
         }
         PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
@@ -258,18 +272,16 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        FORWARD | FORWARD_WITH_CLAIM => PeerMessage::Forward(Forward {
-            id: Wire::decode(reader)?,
-            term: Wire::decode(reader)?,
-            timeout: Wire::decode(reader)?,
-            connection: Wire::decode(reader)?,
-            request: decode_request(reader)?,
-            claim: (kind == FORWARD_WITH_CLAIM).then(|| decode_claim(reader)).transpose()?,
-        }),
-        FORWARDED => PeerMessage::ForwardReply {
-            id: Wire::decode(reader)?,
-            answer: LeaderReply { applied: Wire::decode(reader)?, reply: decode_reply(reader)? },
-        },
+        FORWARD..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
+        RELAY_QUESTION => PeerMessage::RelayQuestion,
+        RELAY_OFFER => {
+            PeerMessage::RelayOffer { leader: Wire::decode(reader)?, term: Wire::decode(reader)? }
+        }
+        PASS_ON | PASSED_ON => {
+            let (node, inner_kind) = Wire::decode(reader)?;
+            let wrap = if kind == PASS_ON { PeerMessage::PassOn } else { PeerMessage::PassedOn };
+            wrap(node, Box::new(decode_forwarding(inner_kind, reader)?))
+        }
         PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         REMOVED => PeerMessage::Removed,
@@ -285,6 +297,32 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         }
         STATE_ASK..=STATE_VERDICT => PeerMessage::State(decode_state(kind, reader)?),
         _ => return Err(Malformed("unknown kind of frame")),
+    })
+}
+
+/// Reads a forwarded request or its reply.
+fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malformed> {
+    Ok(match kind {
+        FORWARD | FORWARD_WITH_AUTHOR => PeerMessage::Forward(Forward {
+            id: Wire::decode(reader)?,
+            term: Wire::decode(reader)?,
+            timeout: Wire::decode(reader)?,
+            connection: Wire::decode(reader)?,
+            request: decode_request(reader)?,
+            author: match kind {
+                FORWARD => None,
+                _ => Some(Author {
+                    claim: decode_claim(reader)?,
+                    run: Wire::decode(reader)?,
+                    expired_id: reader.u64()?,
+                }),
+            },
+        }),
+        FORWARDED => PeerMessage::ForwardReply {
+            id: Wire::decode(reader)?,
+            answer: LeaderReply { applied: Wire::decode(reader)?, reply: decode_reply(reader)? },
+        },
+        _ => return Err(Malformed("only requests and their replies are passed on")),
     })
 }
 

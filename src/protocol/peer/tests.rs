@@ -12,8 +12,8 @@ use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Evidence, Forward, KeyRing, LeaderReply, MemoryReport, NodeKey, Peer, Report,
-    Run, SnapshotMessage, StateMessage,
+    Acknowledged, Author, Evidence, Forward, KeyRing, LeaderReply, MemoryReport, NodeKey, Peer,
+    Report, Run, SnapshotMessage, StateMessage,
 };
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -95,7 +95,7 @@ fn every_message() -> Vec<(&'static str, PeerMessage)> {
         session: None,
     };
     let timeout = Duration::from_secs(3);
-    let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request, claim: None };
+    let forward = Forward { id: 1, term: Term(3), timeout, connection: 8, request, author: None };
     let item = Item { value: "v".into(), version: 5 };
     let reply = Reply::Answers(vec![Answer::Item(Some(item))]);
     vec![
@@ -211,7 +211,9 @@ fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };
     let (term, timeout, request) = (Term(3), Duration::from_secs(3), Request::OpenSession);
-    let forward = Forward { id: 1, term, timeout, connection: 8, request, claim: Some(claim) };
+    let author = Some(Author { claim, run: Run(9), expired_id: 10 });
+    let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
+    let passed = || Box::new(PeerMessage::Forward(forward.clone()));
     let keys = vec![NodeKey([7; 32])];
     let ring = KeyRing { cluster: 9, stamp: (3, 4), keys, epoch: 5, ..KeyRing::default() };
     let binding = Binding::new(&[1; 32], &hello(Some(TO)), &[2; 32], &[3; 32]);
@@ -233,6 +235,10 @@ fn the_bytes_of_format_2_do_not_change() {
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
+        ("relay question", PeerMessage::RelayQuestion),
+        ("relay offer", PeerMessage::RelayOffer { leader: NodeId(6), term }),
+        ("pass on", PeerMessage::PassOn(NodeId(6), passed())),
+        ("passed on", PeerMessage::PassedOn(NodeId(6), passed())),
         ("question to a run", PeerMessage::RunQuestion(7)),
         ("answer of a run", PeerMessage::RunAnswer(7)),
         ("keys that were read", PeerMessage::ReadKeys(vec![7, 8])),
@@ -513,9 +519,10 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let names: Vec<_> = (0..=255).map(|byte| [byte; LARGE_FRAME_BYTES / 256]).collect();
     let many = Many::new(Verb::Delete, 1, names.iter().map(|name| &name[..])).unwrap();
     let (list, request) = (many.list().clone(), Request::run(Command::Many(many)));
-    let (term, timeout, claim) = (Term(2), Duration::from_secs(3), Some(Claim::OF_NODE));
+    let (term, timeout) = (Term(2), Duration::from_secs(3));
+    let author = Some(Author { claim: Claim::OF_NODE, run: Run(5), expired_id: 0 });
     let message =
-        PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, claim });
+        PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
     let mut frame = LargeFrame::of(&endpoints(), &message).unwrap();
     assert!(frame.advance(LARGE_FRAME_BYTES).is_none());
     let parts = frame.advance(LARGE_FRAME_BYTES).unwrap();

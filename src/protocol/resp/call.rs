@@ -118,9 +118,9 @@ pub(super) enum Continuation {
     Watch(Vec<Key>),
     /// EXEC writes the replies of all commands.
     Exec(Box<Exec>),
-    /// EXEC goes on after the change of the memory settings that its commands ask for.
-    ExecAfterMemory(Box<Exec>),
-    /// CONFIG SET changes the node's own settings, once the memory settings have changed.
+    /// EXEC goes on after the change of the cluster's settings that its commands ask for.
+    ExecAfterConfigure(Box<Exec>),
+    /// CONFIG SET changes the node's own settings, once those of the cluster have changed.
     Configure(Box<Configure>),
     /// INFO needs the node's status, and then the number of keys.
     Info(Box<WriteInfo>, Option<Box<Status>>),

@@ -1,7 +1,7 @@
 //! CONFIG: the settings, under the names that Redis gives them.
 //!
-//! A change applies only to this node, and only until it restarts. The memory settings are the
-//! exception: they belong to the cluster, so changing them takes a request.
+//! A change applies only to this node, and only until it restarts. The memory settings and the
+//! election timeout are exceptions: they belong to the cluster, so changing them takes a request.
 
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use crate::protocol::node_context::{ClientSettings, NodeContext};
 use crate::protocol::slow_log::LatencySettings;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
-    DATABASES, EvictionPolicy, MemoryChange, Request, SMALLEST_MEMORY_BYTES, glob::Pattern,
+    DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES, SettingsChange,
+    glob::Pattern,
 };
 use crate::units;
 
@@ -28,7 +29,7 @@ commands! {
     /// Fails, because there is no configuration file.
     "config|rewrite" 2 LOCAL [Admin] =>
         |_| Err("ERR The server is running without a config file".into());
-    /// Changes settings of the node, and the memory settings of the cluster.
+    /// Changes settings of the node, and those of the cluster.
     "config|set" -4 NODE [Admin] => config_set;
 }
 
@@ -46,6 +47,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let effective = [
         ("client-output-buffer-limit", output_limit),
         ("databases", DATABASES.to_string()),
+        ("election-timeout-ms", node_info.election_timeout.as_millis().to_string()),
         ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
         ("maxclients", node_info.clients_limit.to_string()),
         ("maxmemory", node_info.memory.bytes.to_string()),
@@ -93,32 +95,32 @@ fn config_get(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn config_set(call: &mut Call<'_>) -> PlanResult {
-    let (memory, apply) = check_changes(call)?;
-    if memory != MemoryChange::default() {
+    let (change, apply) = check_changes(call)?;
+    if change != SettingsChange::default() {
         let continuation = Continuation::Configure(Box::new(apply));
-        return Ok(Plan::Request((Request::SetMemory(memory), continuation)));
+        return Ok(Plan::Request((Request::Configure(change), continuation)));
     }
     apply(call.node);
     call.ok()
 }
 
-/// What a call changes of the memory settings; `None` unless it is a valid CONFIG SET.
-pub(super) fn memory_change(call: &Call<'_>) -> Option<MemoryChange> {
+/// What a call changes of the cluster's settings; `None` unless it is a valid CONFIG SET.
+pub(super) fn cluster_change(call: &Call<'_>) -> Option<SettingsChange> {
     if call.name == "config|set" { Some(check_changes(call).ok()?.0) } else { None }
 }
 
-/// Checks a CONFIG SET. Returns its change of the memory settings, and a function that makes the
+/// Checks a CONFIG SET. Returns its change of the cluster's settings, and a function that makes the
 /// other changes.
 fn check_changes(
     call: &Call<'_>,
-) -> Result<(MemoryChange, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
+) -> Result<(SettingsChange, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
     call.check_word_limit()?;
     if call.count() % 2 == 1 {
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
     let (latency, clients) = (call.node.slow_log().settings, call.node.node_info().client_settings);
-    let mut changed = Changeable { memory: MemoryChange::default(), latency, clients };
+    let mut changed = Changeable { cluster: SettingsChange::default(), latency, clients };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let (word, value) = (call.text(i), call.text(i + 1));
@@ -142,7 +144,7 @@ fn check_changes(
             return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
         }
     }
-    Ok((changed.memory, move |node: &mut dyn NodeContext| {
+    Ok((changed.cluster, move |node: &mut dyn NodeContext| {
         for (name, value) in ignored {
             node.set_ignored_setting(name, value);
         }
@@ -163,14 +165,15 @@ const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
 /// The settings that can be changed and have an effect.
 struct Changeable {
-    memory: MemoryChange,
+    cluster: SettingsChange,
     latency: LatencySettings,
     clients: ClientSettings,
 }
 
 /// Changes a setting. Returns false if it can't be changed.
 fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
-    let Changeable { memory, latency, clients } = settings;
+    let Changeable { cluster: SettingsChange { memory, election_timeout }, latency, clients } =
+        settings;
     let number = |least, most| match parse_i64(value.as_bytes()) {
         Some(number) if (least..=most).contains(&number) => Ok(number),
         Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
@@ -188,6 +191,11 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
             let names = || EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
             let wrong = || format!("argument(s) must be one of the following: {}", names());
             memory.eviction = Some(EvictionPolicy::find(value).ok_or_else(wrong)?);
+        }
+        "election-timeout-ms" => {
+            let (least, most) = ElectionTimeout::RANGE_MS.into_inner();
+            let millis = number(least.into(), most.into())?;
+            *election_timeout = ElectionTimeout::from_millis(millis as u32);
         }
         "slowlog-log-slower-than" => {
             let us = number(-1, i64::MAX)?;

@@ -277,6 +277,6 @@ fn exec(call: &mut Call<'_>) -> PlanResult {
     let consistency = call.session.settings.consistency;
     let request = Request::Run { batch, consistency, session: None };
     let exec =
-        Exec { queued: transaction.queued, settings, answers: Vec::new(), memory_error: None };
+        Exec { queued: transaction.queued, settings, answers: Vec::new(), configure_error: None };
     Ok(Plan::Request((request, Continuation::Exec(Box::new(exec)))))
 }

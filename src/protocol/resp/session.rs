@@ -58,8 +58,8 @@ pub(super) struct Exec {
     pub(super) settings: Option<ConnectionSettings>,
     /// The answers of the state machine, kept while the node's status is requested.
     pub(super) answers: Vec<Answer>,
-    /// The error, if the memory settings could not be changed as its commands ask.
-    pub(super) memory_error: Option<Reply>,
+    /// The error, if the cluster's settings could not be changed as its commands ask.
+    pub(super) configure_error: Option<Reply>,
 }
 
 impl Exec {

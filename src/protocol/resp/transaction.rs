@@ -10,7 +10,7 @@ use super::{acl, config, info, table};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::syntax::CommandError;
-use crate::request::{Answer, Batch, MAX_PARTS, MemoryChange, Status};
+use crate::request::{Answer, Batch, MAX_PARTS, SettingsChange, Status};
 
 /// The maximum number of commands in a transaction that take long while the reply to EXEC is
 /// written. An LCS takes about a millisecond, and a CLIENT KILL that compares thousands of clients
@@ -86,24 +86,24 @@ pub(super) fn max_encoded_bytes(limits: &Limits) -> usize {
     limits.reply_bytes + limits.request_bytes
 }
 
-/// What the commands of a transaction change of the memory settings together, if anything.
-pub(super) fn memory_change(
+/// What the commands of a transaction change of the cluster's settings together, if anything.
+pub(super) fn cluster_change(
     exec: &Exec,
     session: &mut Session,
     node: &mut dyn NodeContext,
     limits: &Limits,
-) -> Option<MemoryChange> {
-    let mut all = MemoryChange::default();
+) -> Option<SettingsChange> {
+    let mut all = SettingsChange::default();
     for queued in &exec.queued {
         if let Queued::AtExec(words, _) = queued
             && let Ok(spec) = table::look_up(words)
             && let Some(it) =
-                config::memory_change(&Call { words, session, node, limits, name: spec.name })
+                config::cluster_change(&Call { words, session, node, limits, name: spec.name })
         {
-            (all.bytes, all.eviction) = (it.bytes.or(all.bytes), it.eviction.or(all.eviction));
+            all = all.followed_by(it);
         }
     }
-    (all != MemoryChange::default()).then_some(all)
+    (all != SettingsChange::default()).then_some(all)
 }
 
 /// Writes the replies of all commands.
@@ -132,7 +132,7 @@ pub(super) fn write_exec(
                     Plan::Request((_, Continuation::Info(write, _))) => write(status, &counts, out),
                     Plan::Request((_, Continuation::Status(write))) => write(status, node, out),
                     Plan::Request((_, Continuation::Configure(apply))) => {
-                        match &exec.memory_error {
+                        match &exec.configure_error {
                             Some(error) => write_error(error, out),
                             None => {
                                 apply(node);

@@ -1,0 +1,142 @@
+//! The path on which requests reach the leader: directly, or by way of a *relay*.
+//!
+//! A follower may lose only its link to the leader, while a third node reaches both. Pre-votes keep
+//! it from deposing the leader, so without a relay it could serve no client.
+//!
+//! A node that has no leader, or doubts that its messages reach it, asks all members. If the leader
+//! itself answers, the doubt ends. If only a follower answers, that one becomes the relay: it
+//! passes each request and each reply on once, and waits for none. This needs format 2.
+
+use std::time::Duration;
+
+use crate::format::Format;
+use crate::group::{Group, PeerMessage};
+use crate::raft::{NodeId, Raft, Term, Time};
+
+/// The time between two questions.
+const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
+/// An offer is valid until this many more questions were sent.
+const OFFER_LIFETIME: u32 = 3;
+
+/// The way to a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Path {
+    pub leader: NodeId,
+    /// The term in which that node is known to lead.
+    pub term: Term,
+    pub relay: Option<NodeId>,
+}
+
+fn direct_path(raft: &Raft) -> Option<Path> {
+    raft.leader().map(|leader| Path { leader, term: raft.term(), relay: None })
+}
+
+/// Addresses a message to a node, by way of a relay if there is one.
+pub fn address(to: NodeId, relay: Option<NodeId>, message: PeerMessage) -> (NodeId, PeerMessage) {
+    match relay {
+        Some(relay) => (relay, PeerMessage::PassOn(to, Box::new(message))),
+        None => (to, message),
+    }
+}
+
+/// The state of a node that asks the members for a path.
+#[derive(Debug, Default)]
+struct Search {
+    /// Number of times that it has asked.
+    questions: u32,
+    ask_at: Time,
+    /// The path that a follower has offered, and the number of questions at that time.
+    offer: Option<(Path, u32)>,
+}
+
+/// Finds the path to the leader.
+#[derive(Debug, Default)]
+pub struct Pathfinder {
+    /// The direct path at the last call of [`Self::advance`].
+    direct: Option<Path>,
+    search: Option<Search>,
+}
+
+impl Pathfinder {
+    /// The path for new requests. If this node leads, it is the path to itself.
+    pub fn path(&self, raft: &Raft) -> Option<Path> {
+        match &self.search {
+            // The leader has until the second question to answer for itself.
+            Some(search) => search.offer.filter(|_| search.questions > 1).map(|(path, _)| path),
+            None => direct_path(raft).filter(|_| !raft.is_in_failover()),
+        }
+    }
+
+    /// The path, if it has a relay.
+    pub fn relayed_path(&self, raft: &Raft) -> Option<Path> {
+        self.path(raft).filter(|path| path.relay.is_some())
+    }
+
+    /// Notes that messages between this node and another may be lost.
+    pub fn doubt(&mut self, group: &Group, node: NodeId) {
+        if group.raft().leader() == Some(node) {
+            self.begin_search(group);
+        } else if let Some(search) = &mut self.search {
+            search.offer.take_if(|(path, _)| path.relay == Some(node));
+        }
+    }
+
+    fn begin_search(&mut self, group: &Group) {
+        if group.fsm().format() >= Format::V2 {
+            self.search.get_or_insert_default();
+        }
+    }
+
+    /// Adapts to the leader that Raft knows, and asks the members if that is due.
+    pub fn advance(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
+        let raft = group.raft();
+        let direct = direct_path(raft);
+        let has_changed = std::mem::replace(&mut self.direct, direct) != direct;
+        if !group.serves() || (has_changed && direct.is_some()) {
+            self.search = None;
+        } else if direct.is_none() {
+            self.begin_search(group);
+        }
+        let Some(search) = &mut self.search else { return };
+        // A write for a term that is over would be sent again at once, without end.
+        search.offer.take_if(|(path, _)| path.term < group.applied().term);
+        if now < search.ask_at {
+            return;
+        }
+        search.questions = search.questions.saturating_add(1);
+        search.ask_at = now + QUESTION_INTERVAL;
+        search.offer.take_if(|(_, at)| search.questions - *at > OFFER_LIFETIME);
+        let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
+        // This node's configuration may be older than its leader's membership.
+        let stranger = raft.leader().filter(|&leader| !raft.membership().contains(leader));
+        let asked = others.map(|(node, _)| node).chain(stranger);
+        out.extend(asked.map(|node| (node, PeerMessage::RelayQuestion)));
+    }
+
+    /// The answer to another node's question, if this one leads or reaches the leader directly.
+    pub fn offer(&self, group: &Group, now: Time, to: NodeId) -> Option<PeerMessage> {
+        let raft = group.raft();
+        let Path { leader, term, relay: None } = self.path(raft)? else { return None };
+        let can_relay = raft.hears_leader(now) && raft.membership().contains(to) && leader != to;
+        (leader == raft.id() || can_relay).then_some(PeerMessage::RelayOffer { leader, term })
+    }
+
+    /// Handles an answer. A relay stays in use as long as it renews its offer.
+    pub fn on_offer(&mut self, group: &Group, from: NodeId, leader: NodeId, term: Term) {
+        let Some(search) = &mut self.search else { return };
+        let path = Path { leader, term, relay: (leader != from).then_some(from) };
+        if Some(path) == direct_path(group.raft()) {
+            self.search = None;
+            return;
+        }
+        let is_better = search.offer.is_none_or(|(known, _)| known == path || known.term < term);
+        if path.relay.is_some() && is_better && leader != group.raft().id() {
+            search.offer = Some((path, search.questions));
+        }
+    }
+
+    /// When the next question is due.
+    pub fn wake_at(&self) -> Option<Time> {
+        self.search.as_ref().map(|search| search.ask_at)
+    }
+}

@@ -1,0 +1,204 @@
+//! Elections after the connection to the leader has closed, and the cluster's election timeout.
+
+use std::time::Duration;
+
+use raftcache::group::Input;
+use raftcache::raft::NodeId;
+use raftcache::request::{ElectionTimeout, ErrorKind, Reply, Request, SettingsChange};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::{RngExt, SeedableRng};
+
+use crate::cluster::{Cluster, id};
+use crate::lease_reads::read_without_turn;
+use crate::{error, is_stored, set, with_small_journals};
+
+fn set_election_timeout(millis: u32) -> Request {
+    let election_timeout = ElectionTimeout::from_millis(millis);
+    Request::Configure(SettingsChange { election_timeout, ..SettingsChange::default() })
+}
+
+/// Ends the leader's process and starts it again once another node leads. Returns the milliseconds
+/// and the number of terms that the election took.
+fn replace_leader(cluster: &mut Cluster) -> (u64, u64) {
+    let old = cluster.leader().unwrap();
+    let (begun, term) = (cluster.now_ms, cluster.raft(old).term());
+    let journal = cluster.end_process(old);
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some());
+    let took = (cluster.now_ms - begun, cluster.raft(cluster.leader().unwrap()).term().0 - term.0);
+    cluster.start(old.0, journal);
+    cluster.run_ms(2000 + cluster.now_ms % 37);
+    took
+}
+
+#[test]
+fn a_leader_whose_process_ends_is_replaced_when_the_promises_have_ended() {
+    for mut cluster in [Cluster::new(3), Cluster::upgraded(3), Cluster::upgraded(5)] {
+        cluster.run_ms(500);
+        for _ in 0..20 {
+            let (took_ms, terms) = replace_leader(&mut cluster);
+            // The last heartbeat was sent up to 25 ms before the end.
+            assert!((75..=115).contains(&took_ms) && terms == 1, "{took_ms} ms, {terms} terms");
+        }
+    }
+}
+
+#[test]
+fn the_next_voter_stands_soon_if_the_first_lacks_entries() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, first, second] = cluster.roles();
+    cluster.cut(leader, first);
+    cluster.call(leader, 1, set("k", "v"));
+    let (took_ms, terms) = replace_leader(&mut cluster);
+    assert_eq!((cluster.leader(), terms), (Some(second), 1));
+    assert!(took_ms < 130, "{took_ms} ms");
+}
+
+/// A candidate that tried again before the votes for it were durable would never be elected.
+#[test]
+fn slow_disks_cost_a_failover_no_further_term() {
+    for fsync_ms in [20, 50, 150, 300, 500, 900] {
+        let mut cluster = Cluster::upgraded(3);
+        cluster.fsync_ms = fsync_ms;
+        for _ in 0..5 {
+            // The candidate's vote just misses a sync, so it needs as long as the other one.
+            cluster.run_until("the moment", |it| (it.now_ms + 70).is_multiple_of(fsync_ms));
+            let (took_ms, terms) = replace_leader(&mut cluster);
+            let is_in_time = took_ms <= 130 + 2 * fsync_ms;
+            assert!(
+                is_in_time && terms == 1,
+                "syncs of {fsync_ms} ms: {took_ms} ms, {terms} terms"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_split_vote_is_repeated_after_a_short_wait() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, first, second] = cluster.roles();
+    let term = cluster.raft(leader).term();
+    cluster.end_process(leader);
+    cluster.run_ms(1);
+    // Both are late, so they stand at the same moment.
+    cluster.paused.extend([first, second]);
+    cluster.run_ms(150);
+    cluster.paused.clear();
+    let begun = cluster.now_ms;
+    cluster.run_until("another leader", |cluster| cluster.leader().is_some());
+    assert_eq!(cluster.raft(first).term().0, term.0 + 2);
+    assert!(cluster.now_ms < begun + 70, "{} ms", cluster.now_ms - begun);
+}
+
+/// A firewall closes the connections while the leader lives.
+#[test]
+fn no_other_node_leads_while_the_lease_holds_although_the_connections_are_closed() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, one, another] = cluster.roles();
+    for follower in [one, another] {
+        cluster.cut(leader, follower);
+        cluster.input(follower, Input::PeerDisconnected(leader));
+    }
+    assert!(read_without_turn(&mut cluster, leader, 1, "k").is_some());
+    cluster.run_until("another leader", |cluster| cluster.leader() != Some(leader));
+    assert_eq!(read_without_turn(&mut cluster, leader, 1, "k"), None);
+}
+
+/// One follower also loses its connection to the leader again and again, and stands early.
+#[test]
+fn an_hour_of_slow_syncs_and_pauses_causes_no_election() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, follower, _] = cluster.roles();
+    let (term, end_ms) = (cluster.raft(leader).term(), cluster.now_ms + 3_600_000);
+    let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
+    while cluster.now_ms < end_ms {
+        cluster.fsync_ms = rng.random_range(50..=500);
+        cluster.send(id(rng.random_range(1..=3)), 1, set("k", "v"));
+        cluster.paused.insert(id(rng.random_range(1..=3)));
+        cluster.run_ms(10);
+        cluster.input(follower, Input::LinkLost(leader));
+        cluster.run_ms(190);
+        cluster.paused.clear();
+        cluster.run_ms(rng.random_range(50..3000));
+    }
+    assert!((1..=3).all(|number| cluster.raft(id(number)).term() == term));
+    assert!(cluster.replies.values().all(is_stored));
+}
+
+#[test]
+fn a_transfer_ends_with_the_link_to_the_successor() {
+    for is_asked_to_stand in [false, true] {
+        let mut cluster = Cluster::upgraded(3);
+        let [leader, successor, _] = cluster.roles();
+        cluster.end_process(successor);
+        if !is_asked_to_stand {
+            cluster.call(leader, 1, set("k", "missing on the successor"));
+        }
+        cluster.send(leader, 2, Request::Transfer { to: Some(format!("node{}", successor.0)) });
+        cluster.run_ms(5);
+        let write = cluster.send(leader, 1, set("k", "v"));
+        cluster.run_ms(20);
+        assert!(cluster.raft(leader).is_transferring() && cluster.reply(write).is_none());
+        cluster.input(leader, Input::LinkLost(successor));
+        cluster.run_ms(10);
+        assert!(cluster.reply(write).is_some_and(is_stored));
+    }
+}
+
+#[test]
+fn a_stopping_leader_passes_over_a_voter_whose_link_is_lost() {
+    for is_first_gone in [false, true] {
+        let mut cluster = Cluster::upgraded(3);
+        let [leader, first, second] = cluster.roles();
+        let (gone, left) = if is_first_gone { (first, second) } else { (second, first) };
+        cluster.end_process(gone);
+        cluster.input(leader, Input::LinkLost(gone));
+        cluster.input(leader, Input::Stop);
+        cluster.run_ms(15);
+        assert_eq!(cluster.leader(), Some(left));
+    }
+}
+
+fn election_timeouts(cluster: &Cluster) -> Vec<Duration> {
+    cluster.nodes.keys().map(|&node| cluster.raft(node).election_timeout()).collect()
+}
+
+#[test]
+fn the_election_timeout_is_one_setting_of_the_cluster() {
+    let mut cluster = with_small_journals(3);
+    let reply = cluster.call(cluster.follower(), 1, set_election_timeout(2000));
+    assert!(matches!(error(&reply), (ErrorKind::Refused, why) if why.contains("cachecli upgrade")));
+    let mut cluster = cluster.upgrade();
+    assert_eq!(cluster.call(cluster.follower(), 1, set_election_timeout(2000)), Reply::Done);
+    // The entry leaves the log, so the nodes start with the timeout of their snapshots.
+    (0..100).for_each(|_| drop(cluster.call(id(1), 1, set("k", &"v".repeat(200)))));
+    (1..=3).for_each(|number| cluster.restart(id(number)));
+    cluster.run_ms(1);
+    assert_eq!(election_timeouts(&cluster), [Duration::from_secs(2); 3]);
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+    cluster.run_ms(500);
+
+    let leader = cluster.leader().unwrap();
+    cluster.paused.insert(leader);
+    cluster.run_ms(1900);
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.run_ms(2200);
+    assert_ne!(cluster.leader(), Some(leader));
+}
+
+/// The followers have promised 100 ms. They never get a heartbeat that asks for more.
+#[test]
+fn a_longer_election_timeout_does_not_lengthen_the_present_lease() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, one, another]: [NodeId; 3] = cluster.roles();
+    let change = cluster.send(leader, 1, set_election_timeout(3000));
+    cluster.wait_for(change);
+    [one, another].into_iter().for_each(|follower| cluster.cut(leader, follower));
+    cluster.run_ms(100);
+    assert_eq!(cluster.raft(leader).election_timeout(), Duration::from_secs(3));
+    assert_eq!(read_without_turn(&mut cluster, leader, 1, "k"), None);
+    cluster.cut_links.clear();
+    cluster.run_ms(100);
+    [one, another].into_iter().for_each(|follower| cluster.cut(leader, follower));
+    cluster.run_ms(150);
+    assert!(read_without_turn(&mut cluster, leader, 1, "k").is_some(), "the lease is longer now");
+}
