@@ -1,40 +1,86 @@
-//! Measures how long no write succeeds after the leader was killed.
+//! Measures how long no write succeeds when the leader is killed, and in a rolling restart.
 
+use std::ops::Range;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use crate::resp_client::Connection;
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
-use crate::servers::{filling, run, writing};
+use crate::servers::{filling, run, wait_for, writing};
 use crate::{Outcome, Settings};
 
-pub const TITLE: &str = "kill -9 of the leader: longest time without a write";
+pub const KILLS: &str = "kill -9 of the leader: longest time without a write";
+const WORST: &str = "kill -9 of the leader: the same, in the worst kill";
+const ERRORS: &str = "kill -9 of the leader: errors at clients of the other nodes";
+pub const RESTARTS: &str = "rolling restart with many keys: longest time without a write";
 
-/// How long clients write before the leader is killed, and how long afterwards.
+/// How long clients write before the first node ends, and how long after a kill.
 const BEFORE: Duration = Duration::from_millis(500);
-const AFTER: Duration = Duration::from_millis(1500);
+const AFTER: Duration = Duration::from_millis(800);
+/// The keys that clients write meanwhile.
+const KEYS: Range<u64> = 0..10_000;
 
-pub fn measure(settings: &Settings) -> Outcome<Row> {
-    eprintln!("{TITLE}");
-    const KEYS: std::ops::Range<u64> = 0..10_000;
-    let dir = settings.dir.join("failover");
-    let mut cluster = Cluster::start(&settings.programs, &dir, 3, &[])?;
+fn row(title: &str, unit: Unit, limit: f64, cell: Cell) -> Row {
+    Row { title: title.to_owned(), unit, floor: Some(Floor::Limit(limit)), cells: vec![cell] }
+}
+
+/// Kills one leader after the other, while clients write through the followers.
+pub fn measure_kills(settings: &Settings) -> Outcome<[Row; 3]> {
+    eprintln!("{KILLS}");
+    let mut cluster = Cluster::start(&settings.programs, &settings.dir.join("failover"), 3, &[])?;
     cluster.server.run_all(&filling(KEYS, 100))?;
     let work = writing(KEYS, 100, BEFORE + AFTER);
-    let mut cell = Cell::of(&cluster.server);
+    let (mut gaps, mut errors) = (Cell::of(&cluster.server), 0);
     for _ in 0..settings.kills {
-        let (speaks, addresses) = (cluster.server.speaks, cluster.server.addresses.clone());
+        let (speaks, mut followers) = (cluster.server.speaks, cluster.server.addresses.clone());
         let leader = cluster.server.leader;
+        followers.remove(leader);
         let tally = thread::scope(|scope| {
-            let load = scope.spawn(|| run(speaks, &addresses, &work));
+            let load = scope.spawn(|| run(speaks, &followers, &work));
             thread::sleep(BEFORE);
             cluster.server.nodes[leader].kill();
             load.join().expect("the generator does not panic")
         })?;
-        cell.rounds.push(tally.longest_gap.as_secs_f64() * 1e3);
+        gaps.rounds.push(tally.longest_gap.as_secs_f64() * 1e3);
+        errors += tally.errors.values().sum::<u64>();
         cluster.server.nodes[leader].restart()?;
         cluster.wait_until_ready()?;
     }
-    let floor = Some(Floor::Limit(600.0));
-    Ok(Row { title: TITLE.to_owned(), unit: Unit::Milliseconds, floor, cells: vec![cell] })
+    let worst = gaps.rounds.iter().copied().fold(0.0, f64::max);
+    Ok([
+        row(KILLS, Unit::Milliseconds, 130.0, gaps),
+        row(WORST, Unit::Milliseconds, 300.0, Cell::of(&cluster.server).with(worst)),
+        row(ERRORS, Unit::Writes, 0.0, Cell::of(&cluster.server).with(errors as f64)),
+    ])
+}
+
+/// Stops and starts each node, the next one as soon as the last answers PING.
+pub fn measure_restarts(settings: &Settings) -> Outcome<Row> {
+    eprintln!("{RESTARTS}");
+    let mut cluster = Cluster::start(&settings.programs, &settings.dir.join("restarts"), 3, &[])?;
+    cluster.server.run_all(&filling(0..settings.many_keys, 100))?;
+    let work = writing(KEYS, 100, settings.restart_load);
+    let mut cell =
+        Cell::new(format!("raftcache, {} keys", settings.many_keys), cluster.server.promise);
+    for _ in 0..settings.rounds {
+        cluster.wait_until_ready()?;
+        let (speaks, addresses) = (cluster.server.speaks, cluster.server.addresses.clone());
+        let begun = Instant::now();
+        let tally = thread::scope(|scope| {
+            let load = scope.spawn(|| run(speaks, &addresses, &work));
+            thread::sleep(BEFORE);
+            for (node, &address) in cluster.server.nodes.iter_mut().zip(&addresses) {
+                node.stop()?;
+                node.restart()?;
+                wait_for("PONG", || Connection::open(address).ok()?.call(&["PING"]).ok())?;
+            }
+            if begun.elapsed() > work.duration {
+                cell.note = Some("the restarts outlasted the load".to_owned());
+            }
+            load.join().expect("the generator does not panic")
+        })?;
+        cell.rounds.push(tally.longest_gap.as_secs_f64() * 1e3);
+    }
+    Ok(row(RESTARTS, Unit::Milliseconds, 100.0, cell))
 }

@@ -73,6 +73,8 @@ pub struct Settings {
     pub many_keys: u64,
     /// Number of times that the leader is killed.
     pub kills: usize,
+    /// How long clients write while all nodes are restarted.
+    pub restart_load: Duration,
     /// In the rows about snapshots: the size of the log at which a node takes one, and how long
     /// clients write.
     pub snapshot_log_bytes: u64,
@@ -99,6 +101,7 @@ impl Settings {
             keys: if is_quick { 10_000 } else { 100_000 },
             many_keys: if is_quick { 50_000 } else { 1_000_000 },
             kills: if is_quick { 3 } else { 20 },
+            restart_load: Duration::from_secs(if is_quick { 2 } else { 15 }),
             snapshot_log_bytes: if is_quick { 1 << 20 } else { 64 << 20 },
             snapshot_load: Duration::from_secs(if is_quick { 1 } else { 15 }),
         })
@@ -133,8 +136,11 @@ fn raise_descriptor_limit() -> u64 {
 
 fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = throughput::measure(settings)?;
-    if settings.wants(failover::TITLE) {
-        rows.push(failover::measure(settings)?);
+    if settings.wants(failover::KILLS) {
+        rows.extend(failover::measure_kills(settings)?);
+    }
+    if settings.wants(failover::RESTARTS) {
+        rows.push(failover::measure_restarts(settings)?);
     }
     rows.extend(snapshots::measure(settings)?);
     rows.extend(logins::measure(settings)?);

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::Outcome;
 
 /// The unit of processor time in `/proc`: a hundredth of a second, on every Linux.
@@ -34,6 +36,13 @@ impl Process {
         // This fails if the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
+    }
+
+    /// Asks the process to stop, and waits until it has.
+    pub fn stop(&mut self) -> Outcome<()> {
+        kill_process(Pid::from_child(&self.child), Signal::TERM)?;
+        self.child.wait()?;
+        Ok(())
     }
 
     /// Starts the program again with the same arguments.
