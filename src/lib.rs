@@ -61,7 +61,8 @@
 //! | When does a key expire? | `group/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/log_time.rs` advance an idle log |
 //! | Which keys are evicted when memory is full? | `group/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/memory.rs`, `fsm/memory.rs` |
-//! | How is a write forwarded to the leader? | `router/forward.rs` |
+//! | How is a write forwarded to the leader? | `router/forward.rs`; `router/path.rs` finds a relay if the link is lost |
+//! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forward.rs` |
 //! | How does a follower serve reads? | `group/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |
 //! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
@@ -89,6 +90,7 @@
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
+//! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
 //! | run | One process of a node, known by a random number. A copy of a data directory has the same incarnation, but another run. |
 //! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
