@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use super::command::DECIMAL_BYTES;
 use super::execute::View;
 use super::limits::GROWN_VALUE_BYTES;
-use crate::request::{Answer, Batch, Command, Key};
+use crate::request::{Answer, Batch, Command, Key, Verb};
 
 /// The most that an operation answers besides the values of its keys, such as an error.
 const OPERATION_BYTES: usize = 256;
@@ -29,6 +29,9 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
         Command::Operation(operation) => {
             operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
         }
+        Command::Many(many) if many.verb() == Verb::Get => {
+            many.count() * (size_of::<Answer>() + GROWN_VALUE_BYTES)
+        }
         Command::Scan { .. } => SCAN_BYTES,
         Command::IncrementFloat { .. } => DECIMAL_BYTES as usize,
         _ => 0,
@@ -40,7 +43,7 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     if steps().map(most_bytes).sum::<usize>() <= room_bytes {
         return true;
     }
-    let mut sizes = Sizes { view, written: BTreeMap::new() };
+    let mut sizes = Sizes { view, written: BTreeMap::new(), longest_in_list: 0 };
     steps().map(|step| sizes.follow(step)).sum::<usize>() <= room_bytes
 }
 
@@ -48,12 +51,14 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
 struct Sizes<'a> {
     view: &'a View<'a>,
     written: BTreeMap<&'a Key, usize>,
+    /// The longest value that a list has written. Any key may have got it.
+    longest_in_list: usize,
 }
 
 impl<'a> Sizes<'a> {
     fn of(&self, key: &Key) -> usize {
         let stored = || self.view.find_live(key).map_or(0, |item| item.value().len());
-        self.written.get(key).copied().unwrap_or_else(stored)
+        self.written.get(key).copied().unwrap_or_else(stored).max(self.longest_in_list)
     }
 
     fn raise(&mut self, key: &'a Key, bytes: usize) {
@@ -70,6 +75,15 @@ impl<'a> Sizes<'a> {
                 let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;
                 operation.keys().iter().for_each(|key| self.raise(key, grown));
                 return bytes + OPERATION_BYTES;
+            }
+            Command::Many(many) if many.verb() == Verb::Get => {
+                let mut at = 0;
+                let reads = std::iter::from_fn(|| Command::next_of(many, &mut at));
+                let bytes = |read| if let Command::Get(key) = read { self.of(&key) } else { 0 };
+                return many.count() * size_of::<Answer>() + reads.map(bytes).sum::<usize>();
+            }
+            Command::Many(many) => {
+                self.longest_in_list = self.longest_in_list.max(many.longest()[1])
             }
             Command::Set { key, value, .. } => self.raise(key, value.len()),
             Command::Append { key, value } => self.raise(key, self.of(key) + value.len()),

@@ -58,6 +58,7 @@ impl WorkEstimate {
                 // The value can be copied again under its new name.
                 Command::Copy { .. } | Command::Rename { .. } => altered_bytes,
                 Command::SetRange { offset, .. } => u64::from(*offset),
+                Command::Many(many) => many.longest()[1] as u64,
                 Command::Increment { .. } => INTEGER_BYTES,
                 Command::IncrementFloat { .. } => DECIMAL_BYTES,
                 Command::Operation(operation) => operation.growth_bytes().unwrap_or(0),

@@ -238,15 +238,14 @@ impl<'a> Execution<'a> {
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
     /// the functions that it calls.
     pub fn run(&mut self, batch: &Batch) -> Option<Reply> {
-        if let [Command::Many(many)] = &batch.commands[..] {
-            return self.run_many(many);
-        }
-        if !self.resumes() {
+        let limit_bytes = max_answer_bytes(self.format);
+        // A list of keys alone either writes or answers much, so it can be refused afterwards.
+        let is_one_list = || batch.many().is_some();
+        if !self.resumes() && !is_one_list() {
             self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
             if !self.view().guards_hold(&batch.guards) {
                 return Some(Reply::GuardFailed);
             }
-            let limit_bytes = max_answer_bytes(self.format);
             if self.format >= Format::V2 && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
@@ -254,12 +253,13 @@ impl<'a> Execution<'a> {
         let answers = self.execute_all(&batch.commands, false)?;
         Some(match self.has_room_for_answers() {
             true => Reply::Answers(answers),
+            false if is_one_list() => Reply::too_large_to_answer(limit_bytes),
             false => Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()),
         })
     }
 
     /// Executes the command for each key, and sums up the answers.
-    fn run_many(&mut self, many: &Many) -> Option<Reply> {
+    fn execute_many(&mut self, many: &Many) -> Option<Answer> {
         let start = || match many.verb() {
             Verb::Get => Vec::with_capacity(many.count()),
             Verb::Exists | Verb::Delete => vec![Answer::Integer(0)],
@@ -271,9 +271,7 @@ impl<'a> Execution<'a> {
             match (answer, answers.first_mut()) {
                 (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
                 (item @ Answer::Item(_), _) if self.has_room_for_answers() => answers.push(item),
-                (Answer::Item(_), _) => {
-                    return Some(Reply::too_large_to_answer(max_answer_bytes(self.format)));
-                }
+                (Answer::Item(_), _) => break,
                 _ => {}
             }
             if self.work_bytes >= self.max_work_bytes {
@@ -281,10 +279,10 @@ impl<'a> Execution<'a> {
                 return None;
             }
         }
-        Some(Reply::Answers(match many.verb() {
-            Verb::Get => vec![Answer::Nested(Some(answers))],
-            _ => answers,
-        }))
+        Some(match many.verb() {
+            Verb::Get => Answer::Nested(Some(answers)),
+            _ => answers.swap_remove(0),
+        })
     }
 
     /// Whether the next list of commands was begun before a pause. Its conditions were met then,
@@ -350,6 +348,7 @@ impl<'a> Execution<'a> {
             Command::ExpireOnly { key, expiry, only } => self.expire_only(key, *expiry, *only),
             Command::Rename { from, to, replace } => self.rename(from, to, *replace),
             Command::Copy { from, to, replace } => self.copy(from, to, *replace),
+            Command::Many(many) => Ok(self.execute_many(many)?),
             Command::When { tests, then } => self.execute_if(tests, then, false).transpose()?,
             Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
             Command::Get(_)
@@ -359,7 +358,6 @@ impl<'a> Execution<'a> {
             | Command::Count { .. }
             | Command::CountExpiring { .. }
             | Command::Scan { .. } => unreachable!("reads are answered above"),
-            Command::Many(_) => unreachable!("it is alone in its batch"),
         };
         Some(result.unwrap_or_else(Answer::Failed))
     }

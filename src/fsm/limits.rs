@@ -112,20 +112,11 @@ impl Limits {
                 let bytes = self.check_key(key)? + self.check_value(value)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);
             }
-            _ if batch.mixes_many() => {
-                return Err("a command on many keys has to be alone in its batch".to_owned());
-            }
-            [Command::Many(many)] => {
-                let [name_bytes, value_bytes] = many.longest();
-                check_db(many.db())?;
-                check_limit("keys in a command", many.count(), many::MAX_KEYS)?;
-                check_limit("bytes of key", name_bytes, self.key_bytes)?;
-                check_limit("bytes of value", value_bytes, self.value_bytes)?;
-                return check_limit("bytes in a batch", many.content_bytes(), self.batch_bytes);
-            }
             _ => {}
         }
         check_limit("commands in a batch", batch.parts(), self.batch_commands)?;
+        let listed = |it: &Command| if let Command::Many(many) = it { many.count() } else { 0 };
+        check_limit("keys in a batch", batch.commands.iter().map(listed).sum(), many::MAX_KEYS)?;
         let mut bytes = 0;
         for guard in &batch.guards {
             bytes += self.check_key(&guard.key)?;
@@ -151,6 +142,16 @@ impl Limits {
     }
 
     fn check_command(&self, command: &Command) -> Result<usize, String> {
+        if let Command::Many(many) = command {
+            let [name_bytes, value_bytes] = many.longest();
+            check_db(many.db())?;
+            check_limit("bytes of key", name_bytes, self.key_bytes)?;
+            check_limit("bytes of value", value_bytes, self.value_bytes)?;
+            return Ok(many.content_bytes());
+        }
+        if command.nests_many() {
+            return Err("a condition can't contain a command on many keys".to_owned());
+        }
         let (mut bytes, mut result) = (0, Ok(()));
         for database in command.steps().iter().filter_map(Command::database) {
             check_db(database)?;

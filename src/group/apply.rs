@@ -114,7 +114,7 @@ impl Applier {
         };
         let proposal =
             self.unfinished.take().or_else(|| begin(core, streams, now, id, command, reclaim))?;
-        let first = core.fsm.finished_commands().unwrap_or(0);
+        let first = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
         // are rarely in the processor's caches, so even the usual limit would make a long turn.
         let max_bytes = match &proposal.action {
@@ -213,18 +213,19 @@ fn begin(
     Some(proposal)
 }
 
-/// Tells the eviction about the commands from `first` on that have just been applied.
-fn note_use(core: &mut Core, now: Time, commands: &[Command], first: usize) {
-    let end = core.fsm.finished_commands();
-    let [Command::Many(many)] = commands else {
-        let applied = &commands[first..end.unwrap_or(commands.len())];
-        return core.evictions.note_use(applied, &core.fsm, now);
-    };
-    let mut at = first;
-    while end.is_none_or(|end| at < end)
-        && let Some(command) = Command::next_of(many, &mut at)
-    {
-        core.evictions.note_use(&[command], &core.fsm, now);
+/// Tells the eviction about the commands that have just been applied. They begin with command
+/// `first`, and if that is a `Many`, at offset `at` of its list.
+fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
+    let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
+    core.evictions.note_use(&commands[first..last], &core.fsm, now);
+    for (place, command) in (first..last + 1).zip(&commands[first..]) {
+        while let Command::Many(many) = command
+            && (place < last || at < last_at)
+            && let Some(command) = Command::next_of(many, &mut at)
+        {
+            core.evictions.note_use(&[command], &core.fsm, now);
+        }
+        at = 0;
     }
 }
 

@@ -66,9 +66,7 @@ use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{
-    Answer, Consistency, Declaration, Expected, Guard, MAX_PARTS, Reply, Request,
-};
+use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};
@@ -211,13 +209,8 @@ impl RespCodec {
         };
         // Each word may become a command of the state machine, which takes more memory than it.
         let usual = 2 * self.limits.batch_commands + 16;
-        let most = match count > usual && verb_of(spec.name.as_bytes()).is_some() {
-            false => usual,
-            true if self.session.is_in_transaction() => 2 * MAX_PARTS + 1,
-            true => usize::MAX,
-        };
-        if count > most {
-            return Err(format!("ERR {count} words exceed the limit of {most}").into());
+        if count > usual && verb_of(spec.name.as_bytes()).is_none() {
+            return Err(format!("ERR {count} words exceed the limit of {usual}").into());
         }
         Ok(spec)
     }

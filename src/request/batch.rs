@@ -78,12 +78,6 @@ impl Batch {
         }
     }
 
-    /// Whether a [`Command::Many`] has other commands or guards beside it, which isn't allowed.
-    pub fn mixes_many(&self) -> bool {
-        let mut steps = self.commands.iter().flat_map(Command::steps);
-        self.parts() > 1 && steps.any(|step| matches!(step, Command::Many(_)))
-    }
-
     /// Whether the batch has to go through the log. Guards alone don't make it a write.
     pub fn is_write(&self) -> bool {
         self.commands.iter().any(Command::is_write)

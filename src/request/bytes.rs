@@ -241,7 +241,10 @@ pub fn encode_batch(buffer: &mut Vec<u8>, batch: &Batch) {
 pub fn decode_batch(reader: &mut Reader) -> Result<Batch, Malformed> {
     let guards = Wire::decode(reader)?;
     let batch = Batch { guards, commands: decode_nested_lists(reader, Command::parts)? };
-    if batch.mixes_many() { Err(Malformed("a list of keys is not alone")) } else { Ok(batch) }
+    match batch.commands.iter().any(Command::nests_many) {
+        true => Err(Malformed("a condition contains a list of keys")),
+        false => Ok(batch),
+    }
 }
 
 wire_structs! {

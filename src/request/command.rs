@@ -177,7 +177,7 @@ pub enum Command {
     /// Executes a command that is declared in [`operation`](super::operation). It can't be a part
     /// of a `When` or a `Chain`. The answer is [`Answer::Value`].
     Operation(Operation),
-    /// Does the same with many keys. It has to be alone in its batch. It always goes through the
+    /// Does the same with many keys. It can't be a part of a condition. It always goes through the
     /// log, even if it only reads, because only an entry can take several turns.
     Many(Many),
 }
@@ -227,6 +227,12 @@ impl Command {
             Verb::Delete => Self::Delete(key),
             Verb::Set => Self::set(key, many.list().slice_ref(value)),
         })
+    }
+
+    /// Whether this is a condition with a `Many` in it, which isn't allowed.
+    pub fn nests_many(&self) -> bool {
+        let is_many = |command: &Self| matches!(command, Self::Many(_));
+        !is_many(self) && self.steps().iter().any(is_many)
     }
 
     /// Whether the command has to go through the log, as all do that can change data.

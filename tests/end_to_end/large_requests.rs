@@ -51,6 +51,21 @@ fn fifty_thousand_keys_are_written_read_and_deleted_at_once() {
 }
 
 #[test]
+fn a_transaction_takes_a_million_keys_in_commands_of_any_length() {
+    let (_cluster, mut client) = start();
+    let keys: Vec<_> = (0..1_000_000).map(|number| number.to_string()).collect();
+    let pairs: Vec<_> = keys[..20_000].iter().flat_map(|key| [key.clone(), key.clone()]).collect();
+    client.ask(&["WATCH", "unchanged"]);
+    client.ask(&["MULTI"]);
+    ask(&mut client, "MSET", &pairs);
+    ask(&mut client, "DEL", &keys[10..500_000]);
+    keys[500_000..980_000].chunks(4000).for_each(|keys| drop(ask(&mut client, "EXISTS", keys)));
+    client.ask(&["MGET", "9", "10"]);
+    let expected = format!("*[+OK :19990 {}*[$9 $-1]]", ":0 ".repeat(120));
+    assert_eq!(client.ask(&["EXEC"]).text(), expected);
+}
+
+#[test]
 fn each_of_many_keys_needs_its_right() {
     let (_cluster, mut client) = start();
     let user = ["ACL", "SETUSER", "app", "on", ">p", "+@all", "~app:*", "%R~shared"];

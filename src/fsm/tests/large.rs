@@ -52,7 +52,7 @@ fn a_command_on_many_keys_does_what_the_single_commands_do() {
 }
 
 #[test]
-fn a_command_on_many_keys_is_limited_and_alone() {
+fn a_command_on_many_keys_is_limited_and_not_nested() {
     let check = |commands| Node::new().fsm.check(&Batch::all(commands));
     let of = |verb, words: &[String]| Command::Many(many(verb, words));
     let million = vec![String::new(); 1_000_001];
@@ -66,11 +66,39 @@ fn a_command_on_many_keys_is_limited_and_alone() {
     ] {
         assert!(check(vec![command]).unwrap_err().contains(what), "{what}");
     }
-    let command = of(Verb::Get, &[]);
-    let nested = Command::When { tests: Vec::new(), then: vec![command.clone()] };
-    for commands in [vec![command.clone(), command], vec![nested]] {
-        assert!(check(commands.clone()).unwrap_err().contains("alone"));
-        assert!(Proposal::decode(proposal(Batch::all(commands)).encode()).is_err());
+    let halves = [&million[..500_000], &million[500_000..]].map(|half| of(Verb::Delete, half));
+    assert!(check(halves.into()).unwrap_err().contains("1000001 keys"));
+    let nested = vec![Command::When { tests: Vec::new(), then: vec![of(Verb::Get, &[])] }];
+    assert!(check(nested.clone()).unwrap_err().contains("condition"));
+    assert!(Proposal::decode(proposal(Batch::all(nested)).encode()).is_err());
+}
+
+#[test]
+fn lists_in_a_transaction_do_what_they_do_one_after_the_other() {
+    let (mut together, mut apart) = (node_of_format_2().fsm, node_of_format_2().fsm);
+    let mut rng = SmallRng::seed_from_u64(2);
+    // Versions differ between one entry and several.
+    let without_versions = |answers: &[Answer]| {
+        let text = format!("{answers:?}");
+        let parts = text.split("version: ").map(|it| it.trim_start_matches(char::is_numeric));
+        parts.collect::<String>()
+    };
+    for round in 0..200 {
+        let mut command = |_| {
+            let words: Vec<_> = (0..8).map(|_| rng.random_range(0..12).to_string()).collect();
+            match [Verb::Set, Verb::Get, Verb::Delete, Verb::Exists].get(rng.random_range(0..6)) {
+                Some(&verb) => Command::Many(many(verb, &words)),
+                None => Command::When { tests: Vec::new(), then: vec![increment(&words[0], 1); 3] },
+            }
+        };
+        let commands: Vec<_> = (0..5).map(&mut command).collect();
+        let alone =
+            |it: &Command| one(apart.apply(apart.applied() + 1, &proposal(Batch::of(it.clone()))));
+        let expected: Vec<_> = commands.iter().map(alone).collect();
+        let entry = Proposal::decode(proposal(Batch::all(commands)).encode()).unwrap();
+        let (reply, _) = apply_in_parts(&mut together, &entry, rng.random_range(0..3000));
+        let Reply::Answers(answers) = reply else { panic!("{reply:?}") };
+        assert_eq!(without_versions(&answers), without_versions(&expected), "round {round}");
     }
 }
 
@@ -89,7 +117,10 @@ fn a_batch_whose_reply_is_too_large_changes_nothing() {
     assert!(run(Vec::new(), "large", 13) == refusal);
     let copy = Command::Copy { from: key("large"), to: key("new"), replace: true };
     assert!(run(vec![copy], "new", 13) == refusal);
+    let write = Command::Many(many(Verb::Set, &["new".to_owned(), value.clone()]));
+    assert!(run(vec![write], "new", 13) == refusal);
     let reads = Command::Many(many(Verb::Get, &vec!["large".to_owned(); 13]));
+    assert!(run(vec![reads.clone()], "large", 0) == refusal);
     assert!(node.apply(1, Action::Run { batch: Batch::of(reads), session: None }) == refusal);
     assert_eq!((node.value("runs"), node.value("new")), (Some("1".into()), None));
 }

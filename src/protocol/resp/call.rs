@@ -214,12 +214,13 @@ impl Call<'_> {
     pub(super) fn for_each_key(&self, verb: Verb) -> PlanResult {
         let step = verb.words_per_key();
         let count = (self.count() - 1) / step;
-        let is_packed = count > FORMAT_1_PARTS && !self.session.is_in_transaction();
+        let queued = self.session.transaction.as_ref().map_or(0, |it| it.commands.len());
+        let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
         let commands = if is_packed {
             let (db, words) = (self.session.settings.db, (1..self.count()).map(|i| self.get(i)));
             let many = match self.words.packed() {
                 Some(many) => many.in_db(db),
-                // The parser doesn't pack an inline command, which is short.
+                // The parser packs only long commands, and no inline ones.
                 None => Many::new(verb, db, words).map_err(|_| SYNTAX)?,
             };
             vec![Command::Many(many)]
