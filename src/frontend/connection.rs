@@ -23,8 +23,8 @@ use crate::protocol::node_context::Buffers;
 /// Bytes that are read from one client, or written to it, before the next client is served.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Bytes that are read at a time while a codec packs a long list of keys. Each of them then takes
-/// new memory three times over, and is parsed as well.
+/// Bytes that are read at a time while a codec packs a long list of keys. Parsing and packing
+/// them takes several times as long as reading them.
 const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 4;
 
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as

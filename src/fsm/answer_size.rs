@@ -21,6 +21,9 @@ const OPERATION_BYTES: usize = 256;
 /// The size that is counted for a scan: ten thousand names of more than 150 bytes.
 const SCAN_BYTES: usize = 2 << 20;
 
+/// Values of a list up to this length aren't noted key by key, because there may be a million.
+const SHORT_VALUE_BYTES: usize = 512;
+
 /// Whether the answers to the reads of a batch stay within a size.
 pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     let steps = || batch.commands.iter().flat_map(Command::steps);
@@ -50,23 +53,23 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
 /// The largest sizes that values can have at some point of a batch.
 struct Sizes<'a> {
     view: &'a View<'a>,
-    written: BTreeMap<&'a Key, usize>,
-    /// The longest value that a list has written. Any key may have got it.
+    written: BTreeMap<Key, usize>,
+    /// The longest short value that a list has written. Any key may have got it.
     longest_in_list: usize,
 }
 
-impl<'a> Sizes<'a> {
+impl Sizes<'_> {
     fn of(&self, key: &Key) -> usize {
         let stored = || self.view.find_live(key).map_or(0, |item| item.value().len());
         self.written.get(key).copied().unwrap_or_else(stored).max(self.longest_in_list)
     }
 
-    fn raise(&mut self, key: &'a Key, bytes: usize) {
-        self.written.insert(key, self.of(key).max(bytes.min(GROWN_VALUE_BYTES)));
+    fn raise(&mut self, key: &Key, bytes: usize) {
+        self.written.insert(key.clone(), self.of(key).max(bytes.min(GROWN_VALUE_BYTES)));
     }
 
     /// Notes what a command may write, and returns the size of what it reads.
-    fn follow(&mut self, command: &'a Command) -> usize {
+    fn follow(&mut self, command: &Command) -> usize {
         match command {
             Command::Get(key) => return self.of(key),
             Command::Scan { .. } => return SCAN_BYTES,
@@ -77,13 +80,19 @@ impl<'a> Sizes<'a> {
                 return bytes + OPERATION_BYTES;
             }
             Command::Many(many) if many.verb() == Verb::Get => {
-                let mut at = 0;
-                let reads = std::iter::from_fn(|| Command::next_of(many, &mut at));
-                let bytes = |read| if let Command::Get(key) = read { self.of(&key) } else { 0 };
-                return many.count() * size_of::<Answer>() + reads.map(bytes).sum::<usize>();
+                let bytes: usize = Command::all_of(many).map(|read| self.follow(&read)).sum();
+                return many.count() * size_of::<Answer>() + bytes;
             }
-            Command::Many(many) => {
-                self.longest_in_list = self.longest_in_list.max(many.longest()[1])
+            Command::Many(many) if many.verb() == Verb::Set => {
+                let mut at = 0;
+                while let Some((name, value)) = many.next_key(&mut at) {
+                    if value.len() <= SHORT_VALUE_BYTES {
+                        self.longest_in_list = self.longest_in_list.max(value.len());
+                    } else {
+                        let key = Key { db: many.db(), name: many.list().slice_ref(name) };
+                        self.raise(&key, value.len());
+                    }
+                }
             }
             Command::Set { key, value, .. } => self.raise(key, value.len()),
             Command::Append { key, value } => self.raise(key, self.of(key) + value.len()),

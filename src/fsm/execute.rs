@@ -239,7 +239,7 @@ impl<'a> Execution<'a> {
     /// the functions that it calls.
     pub fn run(&mut self, batch: &Batch) -> Option<Reply> {
         let limit_bytes = max_answer_bytes(self.format);
-        // A list of keys alone either writes or answers much, so it can be refused afterwards.
+        // A lone list never both writes and returns values, so it can be refused after it has run.
         let is_one_list = || batch.many().is_some();
         if !self.resumes() && !is_one_list() {
             self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
@@ -267,7 +267,14 @@ impl<'a> Execution<'a> {
         };
         let (mut at, mut answers) = self.progress.lists.pop().unwrap_or_else(|| (0, start()));
         while let Some(command) = Command::next_of(many, &mut at) {
-            let answer = self.execute(&command).expect("a command on one key doesn't pause");
+            let answer = match &command {
+                // These answers are summed up, so they take no room in the reply.
+                Command::Exists(key) => {
+                    self.work_bytes += COMMAND_COST_BYTES;
+                    Answer::Integer(self.view().find_live(key).is_some().into())
+                }
+                _ => self.execute(&command).expect("a command on one key doesn't pause"),
+            };
             match (answer, answers.first_mut()) {
                 (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
                 (item @ Answer::Item(_), _) if self.has_room_for_answers() => answers.push(item),

@@ -1,6 +1,6 @@
 //! Limits on commands, batches and sessions.
 
-use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, many};
+use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many, Verb, many};
 
 /// The maximum length of a value that `Append` or `SetRange` extends. All nodes must use the same
 /// number, so changing it means changing the format of the log.
@@ -115,8 +115,16 @@ impl Limits {
             _ => {}
         }
         check_limit("commands in a batch", batch.parts(), self.batch_commands)?;
-        let listed = |it: &Command| if let Command::Many(many) = it { many.count() } else { 0 };
-        check_limit("keys in a batch", batch.commands.iter().map(listed).sum(), many::MAX_KEYS)?;
+        let lists = batch.commands.iter().filter_map(|command| match command {
+            Command::Many(many) => Some(many),
+            _ => None,
+        });
+        check_limit("keys in a batch", lists.clone().map(Many::count).sum(), many::MAX_KEYS)?;
+        if batch.many().is_none() {
+            // These values are measured in one turn, before the batch runs.
+            let reads = lists.filter(|list| list.verb() == Verb::Get).map(Many::count).sum();
+            check_limit("values to read beside other commands", reads, MAX_PARTS)?;
+        }
         let mut bytes = 0;
         for guard in &batch.guards {
             bytes += self.check_key(&guard.key)?;

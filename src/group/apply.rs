@@ -125,7 +125,7 @@ impl Applier {
         };
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
         if let Action::Run { batch, .. } = &proposal.action
-            && !matches!(reply, Some(Reply::Error(..)))
+            && matches!(reply, None | Some(Reply::Answers(_)))
         {
             note_use(core, now.time, &batch.commands, first);
         }

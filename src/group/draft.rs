@@ -11,7 +11,7 @@ use crate::fsm::{Action, Origin, Proposal};
 use crate::request::{Batch, Command};
 
 /// The number of bytes that are copied in a turn.
-const PIECE_BYTES: usize = 256 << 10;
+const COPIED_BYTES: usize = 256 << 10;
 
 /// The room before and after the list, for the other bytes of a proposal.
 const MARGIN_BYTES: usize = 256;
@@ -30,7 +30,7 @@ pub struct Draft {
 impl Draft {
     /// Copies the next piece of a list, if that is due. Returns whether its request has to wait.
     pub fn prepare(&mut self, list: &Bytes) -> bool {
-        if list.len() <= PIECE_BYTES {
+        if list.len() <= COPIED_BYTES {
             return false;
         }
         if self.list.is_empty() {
@@ -40,7 +40,7 @@ impl Draft {
         }
         if self.is_for(list) && !std::mem::replace(&mut self.has_grown, true) {
             let rest = &list[self.entry.len() - MARGIN_BYTES..];
-            self.entry.extend_from_slice(&rest[..rest.len().min(PIECE_BYTES)]);
+            self.entry.extend_from_slice(&rest[..rest.len().min(COPIED_BYTES)]);
         }
         !self.has_all_of(list)
     }
@@ -93,7 +93,7 @@ mod tests {
 
     /// Returns a command whose list has two and a half pieces.
     fn many(byte: u8) -> Many {
-        let names: Vec<_> = (0..5).map(|i| vec![byte + i; PIECE_BYTES / 2]).collect();
+        let names: Vec<_> = (0..5).map(|i| vec![byte + i; COPIED_BYTES / 2]).collect();
         Many::new(Verb::Delete, 3, names.iter().map(Vec::as_slice)).unwrap()
     }
 

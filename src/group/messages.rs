@@ -76,6 +76,14 @@ impl PeerMessage {
             _ => self,
         }
     }
+
+    /// The same for changes.
+    pub fn content_mut(&mut self) -> &mut Self {
+        match self {
+            Self::PassOn(_, inner) | Self::PassedOn(_, inner) => inner,
+            _ => self,
+        }
+    }
 }
 
 /// The memory flags of a node, and the limit of its machine.

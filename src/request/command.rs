@@ -229,6 +229,12 @@ impl Command {
         })
     }
 
+    /// Returns all single commands of a `Many`.
+    pub fn all_of(many: &Many) -> impl Iterator<Item = Self> {
+        let mut at = 0;
+        std::iter::from_fn(move || Self::next_of(many, &mut at))
+    }
+
     /// Whether this is a condition with a `Many` in it, which isn't allowed.
     pub fn nests_many(&self) -> bool {
         let is_many = |command: &Self| matches!(command, Self::Many(_));

@@ -164,6 +164,7 @@ pub struct ReceivedForwards {
 struct Seen {
     /// The upper bits of its ids.
     process: u64,
+    /// The highest id that it has reported as expired.
     expired_id: u64,
     /// The highest id that has come by way of each relay, and directly.
     highest: BTreeMap<Option<NodeId>, u64>,
@@ -176,7 +177,8 @@ impl ReceivedForwards {
     /// - After a link broke, frames can still arrive on it when the next link is already open.
     ///   Their ids are lower than those that have come on the same path since.
     /// - A connection changes its path only when its earlier requests have ended. One of them can
-    ///   still arrive if it has ended by its deadline, which the later ones report.
+    ///   still arrive if it has ended by its deadline. So each request names the highest such id,
+    ///   and none up to that id is executed. Rarely, that also hits a request that still waits.
     ///
     /// A restart of this node forgets the ids, but it also closes all links, so no frame reaches
     /// two processes.

@@ -292,7 +292,7 @@ impl LinkReader {
                 read_bytes = 0;
                 yield_now().await;
             }
-            // The declared size alone is not trusted: memory grows only as bytes arrive.
+            // The declared size alone reserves nothing.
             self.input.reserve(if before >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
             match self.stream.read_buf(&mut (&mut self.input).limit(PIECE_BYTES)).await? {
                 0 if before == 0 => return Ok(None),

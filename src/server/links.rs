@@ -36,7 +36,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
 use crate::tls::Session;
 
 /// Bytes of frames that are encrypted at a time.
-const PIECE_BYTES: usize = 64 << 10;
+const ENCRYPTED_BYTES: usize = 64 << 10;
 
 /// The link to one node for one class of frames.
 pub struct Link {
@@ -103,7 +103,7 @@ impl State {
                 _ if waiting.is_empty() => return Ok(false),
                 None => stream.try_write(waiting)?,
                 Some(tls) => {
-                    let count = waiting.len().min(PIECE_BYTES);
+                    let count = waiting.len().min(ENCRYPTED_BYTES);
                     tls.encrypt(&waiting[..count], &mut self.encrypted).map(|()| count)?
                 }
             };
@@ -255,8 +255,8 @@ impl Link {
             }
             let subject = format!("no connection to {}", peers.describe(self.to));
             peers.log_rate_limited(subject, log::Level::Info, &reason);
-            // A connection that lasted this long didn't fail to connect, so the next attempt
-            // follows at once. A leader then keeps its office if its connections were only reset.
+            // A connection that lasted this long didn't fail to connect, so the next frame
+            // opens a new one. A pause could cause an election although the leader lives.
             if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
                 backoff = limits.backoff_min;
                 continue;
@@ -386,11 +386,7 @@ fn end_reason(stream: &TcpStream) -> Option<String> {
 /// error says that the outcome is unknown, because a batch may have written something.
 fn without_reply(message: &PeerMessage) -> Option<PeerMessage> {
     let mut shorter = message.clone();
-    let content = match &mut shorter {
-        PeerMessage::PassOn(_, inner) | PeerMessage::PassedOn(_, inner) => inner,
-        direct => direct,
-    };
-    let PeerMessage::ForwardReply { answer, .. } = content else { return None };
+    let PeerMessage::ForwardReply { answer, .. } = shorter.content_mut() else { return None };
     answer.reply = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
     Some(shorter)
 }

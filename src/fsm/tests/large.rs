@@ -68,6 +68,8 @@ fn a_command_on_many_keys_is_limited_and_not_nested() {
     }
     let halves = [&million[..500_000], &million[500_000..]].map(|half| of(Verb::Delete, half));
     assert!(check(halves.into()).unwrap_err().contains("1000001 keys"));
+    let reads = vec![of(Verb::Get, &million[..100_001]), increment("a", 1)];
+    assert!(check(reads).unwrap_err().contains("100001 values to read"));
     let nested = vec![Command::When { tests: Vec::new(), then: vec![of(Verb::Get, &[])] }];
     assert!(check(nested.clone()).unwrap_err().contains("condition"));
     assert!(Proposal::decode(proposal(Batch::all(nested)).encode()).is_err());
@@ -119,10 +121,15 @@ fn a_batch_whose_reply_is_too_large_changes_nothing() {
     assert!(run(vec![copy], "new", 13) == refusal);
     let write = Command::Many(many(Verb::Set, &["new".to_owned(), value.clone()]));
     assert!(run(vec![write], "new", 13) == refusal);
+    let write = Command::Many(many(Verb::Set, &["other".to_owned(), value.clone()]));
+    assert!(matches!(run(vec![write], "new", 13), Reply::Answers(_)));
+    // The answers for these keys are summed up, so they don't make the reply too large.
+    let count = Command::Many(many(Verb::Exists, &vec![String::new(); 300_000]));
+    assert!(matches!(run(vec![count], "large", 12), Reply::Answers(_)));
     let reads = Command::Many(many(Verb::Get, &vec!["large".to_owned(); 13]));
     assert!(run(vec![reads.clone()], "large", 0) == refusal);
     assert!(node.apply(1, Action::Run { batch: Batch::of(reads), session: None }) == refusal);
-    assert_eq!((node.value("runs"), node.value("new")), (Some("1".into()), None));
+    assert_eq!((node.value("runs"), node.value("new")), (Some("3".into()), None));
 }
 
 /// The names that a scan finds depend on a node's history, so they must not decide what an entry does.

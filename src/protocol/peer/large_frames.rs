@@ -64,7 +64,7 @@ impl LargeFrame {
 
 /// The byte string that may make the frame of a message large.
 fn large_part(message: &PeerMessage) -> Option<&Bytes> {
-    match message {
+    match message.content() {
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..
         } => {
@@ -81,12 +81,12 @@ fn large_part(message: &PeerMessage) -> Option<&Bytes> {
 
 /// Replaces the [`large_part`] of a message.
 fn with_stand_in(mut message: PeerMessage, stand_in: Bytes) -> PeerMessage {
-    if let PeerMessage::Raft { envelope, .. } = &mut message
+    if let PeerMessage::Raft { envelope, .. } = message.content_mut()
         && let Message::Append(append) = &mut envelope.message
         && let Some(entry) = append.entries.last_mut()
     {
         entry.payload = Payload::Command(stand_in);
-    } else if let PeerMessage::Forward(forward) = &mut message
+    } else if let PeerMessage::Forward(forward) = message.content_mut()
         && let Request::Run { batch, .. } = &mut forward.request
         && let [Command::Many(many)] = &mut batch.commands[..]
     {
