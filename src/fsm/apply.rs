@@ -105,8 +105,8 @@ impl Fsm {
         self.unfinished.is_some()
     }
 
-    /// The number of finished commands of the entry that is applied in part, if there is one. If the
-    /// next command is a `Many`, the second number is the offset in its list.
+    /// The number of finished commands of the entry that is applied in part, if there is one. If
+    /// the next command is a `Many`, the second number is the offset in its list.
     pub fn finished_commands(&self) -> Option<(usize, usize)> {
         let mut counts = self.unfinished.as_ref()?.progress.lists.iter().rev().map(|list| list.0);
         Some((counts.next()?, counts.next().unwrap_or(0)))

@@ -53,7 +53,8 @@ impl Draft {
         self.is_for(list) && self.entry.len() == MARGIN_BYTES + list.len()
     }
 
-    /// Returns the encoding of a proposal with its origin, if its list is the one that was prepared.
+    /// Returns the encoding of a proposal with its origin, if its list is the one that was
+    /// prepared.
     pub fn finish(&mut self, origin: Option<Origin>, proposal: &Proposal) -> Option<Bytes> {
         let Action::Run { batch, .. } = &proposal.action else { return None };
         let many = batch.many().filter(|many| self.has_all_of(many.list()))?;

@@ -257,9 +257,6 @@ impl Group {
         if let Some(stopping) = &mut self.stopping {
             stopping.advance(core, now.time);
         }
-        if let Some(timeout) = core.fsm.election_timeout() {
-            core.raft.set_election_timeout(now.time, timeout.duration());
-        }
         self.runs.advance(core, now.time);
         self.disk_check.restrain_raft(core, &self.runs, now.time);
         node_keys::begin_turn(core);
@@ -287,6 +284,9 @@ impl Group {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now, reclaim);
         }
         core.note_memory();
+        if let Some(timeout) = core.fsm.election_timeout() {
+            core.raft.set_election_timeout(now.time, timeout.duration());
+        }
         if core.fault.is_none() {
             turn.has_more_work |= streams.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);

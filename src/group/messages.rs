@@ -77,7 +77,7 @@ impl PeerMessage {
         }
     }
 
-    /// The same for changes.
+    /// Returns the same message as `content`, for a caller that changes it.
     pub fn content_mut(&mut self) -> &mut Self {
         match self {
             Self::PassOn(_, inner) | Self::PassedOn(_, inner) => inner,

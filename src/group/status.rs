@@ -16,8 +16,7 @@ use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
 use crate::request::{
-    Answer, ElectionTimeout, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status,
-    Version,
+    Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
 
 /// The share of the memory limit, in percent, from which the status has a warning.
@@ -110,11 +109,7 @@ impl Group {
         Counts {
             serves: self.serves(),
             format: self.core.fsm.format(),
-            election_timeout: self
-                .core
-                .fsm
-                .election_timeout()
-                .map_or(self.core.raft.election_timeout(), ElectionTimeout::duration),
+            election_timeout: self.core.raft.election_timeout(),
             forwarded,
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),

@@ -112,8 +112,8 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
 
 fn explain_format(core: &Core, needed: Format) -> String {
     format!(
-        "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all nodes \
-         run {}",
+        "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all \
+         nodes run {}",
         core.fsm.format(),
         needed.readers()
     )

@@ -312,7 +312,8 @@ impl Leader {
         }
     }
 
-    /// Six times per election timeout, notes the commit index, and promotes a learner that keeps up.
+    /// Six times per election timeout, notes the commit index, and promotes a learner that keeps
+    /// up.
     fn check_commit(&mut self, core: &mut Core, now: Time) {
         if now < self.commit_check_due {
             return;

@@ -12,8 +12,8 @@
 //!
 //! Even a walk through the list takes milliseconds. So the [`Packer`] notes all that the checks of
 //! limits and rights need, and this summary is encoded with the list. Decoding doesn't read the
-//! list, so the number of keys and the prefix are trusted, as the node that sent them is. A list ends
-//! at the first word that is incomplete or too long, which is the same word on every node.
+//! list, so the number of keys and the prefix are trusted, as the node that sent them is. A list
+//! ends at the first word that is incomplete or too long, which is the same word on every node.
 
 use bytes::Bytes;
 

@@ -155,7 +155,8 @@ pub struct Sender {
 pub struct ReceivedForwards {
     last: u64,
     waiting: BTreeMap<Ticket, Sender>,
-    /// The two latest processes of each node. A relay may still pass on requests of the earlier one.
+    /// The two latest processes of each node. A relay may still pass on requests of the earlier
+    /// one.
     seen: BTreeMap<NodeId, [Seen; 2]>,
 }
 

@@ -9,7 +9,7 @@ use crate::group::{Group, PeerMessage};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
 use crate::request::{Availability, Health, Replica};
 
-/// A node without a leader answers PING for this long, and `/ready` for an election timeout.
+/// A node without a leader says PONG for this long, and is ready for an election timeout.
 /// Otherwise a balancer could take all nodes out during an ordinary election.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 

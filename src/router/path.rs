@@ -107,7 +107,7 @@ impl Pathfinder {
         search.ask_at = now + QUESTION_INTERVAL;
         search.offer.take_if(|(_, at)| search.questions - *at > OFFER_LIFETIME);
         let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
-        // This node's configuration may be older than its leader's membership.
+        // This node's configuration may be so old that it lacks the leader.
         let stranger = raft.leader().filter(|&leader| !raft.membership().contains(leader));
         let asked = others.map(|(node, _)| node).chain(stranger);
         out.extend(asked.map(|node| (node, PeerMessage::RelayQuestion)));

@@ -209,7 +209,8 @@ impl Router {
                 pathfinder.on_offer(group, from, leader, term);
             }
             _ => {
-                if matches!(&message, PeerMessage::Report(it) if it.silent.contains(&group.raft().id()))
+                if let PeerMessage::Report(report) = &message
+                    && report.silent.contains(&group.raft().id())
                 {
                     pathfinder.doubt(group, from);
                 }
@@ -343,7 +344,8 @@ impl Router {
     }
 
     /// Queues the forwarded requests again that an earlier leader hasn't executed. Then dispatches
-    /// the queued requests in order, if there is a leader. Returns whether the queue became shorter.
+    /// the queued requests in order, if there is a leader. Returns whether the queue became
+    /// shorter.
     fn dispatch_queued(&mut self, now: Now) -> bool {
         let path = self.path();
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));

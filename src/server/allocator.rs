@@ -54,7 +54,8 @@ impl Allocator {
     }
 }
 
-// SAFETY: each call is passed on to `System` with the same arguments, that of `dealloc` maybe later.
+// SAFETY: each call is passed on to `System` with the same arguments, that of `dealloc` maybe
+// later.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

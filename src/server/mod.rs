@@ -10,8 +10,8 @@
 //! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
 //! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
-//! clients, write the log, hash passwords, do the cryptography of handshakes ([`conversation`]), and
-//! free large blocks of memory ([`allocator`]).
+//! clients, write the log, hash passwords, do the cryptography of handshakes ([`conversation`]),
+//! and free large blocks of memory ([`allocator`]).
 //!
 //! # The event loop
 //!

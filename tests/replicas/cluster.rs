@@ -289,7 +289,8 @@ impl Cluster {
         journal
     }
 
-    /// Like [`Cluster::kill`], but the machine stays up, so the other nodes see the connections end.
+    /// Like [`Cluster::kill`], but the machine stays up, so the other nodes see the connections
+    /// end.
     pub fn end_process(&mut self, node: NodeId) -> Recovered {
         let journal = self.kill(node);
         self.nodes.values_mut().for_each(|it| it.inbox.push(Input::PeerDisconnected(node)));

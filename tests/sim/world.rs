@@ -229,8 +229,8 @@ fn crash_points_in(effects: &Effects, before: (bool, Index), process: &Process) 
     points
 }
 
-/// The index that the leader had applied, if the input is its reply by way of a relay. Later entries
-/// can overtake such a reply.
+/// The index that the leader had applied, if the input is its reply by way of a relay. Later
+/// entries can overtake such a reply.
 fn index_of_relayed_reply(input: &Input) -> Option<u64> {
     let Input::Peer { message: PeerMessage::PassedOn(_, inner), .. } = input else { return None };
     let PeerMessage::ForwardReply { answer, .. } = &**inner else { return None };

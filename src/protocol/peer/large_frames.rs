@@ -1,7 +1,7 @@
 //! Frames that are too large to be copied or checksummed at once.
 //!
-//! On the wire they are like all other frames. The sender shares the memory of the large byte string
-//! in the message, and computes the checksum piece by piece before it sends the first byte.
+//! On the wire they are like all other frames. The sender shares the memory of the large byte
+//! string in the message, and computes the checksum piece by piece before it sends the first byte.
 
 use bytes::{BufMut, Bytes};
 
@@ -27,8 +27,8 @@ pub struct LargeFrame {
 }
 
 impl LargeFrame {
-    /// Begins the frame of an append that ends with a large entry, or of a forwarded command on many
-    /// keys. Returns `None` for all other messages.
+    /// Begins the frame of an append that ends with a large entry, or of a forwarded command on
+    /// many keys. Returns `None` for all other messages.
     pub fn of(endpoints: &Endpoints, message: &PeerMessage) -> Option<Self> {
         let large = large_part(message).filter(|it| it.len() >= LARGE_FRAME_BYTES)?.clone();
         let (before, after) = encode_around(large.len(), |stand_in| {
@@ -45,7 +45,8 @@ impl LargeFrame {
         FRAME_HEAD_BYTES + self.before.len() + self.large.len() + self.after.len()
     }
 
-    /// Adds up to `max_bytes` to the checksum. Once that is complete, returns the bytes of the frame.
+    /// Adds up to `max_bytes` to the checksum. Once that is complete, returns the bytes of the
+    /// frame.
     pub fn advance(&mut self, max_bytes: usize) -> Option<[Bytes; 3]> {
         let end = self.large.len().min(self.hashed_bytes + max_bytes);
         self.hasher.update(&self.large[self.hashed_bytes..end]);

@@ -161,8 +161,8 @@ impl Parser {
         let Some(verb) = verb_of(&input[self.ranges[0].clone()]).filter(|_| is_due) else { return };
         let packer = self.packer.get_or_insert_with(|| {
             // A buffer that grows may be copied. So the input, the ranges and the list get room for
-            // missing arguments of twice the size so far, within the limits. This only takes address
-            // space until they arrive.
+            // missing arguments of twice the size so far, within the limits. This only takes
+            // address space until they arrive.
             let expected = self.missing.saturating_mul(2 * self.position / self.ranges.len());
             let room = expected.min(limits.request_bytes);
             input.reserve(room);
