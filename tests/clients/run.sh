@@ -78,6 +78,8 @@ resp() {
 # Whether the nodes know this Redis command.
 offers() {
     local reply
+    # The first node may be starting again after a failover.
+    wait_for_nodes leader
     exec 3<>"/dev/tcp/$HOST/$PORT_BASE"
     resp COMMAND INFO "$1" >&3
     read -r -t 10 reply <&3 && read -r -t 10 reply <&3
