@@ -8,7 +8,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::group::{Input, SnapshotJob};
-use crate::storage::{JournalJob, JournalWorker, SnapshotWorker};
+use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
 
 /// Sent from the disk threads to the event loop: an input for the replica, or an error. After an
@@ -16,8 +16,8 @@ use crate::wal::{StdDisk, WalError};
 pub type Report = Result<Input, WalError>;
 
 /// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
-/// and reports them. The next batch gathers while an fsync runs, so this groups commits without a
-/// timer.
+/// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may also
+/// [wait a little](Gathering) for further entries.
 pub(super) struct DiskThread {
     pub queue: Receiver<JournalJob>,
     pub reports: UnboundedSender<Report>,
@@ -44,33 +44,68 @@ impl DiskThread {
 
     /// Works until the queue is closed and empty, or until the disk fails.
     fn work(&self, journal: &mut JournalWorker<StdDisk>) -> Result<(), WalError> {
-        // Sending fails only if the event loop has ended.
-        let report = &mut |input| drop(self.reports.send(Ok(input)));
+        let report = &mut |input| self.report(input);
         journal.report_space(report);
-        let mut rested = Instant::now();
+        let (mut rested, mut gathering) = (Instant::now(), Gathering::default());
         loop {
             let waited = if journal.is_full() { rested.elapsed() } else { Duration::ZERO };
             let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
             match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {
                 Ok(job) => {
                     journal.accept_job(job, report)?;
-                    while let Ok(job) = self.queue.try_recv() {
-                        journal.accept_job(job, report)?;
-                    }
+                    self.accept_queued(journal)?;
                 }
                 Err(RecvTimeoutError::Timeout) => {
                     journal.do_idle_work()?;
-                    rested = Instant::now();
+                    // After a pause, the earlier clients are no longer expected.
+                    (rested, gathering) = (Instant::now(), Gathering::default());
                 }
                 Err(RecvTimeoutError::Disconnected) => return journal.close(),
             }
-            let (begun, has_writes) = (Instant::now(), journal.has_writes());
-            journal.flush(report)?;
-            // If the disk is full, the writes wait and nothing was synced.
-            if has_writes && !journal.has_writes() {
-                self.sync_duration.observe(begun.elapsed().as_secs_f64());
-            }
+            while self.sync(journal, &mut gathering)? {}
         }
+    }
+
+    /// Gathers a batch and flushes it. Returns whether further jobs were accepted afterwards, which
+    /// need another call.
+    fn sync(
+        &self,
+        journal: &mut JournalWorker<StdDisk>,
+        gathering: &mut Gathering,
+    ) -> Result<bool, WalError> {
+        let report = &mut |input| self.report(input);
+        let begun = Instant::now();
+        while let Some(wait) = gathering.remaining_wait(journal.queued_entries(), begun.elapsed())
+            && let Ok(job) = self.queue.recv_timeout(wait)
+        {
+            journal.accept_job(job, report)?;
+            self.accept_queued(journal)?;
+        }
+        let (has_writes, entries) = (journal.has_writes(), journal.queued_entries());
+        let begun = Instant::now();
+        journal.flush(report)?;
+        // If the disk is full, the writes wait and nothing was synced.
+        if !has_writes || journal.has_writes() {
+            return Ok(false);
+        }
+        let took = begun.elapsed();
+        self.sync_duration.observe(took.as_secs_f64());
+        let has_jobs = self.accept_queued(journal)?;
+        gathering.note_sync(took, entries, journal.queued_entries());
+        Ok(has_jobs)
+    }
+
+    /// Accepts all queued jobs. Returns whether there were any.
+    fn accept_queued(&self, journal: &mut JournalWorker<StdDisk>) -> Result<bool, WalError> {
+        let report = &mut |input| self.report(input);
+        self.queue
+            .try_iter()
+            .try_fold(false, |_, job| journal.accept_job(job, report).map(|()| true))
+    }
+
+    fn report(&self, input: Input) {
+        // Sending fails only if the event loop has ended.
+        let _ = self.reports.send(Ok(input));
     }
 }
 

@@ -111,6 +111,11 @@ impl<D: Disk> JournalWorker<D> {
         !self.writes.is_empty()
     }
 
+    /// The number of entries in these writes.
+    pub fn queued_entries(&self) -> usize {
+        self.writes.iter().map(|write| write.entries.len()).sum()
+    }
+
     /// Makes the accepted writes durable, and lists a new snapshot in the journal. Reports the free
     /// space if it has changed.
     pub fn flush(&mut self, report: &mut impl FnMut(Input)) -> Result<()> {

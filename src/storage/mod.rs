@@ -19,14 +19,17 @@
 //! |---|---|
 //! | [`mod@open`] | opening a member's data directory, or creating it |
 //! | [`journal`] | making writes durable, and reading entries back |
+//! | [`gathering`] | how long to wait for further writes before a sync |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
 //! | [`backup`] | checking a backup, and founding a new cluster from one |
 
 pub mod backup;
+pub mod gathering;
 pub mod journal;
 pub mod open;
 pub mod snapshots;
 
+pub use gathering::Gathering;
 pub use journal::{JournalJob, JournalWorker};
 pub use open::{Founding, Opened, adopt, open, open_with_voters};
 pub use snapshots::{SnapshotConfig, SnapshotWorker, restore};
