@@ -34,6 +34,7 @@ mod redis_benchmark;
 mod resp_client;
 mod rows;
 mod servers;
+mod slow_disk;
 mod snapshots;
 mod table;
 mod throughput;
@@ -90,6 +91,7 @@ impl Settings {
             programs: Programs {
                 cached: variable("CACHED")?.into(),
                 cachecli: variable("CACHECLI")?.into(),
+                launcher: Vec::new(),
             },
             dir: variable("WORK")?.into(),
             results: variable("RESULTS")?.into(),
@@ -136,6 +138,7 @@ fn raise_descriptor_limit() -> u64 {
 
 fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = throughput::measure(settings)?;
+    rows.extend(slow_disk::measure(settings)?);
     if settings.wants(failover::KILLS) {
         rows.extend(failover::measure_kills(settings)?);
     }

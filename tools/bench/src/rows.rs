@@ -1,8 +1,10 @@
 //! The results: rows, in which raftcache stands first and the server that it is compared with
 //! second.
 
+use hdrhistogram::Histogram;
 use serde_json::{Value, json};
 
+use crate::load::Tally;
 use crate::servers::{Promise, Server};
 
 /// The unit of a figure.
@@ -73,6 +75,17 @@ impl Cell {
     pub fn with(mut self, round: f64) -> Self {
         self.rounds.push(round);
         self
+    }
+
+    /// Adds a round whose figure is requests per second.
+    pub fn record(&mut self, tally: &Tally, latencies_ns: &Histogram<u64>) {
+        if !tally.errors.is_empty() {
+            self.note = Some(format!("errors: {:?}", tally.errors));
+        }
+        let [p50, p999] = [0.5, 0.999].map(|at| latencies_ns.value_at_quantile(at) as f64 / 1000.0);
+        self.rounds.push(tally.done() as f64 / tally.duration.as_secs_f64());
+        self.p50_us.push(p50);
+        self.p999_us.push(p999);
     }
 
     pub fn median(&self) -> Option<f64> {

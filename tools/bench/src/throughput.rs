@@ -150,7 +150,7 @@ impl Field {
         let field = Self {
             ours: start("ours", 3)?,
             alone: start("alone", 1).map(|cluster| Server { promise, ..cluster.server }),
-            redis_durable: redis::start_durable(&dir.join("redis-durable")),
+            redis_durable: redis::start_durable(&dir.join("redis-durable"), &[]),
             redis: redis::start_volatile(&dir.join("redis")),
             memcached: memcached::start(&dir.join("memcached")),
             etcd: etcd::start(&dir.join("etcd")),
@@ -195,9 +195,9 @@ impl Field {
             Who::Memcached => "memcached",
             Who::Etcd => "etcd",
         };
-        let nothing = Promise { writes: "–", reads: "–" };
         let server = self.server(who);
-        let mut cell = Cell::new(name, server.as_ref().map_or(nothing, |server| server.promise));
+        let mut cell =
+            Cell::new(name, server.as_ref().map_or(Promise::NONE, |server| server.promise));
         let clients = if who == Who::OursInACrowd { CROWD } else { spec.clients };
         cell.note = server.err().or_else(|| too_many(clients, settings.descriptors));
         cell
@@ -279,14 +279,9 @@ fn measure_one(
 }
 
 fn record(tally: &Tally, used: Duration, spec: &Spec, cell: &mut Cell) {
-    if !tally.errors.is_empty() {
-        cell.note = Some(format!("errors: {:?}", tally.errors));
+    cell.record(tally, if spec.read_share > 0.0 { &tally.reads } else { &tally.writes });
+    if spec.is_p50 {
+        cell.rounds.clone_from(&cell.p50_us);
     }
-    let latencies = if spec.read_share > 0.0 { &tally.reads } else { &tally.writes };
-    let [p50, p999] = [0.5, 0.999].map(|at| latencies.value_at_quantile(at) as f64 / 1000.0);
-    let rate = tally.done() as f64 / tally.duration.as_secs_f64();
-    cell.rounds.push(if spec.is_p50 { p50 } else { rate });
-    cell.p50_us.push(p50);
-    cell.p999_us.push(p999);
     cell.cpu_us.push(used.as_secs_f64() * 1e6 / tally.done().max(1) as f64);
 }

@@ -27,6 +27,11 @@ pub struct Promise {
     pub reads: &'static str,
 }
 
+impl Promise {
+    /// Stands in the table for a server that couldn't be started.
+    pub const NONE: Self = Self { writes: "–", reads: "–" };
+}
+
 /// How requests are sent to a server.
 #[derive(Clone, Copy)]
 pub enum Speaks {

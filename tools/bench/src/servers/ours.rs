@@ -21,6 +21,8 @@ const MOST: usize = 8;
 pub struct Programs {
     pub cached: PathBuf,
     pub cachecli: PathBuf,
+    /// The words before `cached` in the command that starts a node.
+    pub launcher: Vec<String>,
 }
 
 impl Programs {
@@ -70,7 +72,8 @@ impl Cluster {
         let number = self.server.nodes.len();
         let [client, peer] = self.addresses[number];
         let dir = self.dir.join(format!("node{}", number + 1));
-        let mut command = vec![self.programs.cached.display().to_string()];
+        let mut command = self.programs.launcher.clone();
+        command.push(self.programs.cached.display().to_string());
         command.extend(["--id".to_owned(), format!("node{}", number + 1)]);
         command.extend(["--listen".to_owned(), client.to_string()]);
         command.extend(["--peer-listen".to_owned(), peer.to_string()]);

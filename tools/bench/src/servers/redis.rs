@@ -16,23 +16,31 @@ pub fn version() -> Outcome<String> {
     version_of(PROGRAM, "--version")
 }
 
-/// Starts a redis that syncs its append-only file before it acknowledges a write.
-pub fn start_durable(dir: &Path) -> Outcome<Server> {
+/// Starts a redis that syncs its append-only file before it acknowledges a write. The words of
+/// `launcher` stand before the program in its command.
+pub fn start_durable(dir: &Path, launcher: &[String]) -> Outcome<Server> {
     let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
-    start("redis, fsync always", promise, dir, &["--appendonly", "yes", "--appendfsync", "always"])
+    let flags = ["--appendonly", "yes", "--appendfsync", "always"];
+    start("redis, fsync always", promise, dir, launcher, &flags)
 }
 
 /// Starts a redis that keeps everything in memory, unless it is told to `SAVE`.
 pub fn start_volatile(dir: &Path) -> Outcome<Server> {
     let promise = Promise { writes: "in 1 memory", reads: "1 copy" };
-    start("redis, no persistence", promise, dir, &["--appendonly", "no"])
+    start("redis, no persistence", promise, dir, &[], &["--appendonly", "no"])
 }
 
-fn start(name: &'static str, promise: Promise, dir: &Path, flags: &[&str]) -> Outcome<Server> {
+fn start(
+    name: &'static str,
+    promise: Promise,
+    dir: &Path,
+    launcher: &[String],
+    flags: &[&str],
+) -> Outcome<Server> {
     version()?;
     std::fs::create_dir_all(dir)?;
     let [address] = free_addresses()?;
-    let mut command = vec![PROGRAM.to_owned()];
+    let mut command = [launcher, &[PROGRAM.to_owned()]].concat();
     let port = address.port().to_string();
     let dir_text = dir.display().to_string();
     let common = ["--bind", "127.0.0.1", "--port", &port, "--dir", &dir_text, "--save", ""];
