@@ -16,8 +16,8 @@ use crate::wal::{StdDisk, WalError};
 pub type Report = Result<Input, WalError>;
 
 /// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
-/// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may also
-/// [wait a little](Gathering) for further entries.
+/// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may
+/// also [wait a little](Gathering) for further entries.
 pub(super) struct DiskThread {
     pub queue: Receiver<JournalJob>,
     pub reports: UnboundedSender<Report>,

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-/// The longest wait is the duration of a sync divided by this. With syncs of 1.3 ms, an
-/// eighth often ended before the clients had answered.
+/// The longest wait is the duration of a sync divided by this. With syncs of 1.3 ms, an eighth
+/// often ended before the clients had answered.
 const SYNC_SHARE: u32 = 4;
 
 /// Clients that need longer than this for their next write aren't waited for, however slow the

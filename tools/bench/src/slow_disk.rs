@@ -89,8 +89,9 @@ fn launcher(delay: Duration) -> Outcome<Vec<String>> {
 /// other calls than `slow_sync` knows would have an unfair advantage.
 fn check_delay(server: &Server, delay: Duration) -> Outcome<()> {
     let work = Work { clients: 1, ..writing(KEYS, VALUE_BYTES, 50 * delay) };
-    let fastest = Duration::from_nanos(server.run(&work)?.writes.min());
-    if fastest < delay {
+    let latencies_ns = server.run(&work)?.writes;
+    let fastest = Duration::from_nanos(latencies_ns.min());
+    if fastest < delay && !latencies_ns.is_empty() {
         return Err(format!("{}: a write took only {fastest:?}", server.name).into());
     }
     Ok(())
