@@ -57,6 +57,29 @@ fn pipelines_at_followers_notice_only_a_pause_whenever_the_leader_ends() {
     }
 }
 
+/// The second write arrives at any moment of the election, also when the follower knows the next
+/// leader but can't tell yet that the first write was lost.
+#[test]
+fn a_write_waits_behind_one_whose_outcome_is_open() {
+    for pause_ms in (90..170).step_by(2) {
+        let mut cluster = Cluster::upgraded(3);
+        cluster.fsync_ms = 7;
+        let [leader, one, another] = cluster.roles();
+        let send = |cluster: &mut Cluster| {
+            [one, another].map(|node| cluster.send(node, 1, increment(&node.to_string())))
+        };
+        cluster.cut_links.extend([(one, leader), (another, leader)]);
+        let first = send(&mut cluster);
+        cluster.run_ms(2);
+        cluster.end_process(leader);
+        cluster.run_ms(pause_ms);
+        let second = send(&mut cluster);
+        for (asked, count) in [(first, 1), (second, 2)] {
+            assert_eq!(asked.map(|it| cluster.wait_for(it)), [count; 2].map(integer), "{pause_ms}");
+        }
+    }
+}
+
 /// Lets the leader commit what the follower has sent, and ends it before any reply arrives.
 fn commit_and_end(cluster: &mut Cluster, [leader, follower, _]: [NodeId; 3]) {
     cluster.cut_links.insert((leader, follower));
