@@ -10,7 +10,7 @@ use raftcache::request::{
 use crate::cluster::{Cluster, id, remaining_node};
 use crate::{get, is_stored, set, warnings};
 
-fn availability(cluster: &Cluster, node: NodeId) -> Availability {
+pub fn availability(cluster: &Cluster, node: NodeId) -> Availability {
     cluster.nodes[&node].router.availability(cluster.now().time)
 }
 

@@ -2,7 +2,7 @@
 
 use raftcache::fsm::Fsm;
 use raftcache::group::{Input, PeerMessage, StateMessage};
-use raftcache::raft::{Index, NodeId, Raft};
+use raftcache::raft::{Index, NodeId};
 use raftcache::request::{
     Answer, Command, Condition, ErrorKind, EvictionPolicy, Expiry, Key, Many, MemoryLimit, Reply,
     Request, Verb,
@@ -30,10 +30,6 @@ fn fsm(cluster: &Cluster, node: NodeId) -> &Fsm {
     cluster.nodes[&node].router.group().fsm()
 }
 
-fn raft(cluster: &Cluster, node: NodeId) -> &Raft {
-    cluster.nodes[&node].router.group().raft()
-}
-
 /// Sends commands to the leader, and waits until all nodes have begun to apply them.
 fn begin(cluster: &mut Cluster, commands: Vec<Command>) {
     cluster.send(cluster.leader().unwrap(), 1, together(commands));
@@ -44,10 +40,10 @@ fn begin(cluster: &mut Cluster, commands: Vec<Command>) {
 fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     begin(&mut cluster, count_up(2000));
-    let (term, commit) = (raft(&cluster, leader).term(), raft(&cluster, leader).commit());
+    let (term, commit) = (cluster.raft(leader).term(), cluster.raft(leader).commit());
     let later = cluster.send(cluster.follower(), 2, increment("n"));
     cluster.run_ms(1500);
-    for raft in (1..=3).map(|n| raft(&cluster, id(n))) {
+    for raft in (1..=3).map(|n| cluster.raft(id(n))) {
         assert_eq!((raft.term(), raft.commit()), (term, commit.next()));
         assert_eq!(raft.applied().index, commit.prev());
     }
@@ -93,7 +89,7 @@ fn reads_and_snapshots_get_their_turn_between_long_entries() {
     let seen: usize = value(&cluster.call(node, 2, stale("n"))).unwrap().parse().unwrap();
     assert_eq!(seen, 300);
     cluster.run_until("a snapshot", |cluster| cluster.nodes[&leader].files.count() > 0);
-    assert!(raft(&cluster, leader).has_committed(), "the snapshot waited for all entries");
+    assert!(cluster.raft(leader).has_committed(), "the snapshot waited for all entries");
 }
 
 #[test]
@@ -155,7 +151,7 @@ fn long_lists_of_keys_are_copied_over_several_turns_and_keep_their_order() {
         [set(name, "5"), delete(name), increment(name)].map(|it| cluster.send(node, 1, it))
     });
     let other = cluster.call(leader, 2, set("c", "v"));
-    assert!(matches!(other, Reply::Answers(_)) && raft(&cluster, leader).memory_bytes() < 60_000);
+    assert!(matches!(other, Reply::Answers(_)) && cluster.raft(leader).memory_bytes() < 60_000);
     for [_, deleted, incremented] in asked {
         for asked in [deleted, incremented] {
             assert_eq!(cluster.wait_for(asked), Reply::Answers(vec![Answer::Integer(1)]));

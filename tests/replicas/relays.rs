@@ -6,14 +6,13 @@ use raftcache::request::{Availability, ErrorKind};
 
 use crate::cluster::Cluster;
 use crate::forwarded_writes::{Counter, integer};
+use crate::health::availability;
 use crate::{error, get, increment, set, stale, value, warnings};
 
-fn availability(cluster: &Cluster, node: NodeId) -> Availability {
-    cluster.nodes[&node].router.availability(cluster.now().time)
-}
-
-fn wait_for_relay(cluster: &mut Cluster, node: NodeId) {
-    cluster.run_until_mut("a relay", |cluster| warnings(cluster, node).contains("by way of"));
+/// Cuts the link between the leader and a follower, and waits until that one has a relay.
+fn force_relay(cluster: &mut Cluster, leader: NodeId, follower: NodeId) {
+    cluster.cut(leader, follower);
+    cluster.run_until_mut("a relay", |cluster| warnings(cluster, follower).contains("by way of"));
 }
 
 #[test]
@@ -69,8 +68,7 @@ fn a_link_that_is_back_at_once_needs_no_relay() {
 fn a_stale_read_needs_no_relay_unless_its_connection_has_written() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, _] = cluster.roles();
-    cluster.cut(leader, follower);
-    wait_for_relay(&mut cluster, follower);
+    force_relay(&mut cluster, leader, follower);
     cluster.call(follower, 1, set("k", "v"));
     assert_eq!(value(&cluster.call(follower, 1, stale("k"))).as_deref(), Some("v"));
     assert_eq!(value(&cluster.call(follower, 2, stale("k"))), None);
@@ -82,8 +80,7 @@ fn a_relayed_write_takes_effect_once_whenever_the_leader_ends() {
         let mut cluster = Cluster::upgraded(3);
         cluster.duplicates_messages = true;
         let [leader, follower, _] = cluster.roles();
-        cluster.cut(leader, follower);
-        wait_for_relay(&mut cluster, follower);
+        force_relay(&mut cluster, leader, follower);
         let mut counter = Counter::default();
         for ms in 0..400 {
             if ms == ends_at_ms {
@@ -110,8 +107,7 @@ fn a_write_that_was_sent_directly_is_not_sent_by_a_relay_in_the_same_term() {
 fn a_node_without_a_leader_is_no_relay() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, third] = cluster.roles();
-    cluster.cut(leader, follower);
-    wait_for_relay(&mut cluster, follower);
+    force_relay(&mut cluster, leader, follower);
     cluster.stuck_disks.insert(third);
     cluster.kill(leader);
     cluster.run_ms(1200);
@@ -123,8 +119,7 @@ fn a_node_without_a_leader_is_no_relay() {
 fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
     let mut cluster = Cluster::upgraded(5);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
-    cluster.cut(leader, follower);
-    wait_for_relay(&mut cluster, follower);
+    force_relay(&mut cluster, leader, follower);
     let warning = warnings(&mut cluster, follower);
     let is_relay = |node: &NodeId| warning.contains(&format!("by way of node{}", node.0));
     cluster.end_process(cluster.nodes.keys().copied().find(is_relay).unwrap());
@@ -136,8 +131,7 @@ fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
 fn the_read_of_a_closed_connection_is_not_relayed() {
     let mut cluster = Cluster::upgraded(3);
     let [leader, follower, _] = cluster.roles();
-    cluster.cut(leader, follower);
-    wait_for_relay(&mut cluster, follower);
+    force_relay(&mut cluster, leader, follower);
     let before = cluster.nodes[&follower].router.counts().forwarded;
     cluster.send(follower, 1, get("k"));
     cluster.input(follower, Input::ConnectionClosed { connection: 1 });
