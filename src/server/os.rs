@@ -266,13 +266,13 @@ pub fn file_calls() -> SystemCalls {
     use std::os::fd::AsRawFd;
     use std::os::unix::fs::OpenOptionsExt;
 
-    use rustix::fs::{FallocateFlags, OFlags, SeekFrom, fallocate, seek};
+    use rustix::fs::{FallocateFlags, SeekFrom, fallocate, seek};
     use rustix::io::{Errno, retry_on_intr};
 
     /// Opens the file by its descriptor, because its name may have changed.
-    fn open_direct(file: &File) -> Option<File> {
+    fn open_direct(file: &File, syncs: bool) -> Option<File> {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let flags = OFlags::DIRECT.bits().cast_signed();
+        let flags = libc::O_DIRECT | if syncs { libc::O_DSYNC } else { 0 };
         OpenOptions::new().write(true).custom_flags(flags).open(path).ok()
     }
 
@@ -331,6 +331,55 @@ mod tests {
             file.write_uncached_at(at, &[1; SECTOR_BYTES]).unwrap();
             file.write_at(at + 100_000, &[1]).unwrap();
             assert!(file.zeros_from().is_none_or(|zeros| zeros > at + 100_000), "{at}");
+        }
+    }
+
+    /// In the end, each file is replaced by a pipe, which can't be synced. So a real sync fails.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_sync_is_left_out_only_if_every_write_since_the_last_one_has_synced_itself() {
+        use std::os::fd::AsRawFd;
+        use std::sync::atomic::{AtomicI32, Ordering};
+
+        static LAST_OPENED: AtomicI32 = AtomicI32::new(0);
+        let open_direct = |file: &File, syncs| {
+            LAST_OPENED.store(file.as_raw_fd(), Ordering::Relaxed);
+            let flags = |direct: File| rustix::fs::fcntl_getfl(direct).unwrap().bits() as i32;
+            let real = (file_calls().open_direct)(file, syncs).map(flags);
+            assert!(real.is_none_or(|flags| (flags & libc::O_DSYNC != 0) == syncs));
+            file.try_clone().ok()
+        };
+        let temp = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open_with(temp.path(), SystemCalls { open_direct, ..file_calls() });
+        let disk = disk.unwrap();
+        // u: uncached write, w: cached write, p: part of a sector, r: reserve, s: sync.
+        for (steps, is_left_out) in [
+            ("su", true),
+            ("suu", true),
+            ("susu", true),
+            ("u", false),
+            ("sus", false),
+            ("swu", false),
+            ("suw", false),
+            ("sup", false),
+            ("sru", false),
+            ("sur", false),
+        ] {
+            let file = disk.create(steps).unwrap();
+            for step in steps.chars() {
+                match step {
+                    'u' => file.write_uncached_at(0, &[1; SECTOR_BYTES]),
+                    'p' => file.write_uncached_at(0, &[1]),
+                    'w' => file.write_at(0, &[1]),
+                    'r' => file.reserve(0, 1 << 20).map(drop),
+                    _ => file.sync_data(),
+                }
+                .unwrap();
+            }
+            let (pipe, _writer) = std::io::pipe().unwrap();
+            // SAFETY: `file` keeps the descriptor open, and only what it refers to changes.
+            unsafe { libc::dup2(pipe.as_raw_fd(), LAST_OPENED.load(Ordering::Relaxed)) };
+            assert_eq!(file.sync_data().is_ok(), is_left_out, "{steps}");
         }
     }
 

@@ -20,6 +20,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, Per
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
+
 use super::record::SECTOR_BYTES;
 
 /// A directory. Clones stand for the same directory.
@@ -77,16 +79,17 @@ pub trait DiskFile: Send {
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// The largest write that bypasses the operating system's cache. Up to this size that is faster: a
-/// single client waits 620 µs instead of 680. Larger writes gain nothing.
-const DIRECT_BYTES: usize = 8 << 10;
+/// The largest write that bypasses the operating system's cache, which saves a tenth of its time
+/// and a fifth of its processor time. A larger one would need a large copy.
+const DIRECT_BYTES: usize = 512 << 10;
 
 /// File operations that not every operating system offers. Without them the journal is slower, but
 /// works the same.
 #[derive(Debug, Clone, Copy)]
 pub struct SystemCalls {
-    /// Opens the same file again, for writes that bypass the operating system's cache.
-    pub open_direct: fn(&File) -> Option<File>,
+    /// Opens the same file again, for writes that bypass the operating system's cache. With
+    /// `syncs`, each of them is durable when it returns (`O_DSYNC`).
+    pub open_direct: fn(&File, syncs: bool) -> Option<File>,
     /// See [`DiskFile::reserve`].
     pub reserve: fn(&File, end: u64, bytes: u64) -> io::Result<bool>,
     /// See [`DiskFile::zeros_from`].
@@ -104,7 +107,7 @@ impl Default for SystemCalls {
             here();
         };
         Self {
-            open_direct: |_| None,
+            open_direct: |_, _| None,
             reserve: |_, _, _| Ok(false),
             zeros_from: |_| None,
             discard: drop,
@@ -160,7 +163,8 @@ impl StdDisk {
     }
 
     fn file(&self, file: File) -> StdFile {
-        StdFile { file, direct: OnceLock::new(), calls: self.shared.calls }
+        let (direct, content) = (Default::default(), Mutex::new(Content::Unsynced));
+        StdFile { file, direct, content, calls: self.shared.calls }
     }
 }
 
@@ -202,20 +206,46 @@ fn create_durably(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) ->
     Ok(())
 }
 
+/// What is known about the durability of a file's content.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    /// A part of it may not be durable.
+    Unsynced,
+    /// Nothing has changed since the last sync.
+    Synced,
+    /// All writes since the last sync were durable by themselves, so the next sync is needless.
+    WrittenThrough,
+}
+
 /// A file of a [`StdDisk`].
+///
+/// If everything else in it is durable, an uncached write syncs itself, and the `sync_data` after it
+/// does nothing. That is one system call instead of two, and many disks then store the write
+/// without flushing their whole cache. So `sync_data` covers only the writes through this value.
 pub struct StdFile {
     file: File,
-    /// The same file, opened for writes that bypass the cache. It is opened for the first such
-    /// write; `None` if that isn't possible.
-    direct: OnceLock<Option<File>>,
+    /// The same file, opened for writes that bypass the cache: without and with a sync of their
+    /// own. Each is opened for the first such write; `None` if that isn't possible.
+    direct: [OnceLock<Option<File>>; 2],
+    content: Mutex<Content>,
     calls: SystemCalls,
+}
+
+impl StdFile {
+    /// Begins an operation, and returns the state before it. Unless the operation says otherwise,
+    /// it leaves the file unsynced.
+    fn change(&self) -> (MutexGuard<'_, Content>, Content) {
+        let mut content = self.content.lock();
+        let before = std::mem::replace(&mut *content, Content::Unsynced);
+        (content, before)
+    }
 }
 
 impl Drop for StdFile {
     /// Closing a removed file frees its space, which can take long, so this is done in the
     /// background.
     fn drop(&mut self) {
-        drop(self.direct.take());
+        self.direct = Default::default();
         if self.file.metadata().is_ok_and(|file| file.nlink() == 0)
             && let Ok(file) = self.file.try_clone()
         {
@@ -303,16 +333,24 @@ impl DiskFile for StdFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let _changing = self.change();
         self.file.write_all_at(bytes, offset)
     }
 
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let is_whole = |at: usize| at.is_multiple_of(SECTOR_BYTES);
         if bytes.len() <= DIRECT_BYTES && is_whole(bytes.len()) && is_whole(offset as usize) {
-            let direct = self.direct.get_or_init(|| (self.calls.open_direct)(&self.file));
+            let (mut content, before) = self.change();
+            let syncs = before != Content::Unsynced;
+            let open = || (self.calls.open_direct)(&self.file, syncs);
+            let direct = self.direct[usize::from(syncs)].get_or_init(open);
             match direct.as_ref().map(|direct| write_sectors(direct, offset, bytes)) {
                 // The disk has larger sectors than we assume.
                 Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
+                Some(Ok(())) if syncs => {
+                    *content = Content::WrittenThrough;
+                    return Ok(());
+                }
                 Some(written) => return written,
                 None => {}
             }
@@ -321,11 +359,17 @@ impl DiskFile for StdFile {
     }
 
     fn reserve(&self, end: u64, bytes: u64) -> io::Result<bool> {
+        let _changing = self.change();
         (self.calls.reserve)(&self.file, end, bytes)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+        let (mut content, before) = self.change();
+        if before != Content::WrittenThrough {
+            self.file.sync_data()?;
+        }
+        *content = Content::Synced;
+        Ok(())
     }
 }
 

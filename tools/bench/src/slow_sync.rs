@@ -1,28 +1,36 @@
 //! A library for `LD_PRELOAD` that makes every sync of a program take `SYNC_DELAY_US` microseconds
 //! longer. Unlike a slow file system, it needs no privileges and takes no processor time.
 
-use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ffi::{CStr, c_int, c_void};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 type SyncCall = unsafe extern "C" fn(c_int) -> c_int;
-
-/// Makes `dlsym` search only the libraries that were loaded after this one.
-const RTLD_NEXT: *mut c_void = -1_isize as *mut c_void;
-
-unsafe extern "C" {
-    fn dlsym(handle: *mut c_void, name: *const c_char) -> Option<SyncCall>;
-}
+type WriteCall = unsafe extern "C" fn(c_int, *const c_void, usize, i64) -> isize;
 
 static DELAY: LazyLock<Duration> = LazyLock::new(|| {
     let micros = std::env::var("SYNC_DELAY_US").ok().and_then(|text| text.parse().ok());
     Duration::from_micros(micros.expect("SYNC_DELAY_US is a number"))
 });
 
+/// Finds the function of the C library that this library replaces.
+///
+/// # Safety
+///
+/// `T` has to be the type of that function.
+unsafe fn original<T: Copy>(name: &CStr) -> T {
+    // SAFETY: the name ends with a zero byte, and the caller knows the type.
+    unsafe {
+        let address = libc::dlsym(libc::RTLD_NEXT, name.as_ptr());
+        assert!(!address.is_null(), "the C library lacks {name:?}");
+        std::mem::transmute_copy(&address)
+    }
+}
+
 fn sync_late(name: &CStr, descriptor: c_int) -> c_int {
     std::thread::sleep(*DELAY);
     // SAFETY: both functions of the C library have this type, and accept any number.
-    unsafe { dlsym(RTLD_NEXT, name.as_ptr()).expect("the C library can sync")(descriptor) }
+    unsafe { original::<SyncCall>(name)(descriptor) }
 }
 
 #[unsafe(no_mangle)]
@@ -33,4 +41,16 @@ extern "C" fn fsync(descriptor: c_int) -> c_int {
 #[unsafe(no_mangle)]
 extern "C" fn fdatasync(descriptor: c_int) -> c_int {
     sync_late(c"fdatasync", descriptor)
+}
+
+/// A write to a file that was opened with `O_DSYNC` includes a sync.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, count: usize, at: i64) -> isize {
+    // SAFETY: `fcntl` accepts any number, and the other arguments are passed on unchanged.
+    unsafe {
+        if libc::fcntl(file, libc::F_GETFL) & libc::O_DSYNC != 0 {
+            std::thread::sleep(*DELAY);
+        }
+        original::<WriteCall>(c"pwrite64")(file, bytes, count, at)
+    }
 }
