@@ -17,7 +17,7 @@ use super::snapshot_jobs::SnapshotInfo;
 use super::snapshots::Snapshots;
 use super::stopping::Stopping;
 use super::streams::Streams;
-use super::turn::{Effects, Input, Output, RunEvent};
+use super::turn::{CanWait, Effects, Input, Output, RunEvent};
 use super::wall_clocks::WallClocks;
 use super::{admission, log_time, node_keys, removal, upgrade};
 use crate::format::Format;
@@ -336,8 +336,20 @@ impl Group {
             fault: core.fault.clone(),
             pinned: self.snapshots.pinned(),
             wake_at: if has_more_work { Some(now.time) } else { self.wake_at(now) },
+            can_wait: self.can_wait(),
             drained: has_stopped && self.pending_requests() == 0,
             ..std::mem::take(&mut self.core.out)
+        }
+    }
+
+    fn can_wait(&self) -> CanWait {
+        let raft = &self.core.raft;
+        // A task, such as WAIT, may depend on each single disk.
+        let is_usual =
+            self.stopping.is_none() && self.tasks.deadlines().len() == 0 && raft.has_room();
+        CanWait {
+            own_disk: is_usual && raft.awaits_followers(),
+            followers: is_usual && raft.has_replicated_all(),
         }
     }
 

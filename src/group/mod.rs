@@ -103,5 +103,5 @@ pub use node_keys::KeyWork;
 pub use pending::Ticket;
 pub use runs::RunVerdict;
 pub use snapshot_jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
-pub use turn::{Effects, Input, RunEvent};
+pub use turn::{CanWait, Effects, Input, RunEvent};
 pub(crate) use turn::{Outcome, Output};

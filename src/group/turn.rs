@@ -9,6 +9,7 @@ use super::pending::{PendingRequest, Ticket};
 use super::snapshot_jobs::{SnapshotJob, SnapshotReport};
 use crate::acl::Claim;
 use crate::format::Program;
+use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::{MemoryLimit, Reply, Request};
 
@@ -108,6 +109,29 @@ pub enum RunEvent {
     Refuses,
 }
 
+/// The inputs that need no turn of their own, because they can't commit an entry or end a request.
+/// The caller may keep them for the next turn, which a leader takes within a heartbeat.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CanWait {
+    /// The leader's own disk has synced a write that no follower has acknowledged yet.
+    pub own_disk: bool,
+    /// A follower acknowledges entries that are committed already.
+    pub followers: bool,
+}
+
+impl CanWait {
+    /// Whether this input can wait.
+    pub fn covers(self, input: &Input) -> bool {
+        match input {
+            Input::Durable { room_bytes: u64::MAX, .. } => self.own_disk,
+            Input::Peer { message: PeerMessage::Raft { envelope, .. }, .. } if self.followers => {
+                matches!(envelope.message, Message::AppendResponse(AppendResponse::Accepted { .. }))
+            }
+            _ => false,
+        }
+    }
+}
+
 /// What the caller has to do after a turn. The results of writes, fetches, jobs and probes come
 /// back as inputs.
 #[derive(Debug, Default)]
@@ -137,6 +161,8 @@ pub struct Effects {
     pub pinned: Option<Index>,
     /// When the next turn is due, even without an input.
     pub wake_at: Option<Time>,
+    /// The inputs that can wait until then.
+    pub can_wait: CanWait,
     /// Whether the process can end: after [`Input::Stop`], no request is pending any more.
     pub drained: bool,
     /// Whether a committed entry has removed this node from its cluster.

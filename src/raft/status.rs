@@ -10,6 +10,23 @@ use super::time::Time;
 use crate::format::Format;
 
 impl Raft {
+    /// Whether this node leads, and can't commit more before a follower has acknowledged more.
+    pub fn awaits_followers(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        self.core.voters().nth(1).is_some()
+            && leader.progress.values().all(|progress| progress.matched <= self.commit())
+    }
+
+    /// Whether this node leads and stays leader, has committed its whole log, and has sent all of it
+    /// to each follower.
+    pub fn has_replicated_all(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let last = self.last().index;
+        self.commit() == last
+            && leader.transfer.is_none()
+            && leader.progress.values().all(|progress| progress.next > last)
+    }
+
     /// This node's id.
     pub fn id(&self) -> NodeId {
         self.core.config.id

@@ -219,7 +219,7 @@ mod tests {
             run: Default::default(),
             machine_limit_bytes: None,
         };
-        let reports = tokio::sync::mpsc::unbounded_channel().0;
+        let reports = Default::default();
         let journal = Rc::new(Journal::new(None, reports, Metrics::default().sync));
         Rc::new(Peers::new(
             own,

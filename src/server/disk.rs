@@ -5,22 +5,18 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::mpsc::UnboundedSender;
 
+use super::reports::Reports;
 use crate::group::{Input, SnapshotJob};
 use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
-
-/// Sent from the disk threads to the event loop: an input for the replica, or an error. After an
-/// error, the disk can't be relied on any more, so the process has to end at once.
-pub type Report = Result<Input, WalError>;
 
 /// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
 /// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may
 /// also [wait a little](Gathering) for further entries.
 pub(super) struct DiskThread {
     pub queue: Receiver<JournalJob>,
-    pub reports: UnboundedSender<Report>,
+    pub reports: Reports,
     pub sync_duration: Histogram,
 }
 
@@ -28,7 +24,7 @@ pub(super) struct DiskThread {
 impl Drop for DiskThread {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let _ = self.reports.send(Err(WalError::Stopped));
+            self.reports.send(Err(WalError::Stopped));
         }
     }
 }
@@ -38,7 +34,7 @@ impl DiskThread {
         // The error is reported before the journal's files are closed, which can take long on a
         // failing disk.
         if let Err(error) = self.work(&mut journal) {
-            let _ = self.reports.send(Err(error));
+            self.reports.send(Err(error));
         }
     }
 
@@ -104,8 +100,7 @@ impl DiskThread {
     }
 
     fn report(&self, input: Input) {
-        // Sending fails only if the event loop has ended.
-        let _ = self.reports.send(Ok(input));
+        self.reports.send(Ok(input));
     }
 }
 
@@ -115,10 +110,9 @@ pub(super) fn run_snapshot_jobs(
     mut worker: SnapshotWorker<StdDisk>,
     queue: &Receiver<SnapshotJob>,
     is_closing: &AtomicBool,
-    reports: &UnboundedSender<Report>,
+    reports: &Reports,
 ) {
-    // Sending fails only if the event loop has ended.
-    let send = |report| drop(reports.send(report));
+    let send = |report| reports.send(report);
     for job in queue.iter().take_while(|_| !is_closing.load(Ordering::Relaxed)) {
         if let Err(error) = worker.run_job(job, &mut |report| send(Ok(Input::Snapshot(report)))) {
             return send(Err(error));

@@ -4,23 +4,27 @@ use std::cell::{Cell, RefCell, RefMut};
 
 use tokio::sync::Notify;
 
-use crate::group::Input;
+use crate::group::{CanWait, Input};
 
 /// A queue from the tasks of the event loop's thread to the event loop.
 #[derive(Default)]
 pub struct Inbox {
     inputs: RefCell<Vec<Input>>,
     needs_turn: Cell<bool>,
+    /// The inputs that need no turn, as the last turn has named them.
+    pub can_wait: Cell<CanWait>,
     turn_requested: Notify,
     turn_started: Notify,
 }
 
 impl Inbox {
-    /// Queues an input for the replica and requests a turn. Tasks that are ready run before that
-    /// turn, so their inputs share it.
+    /// Queues an input for the replica and requests a turn, unless the input can wait. Tasks that
+    /// are ready run before that turn, so their inputs share it.
     pub fn submit(&self, input: Input) {
+        if !self.can_wait.get().covers(&input) {
+            self.request_turn();
+        }
         self.inputs.borrow_mut().push(input);
-        self.request_turn();
     }
 
     /// Wakes the event loop to take a turn.

@@ -204,6 +204,7 @@ async fn receive(
         // The inbox has no limit, so this waits until the next turn has emptied it.
         if frames.bytes_this_turn >= TURN_BYTES {
             frames.bytes_this_turn = 0;
+            peers.inbox.request_turn();
             peers.inbox.next_turn().await;
         }
     }

@@ -12,9 +12,9 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 
 use prometheus_client::metrics::histogram::Histogram;
-use tokio::sync::mpsc::UnboundedSender;
 
-use super::disk::{DiskThread, Report, run_snapshot_jobs};
+use super::disk::{DiskThread, run_snapshot_jobs};
+use super::reports::Reports;
 use crate::group::SnapshotJob;
 use crate::raft::ClusterId;
 use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
@@ -44,18 +44,14 @@ pub struct Journal {
     unstarted: RefCell<Option<(DiskThread, Receiver<SnapshotJob>)>>,
     threads: RefCell<Vec<JoinHandle<()>>>,
     is_closing: Arc<AtomicBool>,
-    reports: UnboundedSender<Report>,
+    reports: Reports,
     unjoined: RefCell<Option<Unjoined>>,
 }
 
 impl Journal {
     /// Prepares the threads, without starting them. They will send their reports to `reports`, and
     /// record in `sync_duration` how long each batch took.
-    pub fn new(
-        unjoined: Option<Unjoined>,
-        reports: UnboundedSender<Report>,
-        sync_duration: Histogram,
-    ) -> Self {
+    pub fn new(unjoined: Option<Unjoined>, reports: Reports, sync_duration: Histogram) -> Self {
         let ((jobs, queue), (snapshot_jobs, snapshot_queue)) = (channel(), channel());
         let disk = DiskThread { queue, reports: reports.clone(), sync_duration };
         Self {
@@ -101,8 +97,7 @@ impl Journal {
             let (what, file) = ("start a thread", "journal".to_owned());
             self.start(wal).map(|()| result).map_err(|source| WalError::Io { what, file, source })
         };
-        // Sending fails only if the event loop has ended.
-        let report = |error| drop(self.reports.send(Err(error)));
+        let report = |error| self.reports.send(Err(error));
         create(self.unjoined.take()?).and_then(start).map_err(report).ok()
     }
 
@@ -136,8 +131,6 @@ impl Journal {
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
-
     use super::*;
     use crate::frontend::Metrics;
     use crate::fsm::{Fsm, Limits};
@@ -148,20 +141,20 @@ mod tests {
     };
     use crate::wal::{Disk, snapshot_file};
 
-    fn start() -> (tempfile::TempDir, StdDisk, Journal, UnboundedReceiver<Report>) {
+    fn start() -> (tempfile::TempDir, StdDisk, Journal, Reports) {
         let temp = tempfile::tempdir().unwrap();
         let disk = StdDisk::open(temp.path()).unwrap();
         let sizes = wal::Config::new(NodeId(1), ClusterId(1));
         let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
-        let (reports, heard) = unbounded_channel();
-        let journal = Journal::new(None, reports, Metrics::default().sync);
+        let heard = Reports::default();
+        let journal = Journal::new(None, heard.clone(), Metrics::default().sync);
         journal.start(Wal::open(disk.clone(), config).unwrap().0).unwrap();
         (temp, disk, journal, heard)
     }
 
     #[test]
     fn a_thread_that_panics_is_reported() {
-        let (_temp, _, journal, mut heard) = start();
+        let (_temp, _, journal, heard) = start();
         // An entry with a gap before it makes the journal panic.
         let entries = vec![Entry { id: EntryId::new(1, 5), payload: Payload::Noop }];
         let hard_state = HardState { term: Term(1), ..HardState::default() };
@@ -172,8 +165,7 @@ mod tests {
             entries,
         }));
         journal.close();
-        let mut said = std::iter::from_fn(|| heard.try_recv().ok());
-        assert!(said.any(|report| report.is_err()));
+        assert!(heard.take().iter().any(Result::is_err));
     }
 
     #[test]
@@ -181,7 +173,7 @@ mod tests {
         let (_temp, _, journal, _) = start();
         journal.close();
         assert!(journal.is_closing.load(Ordering::Relaxed));
-        let (_temp, disk, journal, mut heard) = start();
+        let (_temp, disk, journal, heard) = start();
         let mut fsm = Fsm::new(Limits::default());
         let head = Box::new(fsm.begin_snapshot());
         let last = EntryId::new(1, 7);
@@ -189,7 +181,9 @@ mod tests {
         journal.submit_snapshot(SnapshotJob::Begin { meta, head });
         journal.submit_snapshot(SnapshotJob::Read { to: NodeId(2), last, offset: 0 });
         // The thread has begun the snapshot and waits for the next job.
-        while !matches!(heard.blocking_recv().unwrap().unwrap(), Input::Snapshot(_)) {}
+        while !heard.take().iter().any(|report| matches!(report, Ok(Input::Snapshot(_)))) {
+            std::thread::yield_now();
+        }
         journal.is_closing.store(true, Ordering::Relaxed);
         journal.submit_snapshot(SnapshotJob::Finish(Index(7)));
         journal.close();

@@ -59,7 +59,7 @@
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
 //! | [`clients`] | starts the front end |
-//! | [`inbox`] | queues the messages of other nodes for the next turn |
+//! | [`inbox`], [`reports`] | queue the messages of other nodes, and of the disk threads, for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | `frame_queue` | holds the frames of a link, and hands out a large one in pieces |
 //! | [`incoming`] | receives what other nodes send |
@@ -121,6 +121,7 @@ mod peer_limits;
 pub mod peers;
 pub mod rebuild;
 pub mod reception;
+pub mod reports;
 pub mod restore;
 pub mod seed;
 pub mod start;
@@ -136,7 +137,6 @@ use std::time::Duration;
 
 use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -151,7 +151,6 @@ use crate::storage::JournalJob;
 use access::Access;
 use clients::ClientPorts;
 use config::PeerLimits;
-use disk::Report;
 use evidence_file::EvidenceFile;
 use founding::Founder;
 use inbox::Inbox;
@@ -159,6 +158,7 @@ use join::{Joiner, MembershipStatus};
 use journal::Journal;
 use own_requests::OwnRequests;
 use peers::Peers;
+use reports::Reports;
 use start::Started;
 use turn_timer::TurnTimer;
 
@@ -226,7 +226,7 @@ struct EventLoop {
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     evidence_file: Arc<EvidenceFile>,
-    reports: UnboundedReceiver<Report>,
+    reports: Reports,
     frontend: Frontend,
     /// The descriptor that becomes readable when a socket of the front end is ready.
     client_events: AsyncFd<mio::Registry>,
@@ -255,10 +255,10 @@ impl EventLoop {
         clients: ClientPorts,
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
-        let (reports_in, reports) = unbounded_channel();
+        let reports = Reports::default();
         let (frontend, client_events) = clients.serve(config)?;
         let sync_duration = frontend.metrics().sync.clone();
-        let journal = Rc::new(Journal::new(started.unjoined, reports_in, sync_duration));
+        let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
         if let Some(wal) = started.journal {
             journal.start(wal)?;
         }
@@ -356,7 +356,7 @@ impl EventLoop {
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
             let is_busy = wait.is_zero() || self.frontend.needs_turn();
-            if is_busy || self.inbox.needs_turn() || !self.reports.is_empty() {
+            if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
                 // The next turn follows at once, so this lets tokio look at the sockets and run the
                 // links first. Otherwise that happens while the event loop waits.
                 yield_now().await;
@@ -390,7 +390,7 @@ impl EventLoop {
                     }
                     () = ready(()), if is_busy => {}
                     () = self.inbox.turn_requested() => {}
-                    Some(report) = self.reports.recv() => self.inbox.submit(report?),
+                    () = self.reports.turn_requested() => {}
                     () = &mut alarm => {}
                 }
                 break Instant::now();
@@ -423,9 +423,7 @@ impl EventLoop {
 
     /// Passes all inputs to the replica and carries out its effects.
     fn turn(&mut self) -> Result<Effects, StartError> {
-        while let Ok(report) = self.reports.try_recv() {
-            self.inbox.submit(report?);
-        }
+        let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
         if self.founder.is_waiting() {
             self.take_founding_requests();
         } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
@@ -434,7 +432,10 @@ impl EventLoop {
         let mut router = self.router.borrow_mut();
         let (begun, applied) = (Instant::now(), router.group().fsm().applied());
         let requests = self.frontend.take_inputs();
-        let mut effects = router.turn(requests.chain(self.inbox.open().drain(..)), os::now);
+        let mut effects =
+            router.turn(requests.chain(self.inbox.open().drain(..)).chain(reports), os::now);
+        self.inbox.can_wait.set(effects.can_wait);
+        self.reports.let_wait(effects.can_wait);
         if router.group().fsm().applied() > applied {
             self.outputs.push(Output::ApplyTook(begun.elapsed()));
         }

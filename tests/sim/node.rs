@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
-use raftcache::group::{self, ClockNote, Evidence, Group, Input, Now, Peer, Run, SnapshotJob};
+use raftcache::group::{
+    self, CanWait, ClockNote, Evidence, Group, Input, Now, Peer, Run, SnapshotJob,
+};
 use raftcache::raft::{self, ClusterId, Index, Member, NodeId, Raft, Recovered};
 use raftcache::router::Router;
 use raftcache::storage::{
@@ -149,6 +151,8 @@ pub struct Process {
     pub run: Run,
     /// The time at which it stores its evidence next.
     pub evidence_due: u64,
+    /// The inputs that need no turn, as the last turn has named them.
+    pub can_wait: CanWait,
     pub identity: Identity,
     /// What was on the disk when the process started.
     pub recovered: Recovered,
@@ -268,6 +272,7 @@ pub fn boot(
         epoch: machine.epoch,
         run,
         evidence_due: now_us,
+        can_wait: CanWait::default(),
         identity,
         recovered,
         router,

@@ -8,7 +8,7 @@ use std::iter;
 
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
-use raftcache::group::{Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
+use raftcache::group::{CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
@@ -551,6 +551,7 @@ impl World {
         let stopped = process.paused.take().map(|(since, _)| machine.clock.read(since));
         let shows = machine.clock.read(now);
         let relayed_index = process.inbox.iter().filter_map(index_of_relayed_reply).min();
+        let could_wait = process.inbox.iter().all(|input| process.can_wait.covers(input));
         let is_drained = Cell::new(false);
         let arrived = std::mem::take(&mut process.inbox).into_iter().chain(iter::from_fn(|| {
             is_drained.set(true);
@@ -562,6 +563,12 @@ impl World {
             clock::read_by_node(&mut process.last_reading, now)
         };
         let mut effects = process.router.turn(arrived, read_clock);
+        let was_waiting = std::mem::replace(&mut process.can_wait, effects.can_wait);
+        if could_wait && was_waiting != CanWait::default() {
+            // The server would have taken this turn up to a heartbeat later.
+            let commit = process.raft().commit();
+            assert_eq!(commit, before.1, "inputs that can wait have committed an entry");
+        }
         if now >= process.evidence_due.max(machine.disk_stalled_until) {
             process.evidence_due = now + EVIDENCE_US;
             machine.evidence = Some((process.node(), process.router.group().evidence().clone()));
