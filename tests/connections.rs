@@ -54,10 +54,6 @@ impl Host for Follower {
     fn is_caught_up(&self) -> bool {
         true
     }
-
-    fn read(&mut self, _: &mut ReadPermit, _: u64, _: &Request, _: &Claim) -> Option<Reply> {
-        None
-    }
 }
 
 struct Server {
@@ -69,8 +65,9 @@ impl Server {
     fn start(limits: ClientLimits) -> Self {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
-        let sockets = TcpSockets::new(listeners, || ()).unwrap();
-        let frontend = Frontend::new(sockets, limits, address.port(), MemoryLimit::default());
+        let sockets = TcpSockets::start(listeners, 1, || ()).unwrap();
+        let frontend =
+            Frontend::for_each(sockets, &limits, address.port(), MemoryLimit::default()).remove(0);
         Self { frontend: RefCell::new(frontend), address }
     }
 
@@ -79,7 +76,7 @@ impl Server {
     }
 
     fn connection_count(&self) -> usize {
-        self.frontend.borrow().connection_count()
+        self.frontend.borrow().shared().connection_count()
     }
 
     /// Runs the front end until it has requests.
@@ -97,7 +94,10 @@ impl Server {
             }
             let mut frontend = self.frontend.borrow_mut();
             frontend.poll(&mut Follower).unwrap();
-            let requests: Vec<_> = frontend.take_inputs().filter_map(request).collect();
+            let mut inputs = Vec::new();
+            frontend.take_inputs(&mut inputs);
+            frontend.renew_budget();
+            let requests: Vec<_> = inputs.into_iter().filter_map(request).collect();
             if !requests.is_empty() {
                 return requests;
             }

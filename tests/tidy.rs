@@ -77,8 +77,8 @@ const FOLDERS: [(&str, &str); 5] = [
     ("router", "peers path monitor queue forward_ids clients forward router"),
     (
         "frontend",
-        "limits metrics pause worker listener sockets refusal replies gate host client context codecs \
-         pipeline encryption connection rounds",
+        "limits metrics pause worker listener sockets refusal replies gate host client common \
+         shared context codecs pipeline encryption connection rounds",
     ),
     (
         "protocol/resp",

@@ -26,6 +26,8 @@ pub struct Client {
     pub description: ClientDescription,
     /// The login of the client.
     pub gate: Gate,
+    /// Whether CLIENT KILL has named the client, so that the next round closes its connection.
+    pub is_killed: bool,
 }
 
 impl Client {
@@ -42,6 +44,7 @@ impl Client {
             buffers: Buffers::default(),
             description: ClientDescription::default(),
             gate: Gate::default(),
+            is_killed: false,
         }
     }
 

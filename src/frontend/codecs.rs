@@ -57,7 +57,7 @@ pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
         (Ok(()), Request::Security) => {
             // Counting the anonymous clients visits all of them.
-            cx.spend(cx.common.clients.len() / 64, 0);
+            cx.spend(cx.shared.connection_count() / 64, 0);
             Some(Reply::Security(Box::new(cx.security())))
         }
         (Ok(()), _) => None,

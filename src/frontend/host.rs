@@ -30,20 +30,24 @@ pub trait Host {
         Health::default()
     }
 
-    /// Serves a read of connection `id` without a turn, or returns `None` if it has to wait for
+    /// Serves a read of a connection without a turn, or returns `None` if it has to wait for
     /// one. No other request of the connection is pending. A `permit` is shared only by requests
     /// that had arrived before its first use, and never lasts until a turn.
     fn read(
         &mut self,
-        permit: &mut ReadPermit,
-        id: u64,
-        request: &Request,
-        claim: &Claim,
-    ) -> Option<Reply>;
+        _permit: &mut ReadPermit,
+        _id: u64,
+        _request: &Request,
+        _claim: &Claim,
+    ) -> Option<Reply> {
+        None
+    }
 
     /// Whether the node is sure that it has applied all committed entries.
-    fn is_caught_up(&self) -> bool;
+    fn is_caught_up(&self) -> bool {
+        false
+    }
 
     /// Loads keys into the processor's caches, because the next requests will use them.
-    fn prefetch(&self, _keys: &Expected) {}
+    fn prefetch<'a>(&self, _find_keys: &dyn Fn() -> Expected<'a>) {}
 }

@@ -12,6 +12,8 @@ use crate::request::max_answer_bytes;
 pub struct ClientLimits {
     /// The maximum sizes of requests and replies.
     pub protocol: protocol::Limits,
+    /// Number of front ends.
+    pub io_threads: usize,
     /// Maximum number of connections. A further one gets an error, and is closed.
     pub connections: usize,
     /// Unanswered requests at which a connection's further requests have to wait.
@@ -63,6 +65,7 @@ impl Default for ClientLimits {
     fn default() -> Self {
         Self {
             protocol: protocol::Limits::default(),
+            io_threads: 1,
             connections: 10_000,
             pipeline_requests: 1024,
             output_pause_bytes: 1 << 20,

@@ -1,4 +1,5 @@
-//! A thread that accepts clients, and closes the sockets of those that have left.
+//! A thread that accepts clients, and closes the sockets of those that have left. It gives each
+//! client to the front end that has the fewest.
 //!
 //! Opening and closing a socket costs the system as much as several requests. On the ordering
 //! thread, clients that connect for each request would therefore delay all others.
@@ -37,6 +38,8 @@ pub struct Accepted {
     /// Whether the client has closed its side, so that closing this one isn't urgent.
     pub has_left: bool,
     closing: Closing,
+    /// Each socket of a front end holds a clone, so the references count them.
+    front_end: Arc<()>,
 }
 
 impl Accepted {
@@ -44,7 +47,8 @@ impl Accepted {
         // Without this, the system delays small replies to fill a packet.
         stream.set_nodelay(true)?;
         let addresses = (client, stream.local_addr()?);
-        Ok(Self { stream: Some(stream), addresses, has_left: false, closing: Arc::clone(closing) })
+        let (stream, closing) = (Some(stream), Arc::clone(closing));
+        Ok(Self { stream, addresses, has_left: false, closing, front_end: Arc::default() })
     }
 
     pub fn stream(&mut self) -> &mut TcpStream {
@@ -63,45 +67,62 @@ impl Drop for Accepted {
     }
 }
 
-/// The thread. Dropping this closes the listening sockets.
+/// The new clients of one front end. Dropping those of all closes the listening sockets.
 pub struct Listener {
-    running: Option<(Receiver<Accepted>, JoinHandle<()>)>,
+    /// The queue is dropped first, because the thread may wait for room in it.
+    accepted: Receiver<Accepted>,
+    _thread: Arc<Thread>,
+}
+
+struct Thread {
+    handle: Option<JoinHandle<()>>,
     stop: Waker,
 }
 
 impl Listener {
-    /// Starts a thread that calls `prepare` once, and `wake` for each client.
+    /// Starts a thread that calls `prepare` once. Each front end has one of `wakes`, which is called
+    /// for each of its clients.
     pub fn start(
         listeners: Vec<StdListener>,
         prepare: fn(),
-        wake: impl Fn() + Send + 'static,
-    ) -> io::Result<Self> {
+        wakes: Vec<impl Fn() + Send + 'static>,
+    ) -> io::Result<Vec<Self>> {
         let poll = Poll::new()?;
         let mut listeners: Vec<_> = listeners.into_iter().map(TcpListener::from_std).collect();
         for listener in &mut listeners {
             poll.registry().register(listener, Token(0), Interest::READABLE)?;
         }
-        let (stop, (queue, accepted)) =
-            (Waker::new(poll.registry(), STOP)?, sync_channel(MAX_QUEUED));
-        let thread = thread::Builder::new().name("listener".to_owned()).spawn(move || {
+        let stop = Waker::new(poll.registry(), STOP)?;
+        let (queues, ends): (Vec<_>, Vec<_>) =
+            wakes.iter().map(|_| sync_channel(MAX_QUEUED)).unzip();
+        let counters: Vec<Arc<()>> = wakes.iter().map(|_| Arc::default()).collect();
+        let hand_over = move |mut client: Accepted| {
+            let fewest = (0..counters.len()).min_by_key(|&at| Arc::strong_count(&counters[at]));
+            let at = fewest.expect("there is a front end");
+            client.front_end = Arc::clone(&counters[at]);
+            drop(queues[at].send(client).map(|()| wakes[at]()));
+        };
+        let handle = thread::Builder::new().name("listener".to_owned()).spawn(move || {
             prepare();
-            run(poll, &listeners, |client| drop(queue.send(client).map(|()| wake())));
+            run(poll, &listeners, hand_over);
         })?;
-        Ok(Self { running: Some((accepted, thread)), stop })
+        let thread = Arc::new(Thread { handle: Some(handle), stop });
+        Ok(ends
+            .into_iter()
+            .map(|accepted| Self { accepted, _thread: Arc::clone(&thread) })
+            .collect())
     }
 
     /// Takes the next client.
     pub fn next(&self) -> Option<Accepted> {
-        self.running.as_ref()?.0.try_recv().ok()
+        self.accepted.try_recv().ok()
     }
 }
 
-impl Drop for Listener {
+impl Drop for Thread {
     fn drop(&mut self) {
-        // The queue is dropped first, because the thread may wait for room in it.
-        let thread = self.running.take().map(|(_, thread)| thread);
         if self.stop.wake().is_ok() {
-            drop(thread.map(JoinHandle::join));
+            drop(self.handle.take().map(JoinHandle::join));
         }
     }
 }
@@ -151,8 +172,8 @@ mod tests {
         let (socket, (wake, woken)) = (StdListener::bind("127.0.0.1:0").unwrap(), channel());
         socket.set_nonblocking(true).unwrap();
         let address = socket.local_addr().unwrap();
-        let listener =
-            Listener::start(vec![socket], || (), move || wake.send(()).unwrap()).unwrap();
+        let wakes = vec![move || wake.send(()).unwrap()];
+        let listener = Listener::start(vec![socket], || (), wakes).unwrap().remove(0);
         let connect =
             || [(); 3 * MAX_QUEUED].map(|()| std::net::TcpStream::connect(address).unwrap());
         let clients = connect();

@@ -1,13 +1,15 @@
 //! The metrics that monitoring systems read at `/metrics`, in the text format of OpenMetrics or in
 //! the older one of Prometheus.
 //!
-//! Requests and their durations are counted in plain integers, because only the front end counts
-//! them. The disk thread records its durations in a histogram with a lock. Names, help texts and
-//! the state of the node are added when the metrics are read.
+//! Requests and their durations are counted in plain integers, because each front end counts its
+//! own. The ordering thread and the disk thread record their durations in histograms with a lock.
+//! Names, help texts and the state of the node are added when the metrics are read.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
@@ -24,7 +26,7 @@ use prometheus_client::registry::{Registry, Unit};
 use crate::format::{Format, VERSION};
 use crate::group::Counts;
 use crate::protocol::Protocol;
-use crate::protocol::node_context::NodeInfo;
+use crate::protocol::node_context::{ClientCounts, NodeInfo};
 use crate::request::security::{LoginMode, Security};
 use crate::request::{ErrorKind, Health, RoleName, Status};
 
@@ -34,27 +36,32 @@ type Counters<K> = HashMap<K, u64, FixedState>;
 #[derive(Default)]
 pub struct NodeState {
     pub info: NodeInfo,
+    pub clients: ClientCounts,
+    pub durations: Durations,
     pub counts: Counts,
     pub security: Security,
     pub health: Health,
 }
 
-/// Counts and durations since the start of the process.
+/// The counts and durations of the requests of a front end, since the start of the process.
 pub struct Metrics {
-    /// The time at which counting began.
-    pub started_at: Instant,
     requests: Counters<(Protocol, &'static str)>,
     /// The last kind of request, and how many in a row aren't in `requests` yet. Most often the
     /// next request is of the same kind, which saves a lookup.
     streak: ((Protocol, &'static str), u64),
     refused: Counters<ErrorKind>,
     request_durations: RequestDurations,
+}
+
+/// The durations that the ordering thread and the disk thread record. Clones share them.
+#[derive(Clone)]
+pub struct Durations {
     /// Time from the proposal of an entry to its application, for the slowest entry of each turn.
     pub commit: Histogram,
     /// Time that the replica took for each turn in which it applied entries.
     pub apply: Histogram,
-    /// Duration of the longest turn of the event loop.
-    pub longest_turn: Duration,
+    /// Duration of the longest turn of the event loop, in nanoseconds.
+    pub longest_turn_ns: Arc<AtomicU64>,
     /// Time to write and fsync a batch of the journal. The disk thread records it.
     pub sync: Histogram,
 }
@@ -96,14 +103,20 @@ impl EncodeMetric for RequestDurations {
 impl Default for Metrics {
     fn default() -> Self {
         Self {
-            started_at: Instant::now(),
             requests: Counters::default(),
             streak: ((Protocol::Text, ""), 0),
             refused: Counters::default(),
             request_durations: RequestDurations::default(),
+        }
+    }
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Self {
             commit: latencies(),
             apply: latencies(),
-            longest_turn: Duration::ZERO,
+            longest_turn_ns: Arc::default(),
             sync: latencies(),
         }
     }
@@ -132,6 +145,20 @@ impl Metrics {
         *sum += took;
     }
 
+    /// Adds the metrics of another front end.
+    pub fn add(&mut self, other: &Self) {
+        for (kind, count) in other.requests.clone().into_iter().chain([other.streak]) {
+            *self.requests.entry(kind).or_default() += count;
+        }
+        for (&kind, count) in &other.refused {
+            *self.refused.entry(kind).or_default() += count;
+        }
+        for (own, other) in self.request_durations.0.iter_mut().zip(&other.request_durations.0) {
+            own.0 += other.0;
+            own.1.iter_mut().zip(other.1).for_each(|(sum, count)| *sum += count);
+        }
+    }
+
     /// How often each command was called, in any protocol.
     pub fn calls(&self) -> BTreeMap<&'static str, u64> {
         let mut calls = BTreeMap::new();
@@ -144,8 +171,8 @@ impl Metrics {
     /// Returns all metrics, including the state of the node.
     pub(super) fn text(&self, status: &Status, node: &NodeState, is_open_metrics: bool) -> String {
         let mut registry = Registry::with_prefix("raftcache");
-        self.register_requests(&mut registry);
-        register_node(&mut registry, status, &node.info);
+        self.register_requests(&mut registry, &node.durations);
+        register_node(&mut registry, status, node);
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
         register_peers(&mut registry, status, &node.health);
@@ -155,7 +182,7 @@ impl Metrics {
         if is_open_metrics { text } else { to_prometheus_format(&text) }
     }
 
-    fn register_requests(&self, registry: &mut Registry) {
+    fn register_requests(&self, registry: &mut Registry, of_node: &Durations) {
         let requests = Family::<_, Counter>::default();
         let counts = self.requests.clone().into_iter().chain([self.streak]);
         for ((protocol, command), count) in counts.filter(|&(_, count)| count > 0) {
@@ -177,9 +204,9 @@ impl Metrics {
         let turns = "Time that the replica took for each turn in which it applied entries";
         let syncs = "Time to write and fsync a batch of the journal";
         for (name, help, histogram) in [
-            ("commit_duration", entries, &self.commit),
-            ("apply_duration", turns, &self.apply),
-            ("sync_duration", syncs, &self.sync),
+            ("commit_duration", entries, &of_node.commit),
+            ("apply_duration", turns, &of_node.apply),
+            ("sync_duration", syncs, &of_node.sync),
         ] {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
@@ -188,7 +215,8 @@ impl Metrics {
         let durations = self.request_durations.clone();
         registry.register_with_unit("request_duration", reads, Unit::Seconds, durations);
         let help = "Duration of the longest turn of the event loop since the start";
-        seconds(registry, "longest_turn", help, self.longest_turn.as_secs_f64());
+        let longest = Duration::from_nanos(of_node.longest_turn_ns.load(Ordering::Relaxed));
+        seconds(registry, "longest_turn", help, longest.as_secs_f64());
     }
 }
 
@@ -223,7 +251,8 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
     registry.register_with_unit(name, help, Unit::Seconds, ConstGauge::new(value));
 }
 
-fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo) {
+fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
+    let node_info = &node.info;
     let info = vec![
         ("name", status.name.clone()),
         ("version", VERSION.to_owned()),
@@ -251,7 +280,7 @@ fn register_node(registry: &mut Registry, status: &Status, node_info: &NodeInfo)
             "Memory that the process occupies",
             node_info.usage.resident_bytes,
         ),
-        ("connections", "Connected clients", node_info.clients),
+        ("connections", "Connected clients", node.clients.clients),
         ("connections_limit", "Maximum number of connected clients", node_info.clients_limit),
         ("uptime_seconds", "Time since the process started", node_info.uptime_s),
         (
@@ -358,12 +387,12 @@ mod tests {
 
     #[test]
     fn request_durations_fall_into_the_same_buckets_as_other_durations() {
-        let mut metrics = Metrics::default();
+        let (mut metrics, node) = (Metrics::default(), NodeState::default());
         for ns in [0, 1, 16_000, 16_001, 32_000, 48_000, 64_001, 8_000_000_000, 99_000_000_000] {
             metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
-            metrics.sync.observe(Duration::from_nanos(ns).as_secs_f64());
+            node.durations.sync.observe(Duration::from_nanos(ns).as_secs_f64());
         }
-        let text = metrics.text(&Status::default(), &NodeState::default(), true);
+        let text = metrics.text(&Status::default(), &node, true);
         let expected: Vec<_> =
             text.lines().filter(|line| line.contains("sync_duration_seconds_bucket")).collect();
         assert_eq!(expected.len(), BUCKETS + 1);
@@ -382,7 +411,6 @@ mod tests {
         }
         metrics.count_refused(ErrorKind::OutOfMemory);
         metrics.note_reply(Protocol::Http, Duration::from_millis(5));
-        metrics.sync.observe(0.001);
         let status = Status {
             name: "n\"1".to_owned(),
             last: 10,
@@ -394,6 +422,7 @@ mod tests {
         let (silent_members, tolerated_failures) = (vec!["a".to_owned()], Some(2));
         let health = Health { silent_members, tolerated_failures, replicas: Vec::new() };
         let node = NodeState { counts, health, ..NodeState::default() };
+        node.durations.sync.observe(0.001);
         let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [
             "raftcache_requests_total{protocol=\"resp\",command=\"get\"} 3",

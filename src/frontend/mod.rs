@@ -1,7 +1,7 @@
 //! The front end: the sockets and codecs of clients, and the counters about them.
 //!
-//! A [`Frontend`] exchanges plain data with the *ordering thread*, which runs the replica. It
-//! shares no state with it, and it never waits: the server calls it when there is something to do.
+//! A [`Frontend`] exchanges plain data with the *ordering thread*, which runs the replica. The
+//! server calls it when there is something to do.
 //!
 //! ```text
 //!                          +-----------+ --Input: requests, closed connections--> +----------+
@@ -9,8 +9,9 @@
 //!                          +-----------+ <--Output: replies, pushes, settings---- +----------+
 //! ```
 //!
-//! A node has one front end, which runs on the ordering thread itself. So its [`Host`] can answer
-//! a read at once while the node leads and its lease is valid.
+//! If a node has one front end, it runs on the ordering thread itself. So its [`Host`] can answer
+//! a read at once while the node leads and its lease is valid. If there are several
+//! (`--io-threads`), each has a thread of its own, and a connection stays with one of them.
 //!
 //! # Rounds
 //!
@@ -40,7 +41,9 @@
 //! | `gate` | logs a client in, and checks its rights |
 //! | `host` | says what the front end needs of its thread |
 //! | `client` | holds what is known about a client, for CLIENT LIST |
-//! | `context` | holds what connections have in common, for INFO, CLIENT LIST and SLOWLOG |
+//! | `common` | holds what the connections of a front end have in common |
+//! | `shared` | holds what the front ends of a node share |
+//! | `context` | answers what codecs ask about the node, for INFO, CLIENT LIST and SLOWLOG |
 //! | `codecs` | creates the codec of a connection |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
@@ -50,6 +53,7 @@
 
 mod client;
 mod codecs;
+mod common;
 mod connection;
 mod context;
 mod encryption;
@@ -63,6 +67,7 @@ mod pipeline;
 mod refusal;
 mod replies;
 mod rounds;
+mod shared;
 mod sockets;
 #[cfg(test)]
 mod tests;
@@ -74,23 +79,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::MutexGuard;
 use siphasher::sip128::SipHasher13;
 
 pub use host::Host;
 pub use limits::ClientLimits;
 pub use listener::ACCEPT_RETRY_DELAY;
-pub use metrics::Metrics;
-pub use sockets::{LISTENERS, Readiness, Socket, Sockets, TcpSockets};
+pub use metrics::Durations;
+pub use shared::Shared;
+pub use sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake};
 pub use worker::{Job, Worker};
 
 use crate::acl::Users;
 use crate::group::{Counts, Input, Ticket};
 use crate::protocol::http::HttpSettings;
-use crate::request::{MemoryLimit, Reply, Request};
+use crate::request::{MemoryLimit, Reply};
 use crate::tls::Tls;
 use client::Client;
+use common::Common;
 use connection::{Connection, earlier};
-use context::{Common, Context};
+use context::Context;
 use encryption::{Acceptor, Encryption};
 use refusal::ExcessClients;
 use rounds::{CLOSES_PER_ROUND, Connections};
@@ -114,23 +122,20 @@ pub enum Output {
     Counts(Counts),
     /// The users have changed.
     Users(Arc<Users>),
-    /// The duration of a turn of the event loop.
-    TurnTook(Duration),
-    /// The time that the replica took for a turn in which it applied entries.
-    ApplyTook(Duration),
-    /// The time from the proposal of an entry to its application, for the slowest one of a turn.
-    CommitTook(Duration),
     /// The order to accept and read no more, and to close each connection after its last reply.
     Close,
 }
 
-/// Serves the clients of a node.
+/// Serves the clients of a node, or a part of them.
 pub struct Frontend<S = TcpSockets> {
     sockets: S,
-    common: Common,
+    shared: Arc<Shared>,
+    /// The position of this front end among those of the node.
+    position: usize,
+    /// Connections whose sockets have become ready since the last round.
+    ready: Vec<u64>,
     connections: Connections,
     excess: ExcessClients,
-    next_id: u64,
     /// The time of the next attempt to accept clients. `None` if no client waits.
     accept_at: Option<Instant>,
     /// `None` if the node has no certificate.
@@ -138,146 +143,109 @@ pub struct Frontend<S = TcpSockets> {
 }
 
 impl<S: Sockets> Frontend<S> {
-    /// Creates a front end without clients. INFO and CONFIG GET show `port` and `memory`.
-    pub fn new(sockets: S, limits: ClientLimits, port: u16, memory: MemoryLimit) -> Self {
-        let common = Common::new(limits, port, memory);
-        Self {
+    /// Creates a front end without clients for each set of sockets. They divide the work of a turn
+    /// among them. INFO and CONFIG GET show `port` and `memory`.
+    pub fn for_each(
+        all: Vec<S>,
+        limits: &ClientLimits,
+        port: u16,
+        memory: MemoryLimit,
+    ) -> Vec<Self> {
+        let work_per_turn = limits.work_per_turn.div_ceil(all.len());
+        let common = || Common::new(ClientLimits { work_per_turn, ..limits.clone() }, port, memory);
+        let shared = Arc::new(Shared::new(all.iter().map(|sockets| (common(), sockets.wake()))));
+        let create = |(position, sockets)| Self {
             sockets,
-            common,
+            shared: Arc::clone(&shared),
+            position,
+            ready: Vec::new(),
             connections: Connections::default(),
             excess: ExcessClients::default(),
-            next_id: 1,
             accept_at: None,
             acceptor: None,
-        }
+        };
+        all.into_iter().enumerate().map(create).collect()
+    }
+
+    /// The state of all front ends of the node.
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// The sockets of this front end.
+    pub fn sockets(&self) -> &S {
+        &self.sockets
+    }
+
+    fn common(&self) -> MutexGuard<'_, Common> {
+        self.shared.members[self.position].common.lock()
     }
 
     /// Lets new clients use TLS. Their handshakes run on `worker`.
     pub fn offer_tls(&mut self, tls: Arc<Tls>, worker: Worker) {
-        self.common.tls = Some(Arc::clone(&tls));
+        self.common().tls = Some(Arc::clone(&tls));
         self.acceptor = Some(Arc::new(Acceptor::new(tls, worker)));
     }
 
     /// Sets the address to which joining nodes are sent.
     pub fn set_peer_address(&mut self, address: &str) {
-        self.common.peer_address = address.to_owned();
+        self.common().peer_address = address.to_owned();
     }
 
     /// Makes binary clients at these addresses of the node speak the dialect of Cashe.
     pub fn set_cashe_addresses(&mut self, addresses: Vec<SocketAddr>) {
-        self.common.cashe_addresses = addresses;
+        self.common().cashe_addresses = addresses;
     }
 
     /// Prepares for logins. Passwords are hashed on `worker`, and `key` is a random number.
     pub fn set_up_logins(&mut self, worker: Worker, key: u128, http: HttpSettings) {
-        self.common.logins.worker = worker;
-        self.common.logins.tagger = SipHasher13::new_with_key(&key.to_le_bytes());
-        self.common.http = Arc::new(http);
+        self.common().logins.worker = worker;
+        self.common().logins.tagger = SipHasher13::new_with_key(&key.to_le_bytes());
+        self.common().http = Arc::new(http);
     }
 
     /// Finds the sockets that have become ready, and runs a round.
     pub fn poll(&mut self, host: &mut dyn Host) -> io::Result<()> {
-        self.sockets.poll(|id, readiness| {
+        self.wait(Duration::ZERO, host).map(|()| self.deliver([], host))
+    }
+
+    /// Waits up to `timeout` until a socket is ready or the front end is woken. A round has to
+    /// follow.
+    pub fn wait(&mut self, timeout: Duration, host: &dyn Host) -> io::Result<()> {
+        self.sockets.poll(timeout, |id, readiness| {
             if id == LISTENERS {
                 self.accept_at.get_or_insert_with(|| host.now());
             } else if let Some(connection) = self.connections.open.get_mut(&id) {
                 connection.note_readiness(readiness);
-                self.common.woken.push(id);
+                self.ready.push(id);
             } else if readiness.is_readable {
                 self.excess.on_readable(id);
             }
-        })?;
-        self.run_round(host);
-        Ok(())
+        })
     }
 
-    /// Takes the inputs for a turn, and renews the budget.
-    pub fn take_inputs(&mut self) -> impl Iterator<Item = Input> {
-        self.common.budget = self.common.limits.work_per_turn;
-        self.common.inputs.drain(..)
-    }
-
-    /// Takes the requests to found a cluster out of the inputs, each with the addresses to leave
-    /// out. Those of clients without the right stay, so that the replica refuses them.
-    pub fn take_founding_requests(&mut self, users: &Users) -> Vec<(Ticket, Vec<String>)> {
-        let mut taken = Vec::new();
-        self.common.inputs.retain_mut(|input| {
-            if let Input::Request { ticket, request, claim } = input
-                && claim.check(users, request).is_ok()
-                && let Request::Found { without } = request
-            {
-                taken.push((*ticket, std::mem::take(without)));
-                return false;
-            }
-            true
-        });
-        taken
-    }
-
-    /// Takes the outputs of a turn, and runs a round. This has to follow every turn.
-    pub fn deliver(&mut self, outputs: impl IntoIterator<Item = Output>, host: &mut dyn Host) {
-        let common = &mut self.common;
-        for output in outputs {
-            match output {
-                Output::Replies(replies) => self.connections.set_replies(replies, common),
-                Output::Push(id, message) => {
-                    if let Some(connection) = self.connections.open.get_mut(&id) {
-                        connection.pipeline.push(&message);
-                        common.woken.push(id);
-                    }
-                }
-                Output::Users(users) => self.connections.set_users(users, common),
-                Output::Kill(id) => common.kill(id),
-                Output::MemoryLimit(limit) => common.info.memory = limit,
-                Output::Counts(counts) => common.counts = counts,
-                Output::TurnTook(took) => {
-                    common.metrics.longest_turn = common.metrics.longest_turn.max(took);
-                    common.note_event("event-loop", took);
-                }
-                Output::ApplyTook(took) => common.metrics.apply.observe(took.as_secs_f64()),
-                Output::CommitTook(took) => {
-                    common.metrics.commit.observe(took.as_secs_f64());
-                    common.note_event("commit", took);
-                }
-                Output::Close => {
-                    self.sockets.stop_listening();
-                    common.is_stopping = true;
-                    common.pause.set(None, host.now());
-                    common.woken.extend(self.connections.open.keys());
-                }
-            }
+    /// Moves the new inputs to the end of `queue`.
+    pub fn take_inputs(&mut self, queue: &mut Vec<Input>) {
+        match queue.is_empty() {
+            true => std::mem::swap(queue, &mut self.common().inputs),
+            false => queue.append(&mut self.common().inputs),
         }
-        self.run_round(host);
     }
 
-    /// Whether inputs or connections wait for a turn.
-    pub fn needs_turn(&self) -> bool {
-        let Common { inputs, woken, is_stopping, .. } = &self.common;
-        // The notice of a closed connection can wait for the next turn, unless there are many.
-        let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
-        let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
-        has_inputs || !woken.is_empty() || self.connections.have_work()
+    /// Lets the clients cause more work, because the ordering thread has taken their inputs.
+    pub fn renew_budget(&mut self) {
+        let common = &mut *self.common();
+        common.budget = common.limits.work_per_turn;
     }
 
-    /// The time at which a round is needed even if nothing happens.
-    pub fn wake_at(&self) -> Option<Instant> {
-        earlier(earlier(self.connections.wake_at(), self.excess.wake_at()), self.accept_at)
+    /// Whether the clients may cause more work.
+    pub fn has_budget(&self) -> bool {
+        self.common().budget > 0
     }
 
-    /// Number of open connections.
-    pub fn connection_count(&self) -> usize {
-        self.connections.count()
-    }
-
-    /// The counts and durations that `/metrics` shows.
-    pub fn metrics(&self) -> &Metrics {
-        &self.common.metrics
-    }
-
-    fn run_round(&mut self, host: &mut dyn Host) {
-        let now = host.now();
-        self.connections.serve(&mut Context { id: 0, now, common: &mut self.common, host });
-        self.common.sample_rate(now);
+    /// Takes outputs, and runs a round. This has to follow every turn.
+    pub fn deliver(&mut self, outputs: impl IntoIterator<Item = Output>, host: &mut dyn Host) {
+        let now = self.run_round(outputs, host);
         self.excess.expire(now);
         // This comes last, so that a new client can take the place of one that has just left.
         if self.accept_at.is_some_and(|at| at <= now) {
@@ -289,23 +257,82 @@ impl<S: Sockets> Frontend<S> {
         }
     }
 
+    /// Returns the time at which the round began.
+    fn run_round(
+        &mut self,
+        outputs: impl IntoIterator<Item = Output>,
+        host: &mut dyn Host,
+    ) -> Instant {
+        let (shared, position) = (&*self.shared, self.position);
+        let mut common = shared.members[position].common.lock();
+        for output in outputs {
+            match output {
+                Output::Replies(it) => self.connections.set_replies(it, &mut common, shared),
+                Output::Push(id, message) => {
+                    if let Some(connection) = self.connections.open.get_mut(&id) {
+                        connection.pipeline.push(&message);
+                        common.woken.push(id);
+                    }
+                }
+                Output::Users(users) => self.connections.set_users(users, &mut common),
+                Output::Kill(id) => common.kill(id),
+                Output::MemoryLimit(limit) => common.memory = limit,
+                Output::Counts(counts) => common.counts = counts,
+                Output::Close => {
+                    self.sockets.stop_listening();
+                    common.is_stopping = true;
+                    common.pause.set(None, host.now());
+                    common.woken.extend(self.connections.open.keys());
+                }
+            }
+        }
+        common.woken.append(&mut self.ready);
+        let now = host.now();
+        let mut cx = Context { id: 0, now, common, position, shared, host };
+        self.connections.serve(&mut cx);
+        cx.common.sample_rate(now);
+        // Without this, a busy front end could take the lock again before a visitor wakes up.
+        MutexGuard::unlock_fair(cx.common);
+        now
+    }
+
+    /// Whether inputs or connections wait for a turn.
+    pub fn needs_turn(&self) -> bool {
+        let Common { inputs, woken, is_stopping, .. } = &*self.common();
+        // The notice of a closed connection can wait for the next turn, unless there are many.
+        let can_wait = |input| matches!(input, &Input::ConnectionClosed { .. }) && !is_stopping;
+        let has_inputs = inputs.len() > CLOSES_PER_ROUND || !inputs.iter().all(can_wait);
+        has_inputs || !woken.is_empty() || self.connections.have_work(true)
+    }
+
+    /// Whether a round would make progress now, without a new budget.
+    pub fn needs_round(&self) -> bool {
+        let common = self.common();
+        !common.woken.is_empty() || self.connections.have_work(common.budget > 0)
+    }
+
+    /// The time at which a round is needed even if nothing happens.
+    pub fn wake_at(&self) -> Option<Instant> {
+        earlier(earlier(self.connections.wake_at(), self.excess.wake_at()), self.accept_at)
+    }
+
     /// Accepts waiting clients. Returns when to continue, or `None` if no client is left.
     fn accept(&mut self, now: Instant) -> io::Result<Option<Instant>> {
-        let limit = self.common.limits.connections;
+        let mut common = self.shared.members[self.position].common.lock();
+        let limit = common.limits.connections;
         for _ in 0..ACCEPTS_PER_ROUND {
-            let id = self.next_id;
-            let Some(socket) = self.sockets.accept(id)? else { return Ok(None) };
-            self.next_id += 1;
-            if self.connection_count() >= limit {
+            let next_id = || self.shared.next_connection(self.position);
+            let Some((id, socket)) = self.sockets.accept(next_id)? else { return Ok(None) };
+            if !self.shared.admit(limit) {
                 log::warn!(
                     "closed a new connection: the limit of {limit} clients is reached; raise \
                      --max-connections, and the limit on open files if necessary"
                 );
-                self.common.info.refused_connections += 1;
+                common.info.refused_connections += 1;
                 self.excess.add(id, socket, now);
                 continue;
             }
-            self.common.add_client(id, Client::new(&*socket, now));
+            common.add_client(id, Client::new(&*socket, now));
             let connection = Connection::new(socket, self.acceptor.clone().map(Encryption::new));
             self.connections.open.insert(id, Box::new(connection));
         }

@@ -10,7 +10,8 @@ use std::time::Instant;
 use bytes::{Bytes, BytesMut};
 
 use super::codecs::{judge, new_codec};
-use super::context::{BYTES_PER_COMMAND, Common, Context};
+use super::common::Common;
+use super::context::{BYTES_PER_COMMAND, Context};
 use super::gate::Wait;
 use super::limits::ClientLimits;
 use super::replies::{ReplyQueue, SlotReply};
@@ -18,7 +19,6 @@ use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
-use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
@@ -88,7 +88,7 @@ impl Pipeline {
             // This looks only at the requests behind the first one, because a single request would
             // gain nothing.
             if let (1, Some((_, codec))) = (count % expected::MOST, &self.codec) {
-                cx.host.prefetch(&codec.peek_keys(&self.input));
+                cx.host.prefetch(&|| codec.peek_keys(&self.input));
             }
             let decoded = self.decode_one(cx);
             self.has_requests = decoded.is_some() && !self.input.is_empty();
@@ -233,7 +233,7 @@ impl Pipeline {
             }
         };
         let ticket = Ticket { connection: cx.id, number: self.replies.add_slot(None, None) };
-        self.set_reply(ticket, reply, cx.common);
+        self.set_reply(ticket, reply, &mut cx.common);
     }
 
     /// Queues a request for the ordering thread, unless it is paused or can be answered at once.
@@ -309,7 +309,7 @@ impl Pipeline {
                     cx.common.inputs.push(Input::Request { ticket, request, claim })
                 }
                 Delayed::Reply(bytes, _) => {
-                    self.set_reply(ticket, SlotReply::Encoded(bytes), cx.common)
+                    self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
                 }
             }
         }
@@ -345,7 +345,7 @@ impl Pipeline {
                     let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
                     let took = slot.requested_at.map(|at| begun - at);
-                    let is_slow = took.is_some_and(|took| cx.slow_log().is_slow(took));
+                    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
                     let request = is_slow.then(|| codec.oldest_request());
                     follow_up = codec.encode_with(&reply, &mut self.output, cx);
                     if let (None, Some(took)) = (&follow_up, took) {

@@ -5,9 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::common::{ByConnection, Common};
 use super::connection::{Connection, earlier};
-use super::context::{ByConnection, Common, Context};
+use super::context::Context;
 use super::replies::SlotReply;
+use super::shared::Shared;
 use super::sockets::Socket;
 use crate::acl::Users;
 use crate::group::{Input, Ticket};
@@ -41,14 +43,9 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Number of sockets that are open.
-    pub fn count(&self) -> usize {
-        self.open.len() + self.ended.len()
-    }
-
-    /// Whether a connection waits for a new budget, or a socket has to be closed.
-    pub fn have_work(&self) -> bool {
-        !self.deferred.is_empty() || !self.ended.is_empty()
+    /// Whether a socket has to be closed, or a deferred connection could continue.
+    pub fn have_work(&self, has_budget: bool) -> bool {
+        (has_budget && !self.deferred.is_empty()) || !self.ended.is_empty()
     }
 
     /// The time at which a round is needed even if nothing happens.
@@ -71,7 +68,12 @@ impl Connections {
         common.logins.set_users(users);
     }
 
-    pub fn set_replies(&mut self, replies: Vec<(Ticket, Reply)>, common: &mut Common) {
+    pub fn set_replies(
+        &mut self,
+        replies: Vec<(Ticket, Reply)>,
+        common: &mut Common,
+        shared: &Shared,
+    ) {
         for (ticket, mut reply) in replies {
             if ticket.connection == Ticket::CATCH_UP {
                 if let Some(client) = common.clients.get_mut(&ticket.number) {
@@ -81,7 +83,7 @@ impl Connections {
                 continue;
             }
             if let Reply::Status(status) = &mut reply {
-                status.warnings.extend(common.warning().map(str::to_owned));
+                status.warnings.extend(shared.warning().map(str::to_owned));
             }
             common.count_reply(&reply);
             // The client may have disconnected.
@@ -127,10 +129,13 @@ impl Connections {
                 self.deferred.push_back(id);
             }
         }
+        cx.publish_buffered_bytes();
         self.limit_buffers(cx);
-        self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND));
-        if std::mem::take(&mut cx.common.is_unpaused) {
-            cx.common.woken.extend(&cx.common.blocked);
+        cx.publish_buffered_bytes();
+        cx.shared.note_closed(self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND)).count());
+        let Common { is_unpaused, woken, blocked, .. } = &mut *cx.common;
+        if std::mem::take(is_unpaused) {
+            woken.extend(&*blocked);
         }
     }
 
@@ -139,18 +144,25 @@ impl Connections {
     fn limit_buffers(&mut self, cx: &mut Context) {
         let limits = &cx.common.limits;
         let (total, share) = (limits.buffers_total_bytes, limits.buffers_per_client_bytes());
-        if cx.common.buffered_bytes <= total && self.overflow_ends_at.is_none() {
+        if cx.buffered_bytes() <= total && self.overflow_ends_at.is_none() {
             return;
         }
-        let mut holders: BinaryHeap<_> =
-            self.open.iter().map(|(&id, it)| (it.buffered_bytes, id)).collect();
+        let mut holders = BinaryHeap::new();
+        cx.visit_all(|common| {
+            holders.extend(common.clients.iter().map(|(&id, it)| (it.buffers.total_bytes, id)));
+        });
         let mut paused = None;
         while paused.is_none()
-            && cx.common.buffered_bytes > total
+            && cx.buffered_bytes() > total
             && let Some((_, id)) = holders.pop()
         {
+            if !self.open.contains_key(&id) {
+                // The front end of that connection comes to the same result in its next round.
+                (cx.shared.members[cx.shared.front_end_of(id)].wake)();
+                break;
+            }
             let ends_at = *self.overflow_ends_at.get_or_insert(cx.now + OVERFLOW_TIMEOUT);
-            if cx.now < ends_at && cx.common.buffered_bytes <= total + share {
+            if cx.now < ends_at && cx.buffered_bytes() <= total + share {
                 paused = Some(id);
                 continue;
             }
@@ -180,7 +192,7 @@ impl Connections {
     ) -> Option<T> {
         let connection = self.open.get_mut(&id)?;
         cx.id = id;
-        match cx.common.clients.contains_key(&id).then(|| step(connection, cx)) {
+        match (!cx.client().is_killed).then(|| step(connection, cx)) {
             Some(Ok(result)) if !connection.has_ended => return Some(result),
             Some(Err(error)) => log::debug!("lost the connection of {cx}: {error}"),
             _ => {}

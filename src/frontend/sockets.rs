@@ -1,4 +1,4 @@
-//! The front end's interface to the network, and its implementation for TCP. No call waits.
+//! The front end's interface to the network, and its implementation for TCP. Only a poll waits.
 
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
@@ -19,6 +19,9 @@ const WORKERS: Token = Token(usize::MAX);
 /// The number under which all listeners are reported. Connections are numbered from 1.
 pub const LISTENERS: u64 = 0;
 
+/// Ends the wait of a front end for its sockets, from any thread.
+pub type Wake = Arc<dyn Fn() + Send + Sync>;
+
 /// The state of a socket.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Readiness {
@@ -32,14 +35,22 @@ pub struct Readiness {
     pub has_failed: bool,
 }
 
+/// The number of a connection, and its socket.
+pub type NumberedSocket = (u64, Box<dyn Socket>);
+
 /// All sockets of a front end.
 pub trait Sockets {
-    /// Reports each socket that has become ready since the last call. A change is reported only
-    /// once, so the caller has to remember it until the socket is empty or full.
-    fn poll(&mut self, report: impl FnMut(u64, Readiness)) -> io::Result<()>;
+    /// Reports each socket that has become ready since the last call, and waits up to `timeout` if
+    /// there is none. A change is reported only once, so the caller has to remember it until the
+    /// socket is empty or full.
+    fn poll(&mut self, timeout: Duration, report: impl FnMut(u64, Readiness)) -> io::Result<()>;
 
-    /// Accepts a client, which is then reported as `id`. Returns `None` if no client waits.
-    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>>;
+    /// Returns a function that ends the wait of this or the next poll.
+    fn wake(&self) -> Wake;
+
+    /// Accepts a client, which is then reported by the number that `next_id` returns. Returns
+    /// `None` if no client waits.
+    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>>;
 
     /// Closes the listeners.
     fn stop_listening(&mut self);
@@ -85,15 +96,24 @@ pub struct TcpSockets {
 }
 
 impl TcpSockets {
-    /// Accepts clients on these listeners, which must be non-blocking. The thread that does so
-    /// first calls `prepare`.
-    pub fn new(listeners: Vec<StdListener>, prepare: fn()) -> io::Result<Self> {
+    /// Creates the sockets of `count` front ends. One thread accepts their clients on these
+    /// listeners, which must be non-blocking. It first calls `prepare`.
+    pub fn start(
+        listeners: Vec<StdListener>,
+        count: usize,
+        prepare: fn(),
+    ) -> io::Result<Vec<Self>> {
+        let mut all = (0..count).map(|_| Self::new()).collect::<io::Result<Vec<_>>>()?;
+        let reporters = all.iter().map(Self::reporter).map(|report| move || report(LISTENERS));
+        let queues = Listener::start(listeners, prepare, reporters.collect())?;
+        all.iter_mut().zip(queues).for_each(|(sockets, queue)| sockets.listener = Some(queue));
+        Ok(all)
+    }
+
+    fn new() -> io::Result<Self> {
         let (poll, events) = (Poll::new()?, Events::with_capacity(64));
         let (waker, finished) = (Arc::new(Waker::new(poll.registry(), WORKERS)?), mpsc::channel());
-        let mut sockets = Self { poll, events, listener: None, waker, finished };
-        let report = sockets.reporter();
-        sockets.listener = Some(Listener::start(listeners, prepare, move || report(LISTENERS))?);
-        Ok(sockets)
+        Ok(Self { poll, events, listener: None, waker, finished })
     }
 
     /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
@@ -116,9 +136,13 @@ impl TcpSockets {
 }
 
 impl Sockets for TcpSockets {
-    fn poll(&mut self, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
+    fn poll(
+        &mut self,
+        mut timeout: Duration,
+        mut report: impl FnMut(u64, Readiness),
+    ) -> io::Result<()> {
         loop {
-            match self.poll.poll(&mut self.events, Some(Duration::ZERO)) {
+            match self.poll.poll(&mut self.events, Some(std::mem::take(&mut timeout))) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             }
@@ -143,13 +167,20 @@ impl Sockets for TcpSockets {
         }
     }
 
-    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
+    fn wake(&self) -> Wake {
+        let waker = Arc::clone(&self.waker);
+        // This fails only if the front end is gone.
+        Arc::new(move || drop(waker.wake()))
+    }
+
+    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
         let next = self.listener.as_ref().and_then(Listener::next);
         let Some(mut socket) = next else { return Ok(None) };
+        let id = next_id();
         let token = Token(usize::try_from(id).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(socket.stream(), token, interest)?;
-        Ok(Some(Box::new(socket)))
+        Ok(Some((id, Box::new(socket))))
     }
 
     fn stop_listening(&mut self) {

@@ -7,4 +7,5 @@ mod fake;
 mod outputs;
 mod plain_lines;
 mod serving;
+mod several;
 mod waiting;

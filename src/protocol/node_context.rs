@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
+
 use super::denial_log::LoggedDenial;
-use super::slow_log::SlowLog;
+use super::slow_log::{LatencySettings, SlowLog};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
 use crate::request::security::{PasswordHash, Security};
@@ -22,19 +24,40 @@ pub struct NodeInfo {
     pub process_id: u32,
     /// The first port for clients.
     pub port: u16,
+    /// The number of front ends.
+    pub io_threads: usize,
     /// The cluster format at the last applied entry.
     pub format: Format,
     /// The shortest election timeout.
     pub election_timeout: Duration,
     /// Seconds since the start.
     pub uptime_s: u64,
+    /// The largest number of connected clients.
+    pub clients_limit: u64,
+    /// Bytes in the buffers of all connections.
+    pub buffered_bytes: u64,
+    /// The limits for connections that CONFIG shows.
+    pub client_settings: ClientSettings,
+    /// What the process uses of its machine.
+    pub usage: ProcessUsage,
+    /// The largest size that the data set has had since the start, in bytes.
+    pub peak_memory_bytes: u64,
+    /// The memory limit and eviction policy that are in force.
+    pub memory: MemoryLimit,
+    /// Number of keys that this node evicted.
+    pub evicted: u64,
+    /// Number of expired keys that were removed.
+    pub expired: u64,
+}
+
+/// The counts about clients, most of them for INFO.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ClientCounts {
     /// Number of connected clients.
     pub clients: u64,
     /// Number of connected clients that wait: for disks, for a pause to end, or because they asked
     /// to.
     pub blocked_clients: u64,
-    /// The largest number of connected clients.
-    pub clients_limit: u64,
     /// Number of connections accepted since the start or the last reset.
     pub connections: u64,
     /// Number of connections that were refused, because there were too many.
@@ -49,24 +72,27 @@ pub struct NodeInfo {
     pub received_bytes: u64,
     /// Bytes sent to clients.
     pub sent_bytes: u64,
-    /// Bytes in the buffers of all connections.
-    pub buffered_bytes: u64,
-    /// The limits for connections that CONFIG shows.
-    pub client_settings: ClientSettings,
     /// Number of reads that found their key.
     pub hits: u64,
     /// Number of reads that found no key.
     pub misses: u64,
-    /// What the process uses of its machine.
-    pub usage: ProcessUsage,
-    /// The largest size that the data set has had since the start, in bytes.
-    pub peak_memory_bytes: u64,
-    /// The memory limit and eviction policy that are in force.
-    pub memory: MemoryLimit,
-    /// Number of keys that this node evicted.
-    pub evicted: u64,
-    /// Number of expired keys that were removed.
-    pub expired: u64,
+}
+
+impl ClientCounts {
+    /// Adds the counts of another front end.
+    pub fn add(&mut self, other: &Self) {
+        self.clients += other.clients;
+        self.blocked_clients += other.blocked_clients;
+        self.connections += other.connections;
+        self.refused_connections += other.refused_connections;
+        self.evicted_clients += other.evicted_clients;
+        self.requests += other.requests;
+        self.requests_per_s += other.requests_per_s;
+        self.received_bytes += other.received_bytes;
+        self.sent_bytes += other.sent_bytes;
+        self.hits += other.hits;
+        self.misses += other.misses;
+    }
 }
 
 /// What a process uses of its machine. Each figure is 0 if the system doesn't tell.
@@ -195,6 +221,11 @@ pub trait NodeContext {
         NodeInfo::default()
     }
 
+    /// The counts about all clients of the node.
+    fn client_counts(&mut self) -> ClientCounts {
+        ClientCounts::default()
+    }
+
     /// Whether clients should use the node.
     fn availability(&self) -> Availability {
         Availability::Serving
@@ -211,7 +242,7 @@ pub trait NodeContext {
     }
 
     /// How often each command was called since the start or the last reset, ordered by name.
-    fn command_counts(&self) -> Vec<(&'static str, u64)> {
+    fn command_counts(&mut self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
@@ -252,7 +283,7 @@ pub trait NodeContext {
     fn clear_denials(&mut self) {}
 
     /// The state of the node's security.
-    fn security(&self) -> Security {
+    fn security(&mut self) -> Security {
         Security::default()
     }
 
@@ -266,17 +297,24 @@ pub trait NodeContext {
         Vec::new()
     }
 
-    /// Closes the connection of a client.
-    fn kill(&mut self, _client: u64) {}
+    /// Closes the connections with these numbers.
+    fn kill(&mut self, _clients: &[u64]) {}
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
     fn pause(&mut self, _pause: Option<Pause>) {}
 
     /// The slow requests and other long delays of the node.
-    fn slow_log(&self) -> &SlowLog;
+    fn slow_log(&self) -> MutexGuard<'_, SlowLog>;
 
-    /// The slow log, to clear it or to change its settings.
-    fn slow_log_mut(&mut self) -> &mut SlowLog;
+    /// The settings of the slow log. A node knows them without locking it.
+    fn latency_settings(&self) -> LatencySettings {
+        self.slow_log().settings
+    }
+
+    /// Changes the settings of the slow log.
+    fn set_latency_settings(&mut self, settings: LatencySettings) {
+        self.slow_log().set_settings(settings);
+    }
 
     /// Adds a command that the codec has answered itself to the slow log.
     fn note_slow_command(&mut self, _asked: &[u8]) {}
@@ -304,7 +342,7 @@ pub trait NodeContext {
     fn set_client_settings(&mut self, _settings: ClientSettings) {}
 
     /// The metrics of the node, in the format of OpenMetrics or in the older one of Prometheus.
-    fn metrics(&self, _status: &Status, _is_open_metrics: bool) -> String {
+    fn metrics(&mut self, _status: &Status, _is_open_metrics: bool) -> String {
         String::new()
     }
 
@@ -314,14 +352,10 @@ pub trait NodeContext {
 
 /// The context of a codec that no node serves, as in tests.
 #[derive(Debug, Default)]
-pub struct NoNode(SlowLog);
+pub struct NoNode(Mutex<SlowLog>);
 
 impl NodeContext for NoNode {
-    fn slow_log(&self) -> &SlowLog {
-        &self.0
-    }
-
-    fn slow_log_mut(&mut self) -> &mut SlowLog {
-        &mut self.0
+    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
+        self.0.lock()
     }
 }

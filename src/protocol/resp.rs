@@ -154,7 +154,9 @@ impl RespCodec {
                 call.session.calls = Calls::One(&spec.declaration);
                 let plan = spec.plan(&mut call);
                 // A command that needs no request counts as taking no time.
-                if matches!(plan, Plan::Reply(_)) && call.node.slow_log().is_slow(Duration::ZERO) {
+                if matches!(plan, Plan::Reply(_))
+                    && call.node.latency_settings().is_slow(Duration::ZERO)
+                {
                     call.node.note_slow_command(&PendingCommands::shown(name, words));
                 }
                 plan

@@ -34,6 +34,18 @@ pub struct LatencySettings {
     pub latency_threshold: Duration,
 }
 
+impl LatencySettings {
+    /// Whether a request that took this long enters the slow log.
+    pub fn is_slow(&self, took: Duration) -> bool {
+        self.slowlog_threshold.is_some_and(|limit| took >= limit)
+    }
+
+    /// Whether the latency monitor records an event that took this long.
+    pub fn is_event(&self, took: Duration) -> bool {
+        !self.latency_threshold.is_zero() && took >= self.latency_threshold
+    }
+}
+
 impl Default for LatencySettings {
     fn default() -> Self {
         let slowlog_threshold = Some(Duration::from_millis(10));
@@ -77,11 +89,6 @@ impl SlowLog {
         self.requests.truncate(settings.slowlog_length);
     }
 
-    /// Whether a request that took this long is listed.
-    pub fn is_slow(&self, took: Duration) -> bool {
-        self.settings.slowlog_threshold.is_some_and(|limit| took >= limit)
-    }
-
     /// Adds a slow request and gives it a number.
     pub fn add_request(&mut self, request: SlowRequest) {
         self.requests.push_front(SlowRequest { id: self.next_id, ..request });
@@ -92,8 +99,7 @@ impl SlowLog {
     /// Adds a sample of an event if it took at least as long as the threshold. `now_s` returns the
     /// seconds since 1970. It is called only then, because every request is an event.
     pub fn note_event(&mut self, event: &'static str, took: Duration, now_s: impl Fn() -> u64) {
-        let least = self.settings.latency_threshold;
-        if least.is_zero() || took < least {
+        if !self.settings.is_event(took) {
             return;
         }
         let (at_s, ms) = (now_s(), u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
@@ -130,7 +136,7 @@ mod tests {
     #[test]
     fn the_newest_requests_are_kept_and_numbered() {
         let mut slow = SlowLog::default();
-        assert!(!slow.is_slow(9 * MS) && slow.is_slow(10 * MS));
+        assert!(!slow.settings.is_slow(9 * MS) && slow.settings.is_slow(10 * MS));
         slow.set_settings(LatencySettings { slowlog_length: 2, ..LatencySettings::default() });
         (10..15).for_each(|ms| note(&mut slow, ms));
         let kept: Vec<_> = slow.requests.iter().map(|kept| (kept.id, kept.took)).collect();
@@ -141,7 +147,7 @@ mod tests {
             ..LatencySettings::default()
         });
         assert_eq!((slow.requests.len(), slow.requests[0].id), (1, 4));
-        assert!(!slow.is_slow(Duration::MAX));
+        assert!(!slow.settings.is_slow(Duration::MAX));
         slow.requests.clear();
         note(&mut slow, 15);
         assert_eq!(slow.requests[0].id, 5, "a number is used only once");

@@ -189,7 +189,7 @@ mod tests {
     use super::super::{admission, dial, incoming, journal::Journal, peers::Peers};
     use super::*;
     use crate::format::Program;
-    use crate::frontend::Metrics;
+    use crate::frontend::Durations;
     use crate::group::{NodeKey, Peer, Ticket};
     use crate::protocol::peer::{Intent, LinkClass, Step};
     use crate::raft::NodeId;
@@ -220,7 +220,7 @@ mod tests {
             machine_limit_bytes: None,
         };
         let reports = Default::default();
-        let journal = Rc::new(Journal::new(None, reports, Metrics::default().sync));
+        let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));
         Rc::new(Peers::new(
             own,
             String::new(),

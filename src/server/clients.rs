@@ -1,17 +1,18 @@
-//! The flags about clients, and the start of the front end that serves them.
+//! The flags about clients, and the start of the front ends that serve them.
 
-use std::io;
 use std::net::TcpListener;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
 use super::{ServerConfig, StartError, listen, os};
 use crate::address;
 use crate::frontend::{ClientLimits, Frontend, TcpSockets};
 use crate::protocol::plain_lines::PlainLines;
+
+/// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
+/// is the limit.
+const MAX_CHOSEN_THREADS: usize = 8;
 
 /// The flags for the connections of clients.
 #[derive(Debug, Clone, Args)]
@@ -36,12 +37,25 @@ pub struct ClientFlags {
     #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL", default_value = "text",
           value_parser = ["text", "redis"])]
     plain_lines: String,
+
+    /// Number of threads that read requests and write replies. With 1, the thread that orders
+    /// requests does that too. Default: two less than the cores, from 1 to 8.
+    #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
+          value_parser = value_parser!(u8).range(1..=64))]
+    io_threads: Option<u8>,
+}
+
+/// The default of `--io-threads`. It leaves a core each to the ordering thread and to the disk.
+fn io_threads_for(cores: usize) -> usize {
+    cores.saturating_sub(2).clamp(1, MAX_CHOSEN_THREADS)
 }
 
 impl ClientFlags {
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
+        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         ClientLimits {
+            io_threads: self.io_threads.map_or_else(|| io_threads_for(cores()), usize::from),
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
             keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
@@ -71,14 +85,10 @@ impl ClientPorts {
         Ok(Self { usual, cashe: listen::bind("--listen-cashe", &config.listen_cashe)? })
     }
 
-    /// Opens the ports and starts the front end. Also returns the descriptor that becomes readable
-    /// when one of its sockets is ready.
-    pub fn serve(
-        self,
-        config: &ServerConfig,
-    ) -> Result<(Frontend, AsyncFd<mio::Registry>), StartError> {
+    /// Opens the ports and creates the front ends.
+    pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
         let Self { usual, cashe } = self;
-        let limits = config.clients.clone();
+        let limits = &config.clients;
         if !limits.keepalive.is_zero() {
             usual
                 .iter()
@@ -87,24 +97,30 @@ impl ClientPorts {
         }
         listen::open("--listen", &usual)?;
         listen::open("--listen-cashe", &cashe)?;
-        let cashe_addresses = cashe.iter().flat_map(TcpListener::local_addr).collect();
-        let sockets =
-            TcpSockets::new(usual.into_iter().chain(cashe).collect(), os::lower_priority)?;
-        let descriptor = sockets.descriptor()?;
-        // SAFETY: the value owns its descriptor, which stays open and the same until it is dropped.
-        let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
-        let handshakes =
-            config.tls.clone().map(|tls| (tls, sockets.start_worker("tls", os::lower_priority)));
-        let hasher = sockets.start_worker("passwords", os::lower_priority)?;
+        let cashe_addresses: Vec<_> = cashe.iter().flat_map(TcpListener::local_addr).collect();
+        let listeners = usual.into_iter().chain(cashe).collect();
+        let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
-        let mut frontend = Frontend::new(sockets, limits, port, config.memory);
-        frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
-        frontend.set_peer_address(&config.peer_advertise);
-        frontend.set_cashe_addresses(cashe_addresses);
-        if let Some((tls, worker)) = handshakes {
-            tls.watch()?;
-            frontend.offer_tls(tls, worker?);
+        let mut frontends = Frontend::for_each(sockets, limits, port, config.memory);
+        for frontend in &mut frontends {
+            let hasher = frontend.sockets().start_worker("passwords", os::lower_priority)?;
+            frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
+            frontend.set_peer_address(&config.peer_advertise);
+            frontend.set_cashe_addresses(cashe_addresses.clone());
+            if let Some(tls) = config.tls.clone() {
+                let worker = frontend.sockets().start_worker("tls", os::lower_priority)?;
+                frontend.offer_tls(tls, worker);
+            }
         }
-        Ok((frontend, watched.map_err(io::Error::from)?))
+        config.tls.iter().try_for_each(|tls| tls.watch())?;
+        Ok(frontends)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_number_of_io_threads_follows_the_cores() {
+        assert_eq!([1, 2, 3, 4, 8, 64].map(super::io_threads_for), [1, 1, 1, 2, 6, 8]);
     }
 }

@@ -132,7 +132,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::Metrics;
+    use crate::frontend::Durations;
     use crate::fsm::{Fsm, Limits};
     use crate::group::Input;
     use crate::raft::{
@@ -147,7 +147,7 @@ mod tests {
         let sizes = wal::Config::new(NodeId(1), ClusterId(1));
         let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
         let heard = Reports::default();
-        let journal = Journal::new(None, heard.clone(), Metrics::default().sync);
+        let journal = Journal::new(None, heard.clone(), Durations::default().sync);
         journal.start(Wal::open(disk.clone(), config).unwrap().0).unwrap();
         (temp, disk, journal, heard)
     }

@@ -5,9 +5,10 @@
 //!
 //! # Threads
 //!
-//! One thread runs the event loop. It owns the replica *and* the [`frontend`](crate::frontend),
-//! which serves the clients, so a request needs no lock and no switch between threads. The links
-//! to other nodes are tokio tasks on the same thread. Three more threads do work that would block
+//! One thread runs the event loop. It owns the replica. On a small machine it also runs the
+//! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
+//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
+//! are tokio tasks on the thread of the event loop. Three more threads do work that would block
 //! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
 //! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
 //! clients, write the log, hash passwords, do the cryptography of handshakes ([`conversation`]),
@@ -31,6 +32,8 @@
 //! by then share one append to the log, one write and one fsync.
 //!
 //! # The way of a request
+//!
+//! With one front end:
 //!
 //! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
 //!    loop lets the front end run.
@@ -58,7 +61,7 @@
 //! | [`rebuild`], [`consent`], [`old_data`] | set the data aside for a fresh copy, if a leader agrees |
 //! | [`modes`] | keeps other users out of the data directory |
 //! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
-//! | [`clients`] | starts the front end |
+//! | [`clients`], `front_ends`, `io_threads` | start the front ends; exchange inputs and outputs with them |
 //! | [`inbox`], [`reports`] | queue the messages of other nodes, and of the disk threads, for the next turn |
 //! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
 //! | `frame_queue` | holds the frames of a link, and hands out a large one in pieces |
@@ -69,7 +72,7 @@
 //! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
 //! | [`founding`], `moving` | found a cluster with the nodes of `--join`; leave an unused one |
 //! | [`invitation`] | takes in a node that was started alone |
-//! | `host` | lets the front end read from the replica |
+//! | `host` | lets a front end read from the replica |
 //! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
 //! | [`discard`], [`allocator`] | run the threads that free deleted files and large blocks of memory |
 //! | [`clock_file`], [`evidence_file`] | write down log time, and what the members have acknowledged |
@@ -98,10 +101,12 @@ mod error;
 pub mod evidence_file;
 pub mod founding;
 mod frame_queue;
+mod front_ends;
 mod host;
 pub mod inbox;
 pub mod incoming;
 pub mod invitation;
+mod io_threads;
 pub mod join;
 pub mod journal;
 pub mod key_file;
@@ -128,14 +133,13 @@ pub mod start;
 pub mod turn_timer;
 
 use std::cell::RefCell;
-use std::future::{poll_fn, ready};
+use std::future::ready;
 use std::net::TcpListener as StdListener;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::unix::AsyncFd;
 use tokio::net::TcpListener;
 use tokio::task::{LocalSet, spawn_local, yield_now};
 use tokio::time::{Instant, Sleep, sleep};
@@ -143,7 +147,7 @@ use tokio::time::{Instant, Sleep, sleep};
 pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
-use crate::frontend::{Frontend, Output};
+use crate::frontend::{Output, Shared};
 use crate::group::{Effects, Input};
 use crate::raft::Index;
 use crate::router::Router;
@@ -153,6 +157,7 @@ use clients::ClientPorts;
 use config::PeerLimits;
 use evidence_file::EvidenceFile;
 use founding::Founder;
+use front_ends::FrontEnds;
 use inbox::Inbox;
 use join::{Joiner, MembershipStatus};
 use journal::Journal;
@@ -227,12 +232,14 @@ struct EventLoop {
     journal: Rc<Journal>,
     evidence_file: Arc<EvidenceFile>,
     reports: Reports,
-    frontend: Frontend,
-    /// The descriptor that becomes readable when a socket of the front end is ready.
-    client_events: AsyncFd<mio::Registry>,
-    /// The queue to the front end, which receives it at the end of each turn.
+    front_ends: FrontEnds,
+    /// The count of connections, and the metrics.
+    shared: Arc<Shared>,
+    /// The inputs of clients. It is empty between two turns.
+    inputs: Vec<Input>,
+    /// The queue to the front ends, which receive it at the end of each turn.
     outputs: Vec<Output>,
-    /// The hash of the users that the front end has.
+    /// The hash of the users that the front ends have.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
     /// Whether the node runs only until a leader agrees to its rebuild.
@@ -256,8 +263,9 @@ impl EventLoop {
         nodes: Vec<StdListener>,
     ) -> Result<Self, StartError> {
         let reports = Reports::default();
-        let (frontend, client_events) = clients.serve(config)?;
-        let sync_duration = frontend.metrics().sync.clone();
+        let frontends = clients.open(config)?;
+        let shared = Arc::clone(frontends[0].shared());
+        let sync_duration = shared.durations.sync.clone();
         let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
         if let Some(wal) = started.journal {
             journal.start(wal)?;
@@ -328,8 +336,9 @@ impl EventLoop {
             journal,
             evidence_file,
             reports,
-            frontend,
-            client_events,
+            front_ends: FrontEnds::start(frontends)?,
+            shared,
+            inputs: Vec::new(),
             outputs: Vec::new(),
             users_hash: 0,
             own_requests,
@@ -349,25 +358,25 @@ impl EventLoop {
         loop {
             let effects = self.turn()?;
             // A connection closes only after its client has received all replies.
-            let is_done = effects.drained && self.frontend.connection_count() == 0;
+            let is_done = effects.drained && self.shared.connection_count() == 0;
             if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
                 break;
             }
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
-            let is_busy = wait.is_zero() || self.frontend.needs_turn();
+            let is_busy = wait.is_zero() || self.front_ends.needs_turn();
             if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
                 // The next turn follows at once, so this lets tokio look at the sockets and run the
                 // links first. Otherwise that happens while the event loop waits.
                 yield_now().await;
             }
             let ended = Instant::now();
-            self.outputs.push(Output::TurnTook(ended - begun));
+            self.shared.note_turn(ended - begun);
             self.turn_timer.note(ended, ended - begun);
             let catch_up_at = begun + CATCH_UP_AFTER;
             let mut due_at;
             begun = loop {
-                due_at = self.frontend.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+                due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
                 set_alarm(&mut alarm, due_at);
                 tokio::select! {
                     biased;
@@ -377,13 +386,11 @@ impl EventLoop {
                         log::info!("{}: stopping", self.config.name);
                         self.stop();
                     }
-                    // Clients can't starve the other branches, because the descriptor becomes ready
-                    // again only after this task has waited or yielded.
-                    events = poll_fn(|cx| self.client_events.poll_read_ready(cx)) => {
-                        events?.clear_ready();
+                    result = self.front_ends.ready() => {
+                        result?;
                         let begun = Instant::now();
-                        self.frontend.poll(&mut *self.router.borrow_mut())?;
-                        if self.frontend.needs_turn() || begun >= turn_at {
+                        self.front_ends.poll(&mut self.router.borrow_mut())?;
+                        if self.front_ends.needs_turn() || begun >= turn_at {
                             break begun;
                         }
                         continue;
@@ -400,7 +407,7 @@ impl EventLoop {
                 // socket is reported. The first yield polls the sockets, the second runs the links.
                 yield_now().await;
                 yield_now().await;
-                self.frontend.poll(&mut *self.router.borrow_mut())?;
+                self.front_ends.poll(&mut self.router.borrow_mut())?;
             }
         }
         self.peers.close(CLOSE_TIMEOUT).await;
@@ -424,6 +431,7 @@ impl EventLoop {
     /// Passes all inputs to the replica and carries out its effects.
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
+        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
         if self.founder.is_waiting() {
             self.take_founding_requests();
         } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
@@ -431,15 +439,15 @@ impl EventLoop {
         }
         let mut router = self.router.borrow_mut();
         let (begun, applied) = (Instant::now(), router.group().fsm().applied());
-        let requests = self.frontend.take_inputs();
+        let requests = self.inputs.drain(..);
         let mut effects =
             router.turn(requests.chain(self.inbox.open().drain(..)).chain(reports), os::now);
         self.inbox.can_wait.set(effects.can_wait);
         self.reports.let_wait(effects.can_wait);
         if router.group().fsm().applied() > applied {
-            self.outputs.push(Output::ApplyTook(begun.elapsed()));
+            self.shared.durations.apply.observe(begun.elapsed().as_secs_f64());
         }
-        self.outputs.extend(effects.slowest_commit.map(Output::CommitTook));
+        effects.slowest_commit.into_iter().for_each(|took| self.shared.note_commit(took));
         let raft = router.group().raft();
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
@@ -469,8 +477,6 @@ impl EventLoop {
         }
         self.stop_if_removed(effects.removed);
         let mut router = self.router.borrow_mut();
-        self.outputs.push(Output::MemoryLimit(router.group().memory_limit()));
-        self.outputs.push(Output::Counts(router.counts()));
         let users = router.group().users();
         if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
             self.outputs.push(Output::Users(Arc::clone(users)));
@@ -478,7 +484,7 @@ impl EventLoop {
         self.peers.founding.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.frontend.deliver(self.outputs.drain(..), &mut *router);
+        self.front_ends.deliver(self.outputs.drain(..), &mut router);
         Ok(effects)
     }
 }

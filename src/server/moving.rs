@@ -24,7 +24,9 @@ use super::founding::holdings;
 use super::old_data::{self, INVITED, LEAVING};
 use super::peers::Peers;
 use super::{EventLoop, StartError, logging, rebuild};
+use crate::group::Input;
 use crate::raft::Membership;
+use crate::request::Request;
 use crate::storage::backup::SEED;
 use crate::wal::{Disk, StdDisk};
 
@@ -80,9 +82,17 @@ impl EventLoop {
     /// Takes the requests to found a cluster, which only a node without one serves.
     pub(super) fn take_founding_requests(&mut self) {
         let users = self.peers.access.users();
-        for (ticket, without) in self.frontend.take_founding_requests(&users) {
-            self.founder.force(ticket, without);
-        }
+        self.inputs.retain_mut(|input| {
+            // The requests of clients without the right stay, so that the replica refuses them.
+            if let Input::Request { ticket, request, claim } = input
+                && claim.check(&users, request).is_ok()
+                && let Request::Found { without } = request
+            {
+                self.founder.force(*ticket, std::mem::take(without));
+                return false;
+            }
+            true
+        });
     }
 
     /// Stops a removed node, or lets it start over if it has asked for a rebuild.

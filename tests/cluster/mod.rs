@@ -133,11 +133,19 @@ impl Node {
         }
     }
 
+    /// Half of all nodes have I/O threads, the same ones in each run. `IO_THREADS` sets the number
+    /// for all of them.
+    fn io_threads(&self) -> String {
+        let test = thread::current().name().unwrap_or_default().to_owned();
+        let sum: u32 = test.bytes().chain(self.name.bytes()).map(u32::from).sum();
+        std::env::var("IO_THREADS").unwrap_or_else(|_| (1 + sum % 2).to_string())
+    }
+
     pub fn start(&mut self) {
         assert!(self.process.is_none(), "{} is running already", self.name);
         let log = File::options().create(true).append(true).open(&self.log).expect("a log file");
         let mut command = self.command();
-        command.env("CACHED_EXIT_WITH_STDIN", "1");
+        command.env("CACHED_EXIT_WITH_STDIN", "1").env("CACHED_IO_THREADS", self.io_threads());
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         let mut child = command.spawn().expect("the node can be started");
         let stdin = child.stdin.take();

@@ -8,6 +8,7 @@ use std::task::Poll;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::protocol::binary::{BinaryCodec, decode_reply, encode_request};
@@ -119,7 +120,7 @@ fn fuzz_binary_frames() {
 }
 
 #[derive(Default)]
-struct ClosedNode(SlowLog);
+struct ClosedNode(Mutex<SlowLog>);
 
 impl NodeContext for ClosedNode {
     fn users(&self) -> Arc<Users> {
@@ -128,12 +129,8 @@ impl NodeContext for ClosedNode {
         Arc::clone(&USERS)
     }
 
-    fn slow_log(&self) -> &SlowLog {
-        &self.0
-    }
-
-    fn slow_log_mut(&mut self) -> &mut SlowLog {
-        &mut self.0
+    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
+        self.0.lock()
     }
 
     fn check_login(&mut self) -> Verdict {

@@ -38,7 +38,7 @@ fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
         let ((client, mut session), mut data) = (connect(&mut server, &trust, requests), vec![]);
         for is_full in [true, false] {
             server.settle();
-            assert_eq!(server.frontend.common.buffered_bytes > 0, is_full);
+            assert_eq!(server.frontend.common().buffered_bytes > 0, is_full);
             session.decrypt(&client.read_bytes(), &mut data).unwrap();
         }
         assert!(data.len() > 1 << 20 && data.ends_with(end.as_bytes()));

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::acl::Claim;
 use crate::frontend::{
-    ClientLimits, Frontend, Host, LISTENERS, Output, Readiness, Socket, Sockets,
+    ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
+    Wake,
 };
 use crate::fsm::{self, Action, Fsm, Proposal};
 use crate::group::{Input, ReadPermit, Ticket};
@@ -127,11 +129,12 @@ pub struct FakeSockets {
     /// The results of the next calls of `accept`.
     pub backlog: VecDeque<io::Result<End>>,
     has_new_clients: bool,
+    pub is_woken: Arc<AtomicBool>,
     accepted: BTreeMap<u64, End>,
 }
 
 impl Sockets for FakeSockets {
-    fn poll(&mut self, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
+    fn poll(&mut self, _: Duration, mut report: impl FnMut(u64, Readiness)) -> io::Result<()> {
         if std::mem::take(&mut self.has_new_clients) {
             report(LISTENERS, Readiness::default());
         }
@@ -151,10 +154,16 @@ impl Sockets for FakeSockets {
         Ok(())
     }
 
-    fn accept(&mut self, id: u64) -> io::Result<Option<Box<dyn Socket>>> {
+    fn wake(&self) -> Wake {
+        let is_woken = Arc::clone(&self.is_woken);
+        Arc::new(move || is_woken.store(true, Ordering::Relaxed))
+    }
+
+    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
         let Some(end) = self.backlog.pop_front().transpose()? else { return Ok(None) };
+        let id = next_id();
         self.accepted.insert(id, End(Arc::clone(&end.0)));
-        Ok(Some(Box::new(end)))
+        Ok(Some((id, Box::new(end))))
     }
 
     fn stop_listening(&mut self) {
@@ -225,8 +234,19 @@ impl Server {
 
     /// The text protocol gets its lines without a wait, so that no time has to pass for them.
     pub fn with(limits: ClientLimits) -> Self {
+        let [server] = Self::several(limits);
+        server
+    }
+
+    /// Starts the front ends of one node. Each has data of its own.
+    pub fn several<const N: usize>(limits: ClientLimits) -> [Self; N] {
         let limits = ClientLimits { plain_lines_wait: Duration::ZERO, ..limits };
-        let frontend = Frontend::new(FakeSockets::default(), limits, 1, MemoryLimit::default());
+        let sockets = (0..N).map(|_| FakeSockets::default()).collect();
+        let mut all = Frontend::for_each(sockets, &limits, 1, MemoryLimit::default());
+        [(); N].map(|()| Self::of(all.remove(0)))
+    }
+
+    fn of(frontend: Frontend<FakeSockets>) -> Self {
         let data = Fsm::new(fsm::Limits::default());
         let host = FakeHost {
             now: Some(Instant::now()),
@@ -292,7 +312,10 @@ impl Server {
             Input::Request { ticket, request, .. } => Some((ticket, request)),
             _ => None,
         };
-        self.frontend.take_inputs().filter_map(request).collect()
+        let mut inputs = Vec::new();
+        self.frontend.take_inputs(&mut inputs);
+        self.frontend.renew_budget();
+        inputs.into_iter().filter_map(request).collect()
     }
 
     /// Ends a turn with the replies to these requests.
@@ -370,8 +393,8 @@ impl Server {
     /// Checks that all connections get closed, and that nothing is left of them.
     pub fn assert_all_closed(&mut self) {
         self.settle();
-        let common = &self.frontend.common;
-        assert_eq!((self.frontend.connection_count(), common.buffered_bytes), (0, 0));
+        let common = self.frontend.common();
+        assert_eq!((self.frontend.shared.connection_count(), common.buffered_bytes), (0, 0));
         assert!(common.clients.is_empty() && common.blocked.is_empty());
         assert_eq!(self.frontend.wake_at(), None);
     }

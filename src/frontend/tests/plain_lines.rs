@@ -9,8 +9,8 @@ use crate::protocol::plain_lines::PlainLines;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.
 fn patient() -> (Server, Duration) {
-    let (mut server, wait) = (Server::start(), ClientLimits::default().plain_lines_wait);
-    server.frontend.common.limits.plain_lines_wait = wait;
+    let (server, wait) = (Server::start(), ClientLimits::default().plain_lines_wait);
+    server.frontend.common().limits.plain_lines_wait = wait;
     (server, wait)
 }
 
@@ -46,7 +46,7 @@ fn lines_do_not_wait_if_no_more_can_follow_or_there_are_too_many() {
     leaving.hang_up();
     assert_eq!(server.read_to_close(&quitting), "Success\nSuccess\n");
     assert_eq!(server.read_to_close(&leaving), "Success\n");
-    server.frontend.common.limits.protocol.request_bytes = 100;
+    server.frontend.common().limits.protocol.request_bytes = 100;
     let flood = server.connect("DEL a\n".repeat(20));
     assert_eq!(server.read_all(&flood), "Success\n".repeat(20));
 }

@@ -22,12 +22,12 @@ fn accepting_continues_after_an_error_and_after_a_full_round() {
     server.frontend.sockets.backlog.push_back(Err(io::Error::other("too many open files")));
     (0..=ACCEPTS_PER_ROUND).for_each(|_| drop(server.dial("")));
     server.wait(ACCEPT_RETRY_DELAY / 2);
-    assert_eq!(server.frontend.connection_count(), 0);
+    assert_eq!(server.frontend.shared.connection_count(), 0);
     server.wait(ACCEPT_RETRY_DELAY / 2);
-    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND);
+    assert_eq!(server.frontend.shared.connection_count(), ACCEPTS_PER_ROUND);
     assert_eq!(server.frontend.wake_at(), server.host.now);
     server.wait(Duration::ZERO);
-    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND + 1);
+    assert_eq!(server.frontend.shared.connection_count(), ACCEPTS_PER_ROUND + 1);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn encoding_without_sending_uses_up_the_budget() {
     let mut server = leader(1, 16 << 20);
     server.host.now = None;
     server.connect("HEAD /key/0 HTTP/1.1\r\nHost: n\r\n\r\n".repeat(10));
-    assert_eq!(server.frontend.common.budget, 0);
+    assert_eq!(server.frontend.common().budget, 0);
 }
 
 /// A read of a few bytes costs no budget, but ten thousand system calls would delay heartbeats.
@@ -172,7 +172,7 @@ fn encoding_without_sending_uses_up_the_budget() {
 fn a_round_serves_a_limited_number_of_connections() {
     let mut server = Server::start();
     let clients: Vec<_> = (0..3000).map(|_| server.dial("")).collect();
-    while server.frontend.connection_count() < clients.len() {
+    while server.frontend.shared.connection_count() < clients.len() {
         server.settle();
     }
     clients.iter().for_each(|client| client.write(&RESP_PING[..1]));
@@ -196,7 +196,7 @@ fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
     client.write("SET a v\nSET b v\n");
     server.poll();
     let first = server.take_requests();
-    server.frontend.common.budget = 0;
+    server.frontend.common().budget = 0;
     server.reply_to(first);
     server.settle();
     assert_eq!(server.executed, 3);
@@ -218,7 +218,7 @@ fn a_client_may_send_its_whole_pipeline_before_it_reads() {
         client.hang_up();
         server.settle();
         assert!(client.wire().requests.is_empty(), "{pair:?}");
-        assert!(server.frontend.common.buffered_bytes < limits.buffers_per_client_bytes());
+        assert!(server.frontend.common().buffered_bytes < limits.buffers_per_client_bytes());
         assert_eq!(server.read_to_close(&client).len(), count * reply_bytes);
     }
 }
@@ -230,7 +230,7 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     server.set("a", 1000);
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
-    let held = server.frontend.common.buffered_bytes;
+    let held = server.frontend.common().buffered_bytes;
     assert!((4 << 20..5 << 20).contains(&held), "{held}");
     server.assert_closes_after(&client, limits.slow_reader_timeout);
 }

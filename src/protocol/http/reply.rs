@@ -72,7 +72,7 @@ impl ReplyFormat {
         &self,
         reply: &Reply,
         limits: &Limits,
-        node_context: &dyn NodeContext,
+        node_context: &mut dyn NodeContext,
     ) -> Response {
         match (self, reply) {
             (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {

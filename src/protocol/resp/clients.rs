@@ -129,13 +129,10 @@ fn client_kill(call: &mut Call<'_>) -> PlanResult {
 
 /// Disconnects these clients. The client that sent the command gets its reply first.
 fn disconnect(call: &mut Call<'_>, clients: &[ClientInfo]) {
-    for client in clients {
-        if client.id == call.session.id {
-            call.session.is_closing = true;
-        } else {
-            call.node.kill(client.id);
-        }
-    }
+    let (own, others): (Vec<_>, Vec<_>) =
+        clients.iter().map(|client| client.id).partition(|&id| id == call.session.id);
+    call.session.is_closing |= !own.is_empty();
+    call.node.kill(&others);
 }
 
 /// Parses word `i` as a timeout in milliseconds.

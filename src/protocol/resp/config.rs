@@ -36,7 +36,7 @@ commands! {
 /// Returns all settings and their values.
 fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let node_info = call.node.node_info();
-    let latency = call.node.slow_log().settings;
+    let latency = call.node.latency_settings();
     let slowlog_threshold_us = latency
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
@@ -48,6 +48,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("client-output-buffer-limit", output_limit),
         ("databases", DATABASES.to_string()),
         ("election-timeout-ms", node_info.election_timeout.as_millis().to_string()),
+        ("io-threads", node_info.io_threads.to_string()),
         ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
         ("maxclients", node_info.clients_limit.to_string()),
         ("maxmemory", node_info.memory.bytes.to_string()),
@@ -119,7 +120,7 @@ fn check_changes(
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
-    let (latency, clients) = (call.node.slow_log().settings, call.node.node_info().client_settings);
+    let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
     let mut changed = Changeable { cluster: SettingsChange::default(), latency, clients };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
@@ -152,7 +153,7 @@ fn check_changes(
             node.set_client_settings(changed.clients);
         }
         if changed.latency != latency {
-            node.slow_log_mut().set_settings(changed.latency);
+            node.set_latency_settings(changed.latency);
         }
     }))
 }

@@ -7,7 +7,7 @@ use super::format::integer;
 use super::server::host_and_port;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
-use crate::protocol::node_context::NodeInfo;
+use crate::protocol::node_context::{ClientCounts, NodeInfo};
 use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status};
 
@@ -25,6 +25,7 @@ struct Facts<'a> {
     node: &'a NodeInfo,
     availability: Availability,
     health: &'a Health,
+    counts: ClientCounts,
     command_counts: &'a [(&'static str, u64)],
     status: &'a Status,
     /// The answers to [`count_keys`].
@@ -62,9 +63,11 @@ fn info(call: &mut Call<'_>) -> PlanResult {
     let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
     let (node, availability) = (call.node.node_info(), call.node.availability());
     let (health, command_counts) = (call.node.health(), call.node.command_counts());
+    let counts = call.node.client_counts();
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let (node, health, command_counts) = (&node, &health, &command_counts[..]);
-        let facts = Facts { node, availability, health, command_counts, status, key_counts };
+        let facts =
+            Facts { node, counts, availability, health, command_counts, status, key_counts };
         let mut text = String::new();
         for (title, append_fields) in &sections {
             let gap = if text.is_empty() { "" } else { "\r\n" };
@@ -115,15 +118,16 @@ fn server(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
         ("uptime_in_seconds", &node.uptime_s),
         ("uptime_in_days", &(node.uptime_s / 86_400)),
         ("config_file", &""),
+        ("io_threads_active", &u8::from(node.io_threads > 1)),
     ];
     put(text, fields);
 }
 
-fn clients(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
-        ("connected_clients", &node.clients),
+        ("connected_clients", &counts.clients),
         ("maxclients", &node.clients_limit),
-        ("blocked_clients", &node.blocked_clients),
+        ("blocked_clients", &counts.blocked_clients),
     ];
     put(text, fields);
     put_zeros(text, "tracking_clients pubsub_clients");
@@ -169,19 +173,19 @@ fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String
     put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
 }
 
-fn stats(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
-        ("total_connections_received", &node.connections),
-        ("total_commands_processed", &node.requests),
-        ("instantaneous_ops_per_sec", &node.requests_per_s),
-        ("total_net_input_bytes", &node.received_bytes),
-        ("total_net_output_bytes", &node.sent_bytes),
-        ("rejected_connections", &node.refused_connections),
-        ("keyspace_hits", &node.hits),
-        ("keyspace_misses", &node.misses),
+        ("total_connections_received", &counts.connections),
+        ("total_commands_processed", &counts.requests),
+        ("instantaneous_ops_per_sec", &counts.requests_per_s),
+        ("total_net_input_bytes", &counts.received_bytes),
+        ("total_net_output_bytes", &counts.sent_bytes),
+        ("rejected_connections", &counts.refused_connections),
+        ("keyspace_hits", &counts.hits),
+        ("keyspace_misses", &counts.misses),
         ("expired_keys", &node.expired),
         ("evicted_keys", &node.evicted),
-        ("evicted_clients", &node.evicted_clients),
+        ("evicted_clients", &counts.evicted_clients),
     ];
     put(text, fields);
     put_zeros(text, "pubsub_channels pubsub_patterns total_forks latest_fork_usec");

@@ -35,7 +35,7 @@ const IGNORED: &str = "\
 const FIXED: &str = "\
     aclfile= always-show-logo=no appendfsync=always appendonly=yes cluster-enabled=no \
     daemonize=no dbfilename= enable-debug-command=yes enable-module-command=no \
-    enable-protected-configs=no io-threads=1 io-threads-do-reads=no masterauth= masteruser= \
+    enable-protected-configs=no io-threads-do-reads=no masterauth= masteruser= \
     min-replicas-max-lag=10 min-replicas-to-write=0 min-slaves-max-lag=10 min-slaves-to-write=0 \
     pidfile= protected-mode=no rdbchecksum=yes replica-read-only=no replica-serve-stale-data=no \
     replicaof= save= slave-read-only=no slave-serve-stale-data=no slaveof= supervised=no \

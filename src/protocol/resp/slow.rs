@@ -43,12 +43,11 @@ commands! {
     "latency|latest" 2 NODE [Admin] => latency_latest;
     /// Deletes the recorded times.
     "latency|reset" -2 NODE [Admin] => |call| {
-        let mut events = std::mem::take(&mut call.node.slow_log_mut().events);
+        let events = &mut call.node.slow_log().events;
         let is_named = |event| call.count() == 2 || (2..call.count()).any(|i| call.is(i, event));
         let before = events.len();
         events.retain(|event, _| !is_named(event));
         let forgotten = before - events.len();
-        call.node.slow_log_mut().events = events;
         call.reply(|out| out.integer(forgotten as i64))
     };
     /// Returns the latest slow requests.
@@ -60,7 +59,7 @@ commands! {
     };
     /// Deletes the recorded slow requests.
     "slowlog|reset" 2 NODE [Admin] => |call| {
-        call.node.slow_log_mut().requests.clear();
+        call.node.slow_log().requests.clear();
         call.ok()
     };
 }

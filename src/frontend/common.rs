@@ -1,0 +1,134 @@
+//! The state that all connections of a front end have in common: the budget, the queue of inputs,
+//! the list of clients and the counters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::client::Client;
+use super::gate::Logins;
+use super::limits::ClientLimits;
+use super::metrics::Metrics;
+use super::pause::ClientPause;
+use crate::group::{Counts, Input};
+use crate::protocol::http::HttpSettings;
+use crate::protocol::node_context::ClientCounts;
+use crate::protocol::slow_log::LatencySettings;
+use crate::request::{Answer, MemoryLimit, Reply};
+use crate::tls::Tls;
+
+/// A value for each connection, by its number.
+pub type ByConnection<T> = hashbrown::HashMap<u64, T, foldhash::fast::FixedState>;
+
+/// The state of a front end that belongs to no single connection.
+#[derive(Default)]
+pub struct Common {
+    /// Limits for each client, and for all clients together.
+    pub limits: ClientLimits,
+    /// The queue to the ordering thread.
+    pub inputs: Vec<Input>,
+    /// Work that clients may still cause before the next turn, in commands.
+    pub budget: usize,
+    /// Bytes in the buffers of all connections.
+    pub buffered_bytes: usize,
+    /// The connection that isn't read or decoded, because it holds most while the buffers are full.
+    pub paused: Option<u64>,
+    /// Connections for which something has happened since the last round.
+    pub woken: Vec<u64>,
+    /// The clients.
+    pub clients: ByConnection<Client>,
+    /// Clients that wait for something that may take long, such as WAIT or the end of a pause.
+    pub blocked: BTreeSet<u64>,
+    /// The pause that CLIENT PAUSE has begun, if any.
+    pub pause: ClientPause,
+    /// Whether a pause was ended early, so that the blocked clients have to be woken.
+    pub is_unpaused: bool,
+    /// Whether the node is stopping.
+    pub is_stopping: bool,
+    /// Counts and durations for `/metrics`.
+    pub metrics: Metrics,
+    /// The latest counts of the replica.
+    pub counts: Counts,
+    /// The counts of the replica at the last CONFIG RESETSTAT.
+    pub counts_at_reset: Counts,
+    /// The counts for INFO. The numbers of clients are filled in only when it reads them.
+    pub info: ClientCounts,
+    /// The first port for clients.
+    pub port: u16,
+    /// The memory limit that is in force.
+    pub memory: MemoryLimit,
+    /// A copy of the slow log's settings, because every request is compared with them.
+    pub latency: LatencySettings,
+    /// The time and the number of requests from which the next rate is calculated.
+    rate_sample: Option<(Instant, u64)>,
+    /// The calls of each command at the last CONFIG RESETSTAT.
+    pub calls_at_reset: BTreeMap<&'static str, u64>,
+    /// The addresses at which clients speak the dialect of Cashe.
+    pub cashe_addresses: Vec<SocketAddr>,
+    /// The users, and the counts of logins.
+    pub logins: Logins,
+    /// The settings for HTTP.
+    pub http: Arc<HttpSettings>,
+    /// The certificate of the node, if it has one.
+    pub tls: Option<Arc<Tls>>,
+    /// The address for nodes, which a joining node asks for.
+    pub peer_address: String,
+    /// The random number from which codecs get their seeds. It is drawn for the first of them.
+    pub seed: Option<u64>,
+}
+
+impl Common {
+    /// Starts without clients. INFO and CONFIG GET show `port` and `memory`.
+    pub fn new(limits: ClientLimits, port: u16, memory: MemoryLimit) -> Self {
+        Self { budget: limits.work_per_turn, limits, port, memory, ..Self::default() }
+    }
+
+    /// Adds a client that has just connected.
+    pub fn add_client(&mut self, id: u64, client: Client) {
+        self.clients.insert(id, client);
+        self.info.connections += 1;
+    }
+
+    /// Calculates the requests per second anew, if a second has passed.
+    pub fn sample_rate(&mut self, now: Instant) {
+        let (at, requests) = *self.rate_sample.get_or_insert((now, 0));
+        if now >= at + Duration::from_secs(1) {
+            let count = self.info.requests.saturating_sub(requests);
+            self.info.requests_per_s = (count as f64 / (now - at).as_secs_f64()).round() as u64;
+            self.rate_sample = Some((now, self.info.requests));
+        }
+    }
+
+    /// Removes a client from all lists.
+    pub fn remove_client(&mut self, id: u64) {
+        self.clients.remove(&id);
+        self.blocked.remove(&id);
+    }
+
+    /// Makes the next round close the connection of a client.
+    pub fn kill(&mut self, id: u64) {
+        if let Some(client) = self.clients.get_mut(&id) {
+            client.is_killed = true;
+            self.woken.push(id);
+        }
+    }
+
+    /// The counts for INFO.
+    pub fn client_counts(&self) -> ClientCounts {
+        let (clients, blocked_clients) = (self.clients.len() as u64, self.blocked.len() as u64);
+        ClientCounts { clients, blocked_clients, ..self.info }
+    }
+
+    /// Counts keys that a request has found or missed, or why it was refused.
+    pub fn count_reply(&mut self, reply: &Reply) {
+        match reply {
+            Reply::Answers(answers) => answers.iter().for_each(|answer| {
+                self.info.hits += u64::from(matches!(answer, Answer::Item(Some(_))));
+                self.info.misses += u64::from(matches!(answer, Answer::Item(None)));
+            }),
+            Reply::Error(kind, _) => self.metrics.count_refused(*kind),
+            _ => {}
+        }
+    }
+}

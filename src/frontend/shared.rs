@@ -1,0 +1,136 @@
+//! What the front ends of a node share: the limits on all clients together, the logs that
+//! operators read, and a way to reach each other.
+//!
+//! A front end locks its own [`Common`] for each round. A command about the whole node, such as
+//! INFO or CLIENT KILL, *visits* all front ends: it releases that lock, and takes theirs one at a
+//! time. So no thread waits for one front end while it holds another, and other requests take no
+//! lock at all. Nothing is locked while one of the logs is.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+
+use super::common::Common;
+use super::metrics::Durations;
+use super::sockets::Wake;
+use crate::protocol::denial_log::DenialLog;
+use crate::protocol::slow_log::SlowLog;
+
+/// The setting by which a Redis client asks for events about keys.
+const EVENTS_SETTING: &str = "notify-keyspace-events";
+
+const NO_EVENTS: &str = "a client has set notify-keyspace-events, but raftcache sends no events";
+
+/// One front end, as the others reach it.
+pub(super) struct Member {
+    pub common: Mutex<Common>,
+    /// Makes its thread run a round.
+    pub wake: Wake,
+    /// Bytes in the buffers of its connections at the end of its last round.
+    pub buffered_bytes: AtomicUsize,
+}
+
+/// The state of all front ends of a node.
+pub struct Shared {
+    pub(super) members: Vec<Member>,
+    pub(super) started_at: Instant,
+    /// The durations that `/metrics` shows.
+    pub durations: Durations,
+    pub(super) slow_log: Mutex<SlowLog>,
+    pub(super) denials: Mutex<DenialLog>,
+    ignored_settings: Mutex<BTreeMap<&'static str, String>>,
+    accepted: AtomicU64,
+    open: AtomicUsize,
+}
+
+impl Shared {
+    pub(super) fn new(members: impl Iterator<Item = (Common, Wake)>) -> Self {
+        let member =
+            |(common, wake)| Member { common: Mutex::new(common), wake, buffered_bytes: 0.into() };
+        Self {
+            members: members.map(member).collect(),
+            started_at: Instant::now(),
+            durations: Durations::default(),
+            slow_log: Mutex::default(),
+            denials: Mutex::default(),
+            ignored_settings: Mutex::default(),
+            accepted: 0.into(),
+            open: 0.into(),
+        }
+    }
+
+    /// Draws the number of a new connection of a front end. The numbers increase, as in Redis.
+    pub(super) fn next_connection(&self, front_end: usize) -> u64 {
+        (self.accepted.fetch_add(1, Relaxed) + 1) * self.members.len() as u64 + front_end as u64
+    }
+
+    /// The position of the front end that serves a connection.
+    pub fn front_end_of(&self, connection: u64) -> usize {
+        (connection % self.members.len() as u64) as usize
+    }
+
+    /// Counts a new connection, unless `limit` connections are open. Returns whether it has.
+    pub(super) fn admit(&self, limit: usize) -> bool {
+        self.open.fetch_update(Relaxed, Relaxed, |open| (open < limit).then_some(open + 1)).is_ok()
+    }
+
+    pub(super) fn note_closed(&self, count: usize) {
+        if count > 0 {
+            self.open.fetch_sub(count, Relaxed);
+        }
+    }
+
+    /// Number of open connections.
+    pub fn connection_count(&self) -> usize {
+        self.open.load(Relaxed)
+    }
+
+    /// Records that a turn of the event loop has taken this long.
+    pub fn note_turn(&self, took: Duration) {
+        self.durations.longest_turn_ns.fetch_max(took.as_nanos() as u64, Relaxed);
+        self.note_event("event-loop", took);
+    }
+
+    /// Records the time from the proposal of an entry to its application.
+    pub fn note_commit(&self, took: Duration) {
+        self.durations.commit.observe(took.as_secs_f64());
+        self.note_event("commit", took);
+    }
+
+    /// Records an event for LATENCY, if it took long enough.
+    pub(super) fn note_event(&self, event: &'static str, took: Duration) {
+        // The lowest threshold is a millisecond, so most events need no lock.
+        if took >= Duration::from_millis(1) {
+            self.slow_log.lock().note_event(event, took, now_s);
+        }
+    }
+
+    pub(super) fn ignored_setting(&self, name: &str) -> Option<String> {
+        self.ignored_settings.lock().get(name).cloned()
+    }
+
+    pub(super) fn set_ignored_setting(&self, name: &'static str, value: String) {
+        if name == EVENTS_SETTING && !value.is_empty() {
+            log::warn!("{NO_EVENTS}");
+        }
+        self.ignored_settings.lock().insert(name, value);
+    }
+
+    /// The warning that the front ends add to the node's status, if they have one.
+    pub(super) fn warning(&self) -> Option<&'static str> {
+        self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty()).map(|_| NO_EVENTS)
+    }
+}
+
+/// Seconds since 1970.
+pub fn now_s() -> u64 {
+    now_ms() / 1000
+}
+
+/// Milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
