@@ -31,7 +31,7 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check lint fix bench instructions sim mutants clients upgrades
+        clean clean-data check lint fix bench bench-build instructions sim mutants clients upgrades
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -108,9 +108,11 @@ fix: ## format the code, and fix what the lints can fix
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
 
-bench: ## compare with redis, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth for charts
+bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
+
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth for charts
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		RESULTS='$(if $(QUICK)$(filter-out growth,$(ONLY)),$(TARGET)/bench-results,tools/bench/results)' \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'

@@ -17,7 +17,8 @@ command -v valgrind >/dev/null || { echo "valgrind is not installed"; exit 1; }
 CACHED=$work/cached
 cat >"$CACHED" <<END
 #!/bin/sh
-exec valgrind --tool=callgrind --callgrind-out-file='$work/counts' --instr-atstart=no '$program' "\$@"
+exec valgrind --tool=callgrind --callgrind-out-file='$work/counts' --instr-atstart=no '$program' \\
+    --io-threads 1 "\$@"
 END
 chmod +x "$CACHED"
 find_ports

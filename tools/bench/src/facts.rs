@@ -28,7 +28,8 @@ pub fn collect(settings: &Settings) -> Outcome<Vec<(&'static str, String)>> {
         ("file system", said_by("stat", &["-f", "-c", "%T", &dir])),
         ("fdatasync of 4 KiB", format!("{:.0} µs, the median of 200", sync_us(&settings.dir)?)),
         ("raftcache", settings.programs.version()?),
-        ("redis", orelse(redis::version())),
+        ("redis", orelse(redis::REDIS.version())),
+        ("valkey", orelse(redis::VALKEY.version())),
         ("memcached", orelse(memcached::version())),
         ("etcd", orelse(etcd::version())),
     ])

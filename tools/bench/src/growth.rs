@@ -112,7 +112,7 @@ fn fill_and_measure(
     let cost = |work: &Work| {
         let (mut rates, mut times) = (Vec::new(), Vec::new());
         for _ in 0..settings.rounds.min(3) {
-            let (tally, used) = server.measure(address, work)?;
+            let (tally, used) = server.measure(&[address], work)?;
             if tally.wrong > 0 || tally.misses > 0 {
                 return Err(
                     format!("{} wrong values, {} missing", tally.wrong, tally.misses).into()

@@ -1,4 +1,4 @@
-//! Compares raftcache with redis, memcached and etcd under the same load: `make bench`.
+//! Compares raftcache with redis, valkey, memcached and etcd under the same load: `make bench`.
 //!
 //! All servers run on this machine, hold the same keys, and are measured in turn with the same
 //! requests. The load generator verifies the values that it reads. At the end all nodes of
@@ -29,6 +29,7 @@ mod load;
 mod logins;
 mod many_keys;
 mod model;
+mod ordering_thread;
 mod process;
 mod redis_benchmark;
 mod resp_client;
@@ -138,6 +139,7 @@ fn raise_descriptor_limit() -> u64 {
 
 fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = throughput::measure(settings)?;
+    rows.extend(ordering_thread::measure(settings)?);
     rows.extend(slow_disk::measure(settings)?);
     if settings.wants(failover::KILLS) {
         rows.extend(failover::measure_kills(settings)?);

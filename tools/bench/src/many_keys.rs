@@ -114,7 +114,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut ours = Cluster::start(&settings.programs, &dir.join("ours"), 3, &[])?;
     let mut rows = TITLES.map(|title| row(title, keys));
     live_through(&mut ours, &dir.join("ours/node1"), settings, &mut rows)?;
-    match redis::start_volatile(&dir.join("redis")) {
+    match redis::REDIS.start_volatile(&dir.join("redis")) {
         Ok(mut redis) => live_through(&mut redis, &dir.join("redis"), settings, &mut rows)?,
         Err(why) => {
             let missing = Cell { note: Some(why.to_string()), ..Cell::of(&ours.server) };

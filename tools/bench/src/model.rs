@@ -1,9 +1,9 @@
 //! Measures where the processor time of a request goes, and derives from it how much a larger
 //! machine could do.
 //!
-//! A node has one event loop, which does nearly all the work, and threads that write and sync. If
-//! every thread has a core and every node a machine of its own, the leader's event loop is the
-//! first to run out of time, unless the network is. That limit is where sharding begins to pay.
+//! A node has an event loop, I/O threads, and threads that write and sync. If every thread has a
+//! core and every node a machine of its own, the leader's event loop is the first to run out of
+//! time, unless the network is. That limit is where sharding begins to pay.
 
 use std::time::Duration;
 
@@ -34,7 +34,8 @@ const PLACES: usize = 5;
 
 /// Measures, and returns the table and its conclusion as Markdown.
 pub fn measure(settings: &Settings) -> Outcome<String> {
-    let cluster = Cluster::start(&settings.programs, &settings.dir.join("model"), 3, &[])?;
+    let cluster =
+        Cluster::start(&settings.programs, &settings.dir.join("model"), 3, &["--io-threads=2"])?;
     let keys = 0..settings.keys;
     cluster.server.run_all(&filling(keys.clone(), VALUE_BYTES))?;
     let set = writing(keys, VALUE_BYTES, settings.duration);

@@ -1,5 +1,5 @@
-//! Measures raftcache and redis on a disk whose syncs take milliseconds, as those of network disks
-//! do. All servers run with the library `slow_sync`, which delays each sync by the same time.
+//! Measures raftcache, redis and valkey on a disk whose syncs take milliseconds, as those of
+//! network disks do. All run with the library `slow_sync`, which delays each sync by the same time.
 
 use std::ops::Range;
 use std::thread;
@@ -47,10 +47,11 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
     let (delay, dir) =
         (Duration::from_millis(delay_ms), settings.dir.join(format!("{delay_ms}ms")));
     let launcher = launcher(delay)?;
-    let peer = redis::start_durable(&dir.join("redis"), &launcher);
+    let peers = [(redis::REDIS, "redis"), (redis::VALKEY, "valkey")]
+        .map(|(flavour, name)| (name, flavour.start_durable(&dir.join(name), &launcher)));
     let programs = Programs { launcher, ..settings.programs.clone() };
     let mut ours = Cluster::start(&programs, &dir.join("ours"), 3, &[])?;
-    for server in [&ours.server].into_iter().chain(&peer) {
+    for server in [&ours.server].into_iter().chain(peers.iter().flat_map(|(_, peer)| peer)) {
         server.run_all(&filling(KEYS, VALUE_BYTES))?;
         check_delay(server, delay)?;
     }
@@ -58,14 +59,15 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
     for load in loads {
         eprintln!("{}", title(load));
         let mut cells = vec![Cell::of(&ours.server)];
-        cells.push(match &peer {
+        cells.extend(peers.iter().map(|(name, peer)| match peer {
             Ok(peer) => Cell::of(peer),
-            Err(why) => Cell { note: Some(why.to_string()), ..Cell::new("redis", Promise::NONE) },
-        });
+            Err(why) => Cell { note: Some(why.to_string()), ..Cell::new(*name, Promise::NONE) },
+        }));
         for _ in 0..settings.rounds {
             ours.wait_until_ready()?;
-            for (server, cell) in [&ours.server].into_iter().chain(&peer).zip(&mut cells) {
-                measure_one(server, load, settings.duration, cell)?;
+            let peers = peers.iter().map(|(_, peer)| peer.as_ref().ok());
+            for (server, cell) in [Some(&ours.server)].into_iter().chain(peers).zip(&mut cells) {
+                server.map_or(Ok(()), |it| measure_one(it, load, settings.duration, cell))?;
             }
         }
         let floor = (delay_ms == DELAYS_MS[0]).then_some(Floor::Minimum(load.goal));

@@ -8,7 +8,8 @@ use std::time::Duration;
 use crate::load::{Order, Tally, Work, values};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
-use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back, redis};
+use crate::servers::redis::{REDIS, VALKEY};
+use crate::servers::{Promise, Server, etcd, filling, memcached, reading_back};
 use crate::{Outcome, Settings, redis_benchmark, too_many};
 
 const VALUE_BYTES: usize = 256;
@@ -28,8 +29,12 @@ enum Who {
     OursInACrowd,
     /// A cluster of one node, which shares the machine with no other node.
     OursAlone,
+    /// All three nodes of raftcache, each with a third of the clients.
+    OursEverywhere,
     RedisDurable,
     Redis,
+    ValkeyDurable,
+    Valkey,
     Memcached,
     Etcd,
 }
@@ -41,8 +46,8 @@ struct Spec {
     read_share: f64,
     clients: usize,
     pipeline: usize,
-    /// Whether the figure is the median latency. Otherwise it is requests per second.
-    is_p50: bool,
+    /// The quantile of the latencies that is the figure. Without one, it is requests per second.
+    quantile: Option<f64>,
     by_redis_benchmark: bool,
     floor: Option<Floor>,
 }
@@ -55,7 +60,7 @@ impl Spec {
             read_share: 0.0,
             clients: 50,
             pipeline: 1,
-            is_p50: false,
+            quantile: None,
             by_redis_benchmark: false,
             floor: None,
         }
@@ -68,40 +73,56 @@ impl Spec {
 
 fn specs() -> Vec<Spec> {
     use Who::{
-        Etcd, Memcached, OurFollower, Ours, OursAlone, OursInACrowd, OursInBinary, Redis,
-        RedisDurable,
+        Etcd, Memcached, OurFollower, Ours, OursAlone, OursEverywhere, OursInACrowd, OursInBinary,
+        Redis, RedisDurable, Valkey, ValkeyDurable,
     };
     let at_least = |bound| Some(Floor::Minimum(bound));
-    let all = &[Ours, RedisDurable, OursAlone, OursInBinary, Etcd, Redis, Memcached];
+    let all = &[Ours, RedisDurable, ValkeyDurable, OursAlone, OursInBinary, Etcd, Redis, Memcached];
     vec![
-        Spec { floor: at_least(0.75), ..Spec::set("SET, 50 clients", all) },
+        Spec { floor: at_least(1.0), ..Spec::set("SET, 50 clients", all) },
         Spec {
             clients: 1,
-            is_p50: true,
-            floor: Some(Floor::Maximum(1.7)),
-            ..Spec::set("SET, 1 client, p50", &[Ours, RedisDurable, OursAlone, OursInBinary, Etcd])
+            quantile: Some(0.5),
+            floor: Some(Floor::Maximum(1.4)),
+            ..Spec::set(
+                "SET, 1 client, p50",
+                &[Ours, RedisDurable, ValkeyDurable, OursAlone, OursInBinary, Etcd],
+            )
         },
         Spec {
             pipeline: 16,
-            floor: at_least(0.75),
+            floor: at_least(1.3),
             ..Spec::set(
                 "SET, 50 clients, pipeline 16",
-                &[Ours, RedisDurable, OursAlone, OursInBinary],
+                &[Ours, RedisDurable, ValkeyDurable, OursAlone, OursInBinary],
             )
         },
         Spec {
             clients: 1000,
             floor: at_least(0.75),
-            ..Spec::set("SET, 1,000 clients", &[Ours, RedisDurable, OursAlone, Etcd])
+            ..Spec::set("SET, 1,000 clients", &[Ours, RedisDurable, ValkeyDurable, OursAlone, Etcd])
         },
         Spec {
-            floor: at_least(0.9),
-            ..Spec::get("GET, 50 clients", &[Ours, Redis, OursInBinary, Etcd, Memcached])
+            floor: at_least(1.2),
+            ..Spec::get("GET, 50 clients", &[Ours, Redis, Valkey, OursInBinary, Etcd, Memcached])
         },
         Spec {
             pipeline: 16,
-            floor: at_least(1.0),
-            ..Spec::get("GET, 50 clients, pipeline 16", &[Ours, Redis, OursInBinary, Memcached])
+            floor: at_least(1.3),
+            ..Spec::get(
+                "GET, 50 clients, pipeline 16",
+                &[Ours, Redis, Valkey, OursInBinary, Memcached],
+            )
+        },
+        Spec {
+            pipeline: 16,
+            read_share: 0.5,
+            quantile: Some(0.99),
+            floor: Some(Floor::Limit(5000.0)),
+            ..Spec::set(
+                "GET and SET at all nodes, 50 clients, pipeline 16, p99",
+                &[OursEverywhere, RedisDurable, ValkeyDurable],
+            )
         },
         Spec {
             floor: at_least(0.5),
@@ -135,6 +156,8 @@ struct Field {
     alone: Outcome<Server>,
     redis_durable: Outcome<Server>,
     redis: Outcome<Server>,
+    valkey_durable: Outcome<Server>,
+    valkey: Outcome<Server>,
     memcached: Outcome<Server>,
     etcd: Outcome<Server>,
 }
@@ -150,8 +173,10 @@ impl Field {
         let field = Self {
             ours: start("ours", 3)?,
             alone: start("alone", 1).map(|cluster| Server { promise, ..cluster.server }),
-            redis_durable: redis::start_durable(&dir.join("redis-durable"), &[]),
-            redis: redis::start_volatile(&dir.join("redis")),
+            redis_durable: REDIS.start_durable(&dir.join("redis-durable"), &[]),
+            redis: REDIS.start_volatile(&dir.join("redis")),
+            valkey_durable: VALKEY.start_durable(&dir.join("valkey-durable"), &[]),
+            valkey: VALKEY.start_volatile(&dir.join("valkey")),
             memcached: memcached::start(&dir.join("memcached")),
             etcd: etcd::start(&dir.join("etcd")),
         };
@@ -162,7 +187,15 @@ impl Field {
     }
 
     fn servers(&self) -> impl Iterator<Item = &Server> {
-        let peers = [&self.alone, &self.redis_durable, &self.redis, &self.memcached, &self.etcd];
+        let peers = [
+            &self.alone,
+            &self.redis_durable,
+            &self.redis,
+            &self.valkey_durable,
+            &self.valkey,
+            &self.memcached,
+            &self.etcd,
+        ];
         [&self.ours.server]
             .into_iter()
             .chain(peers.into_iter().filter_map(|peer| peer.as_ref().ok()))
@@ -170,12 +203,18 @@ impl Field {
 
     fn server(&self, who: Who) -> Result<&Server, String> {
         let peer = match who {
-            Who::Ours | Who::OursInBinary | Who::OurFollower | Who::OursInACrowd => {
+            Who::Ours
+            | Who::OursInBinary
+            | Who::OurFollower
+            | Who::OursInACrowd
+            | Who::OursEverywhere => {
                 return Ok(&self.ours.server);
             }
             Who::OursAlone => &self.alone,
             Who::RedisDurable => &self.redis_durable,
             Who::Redis => &self.redis,
+            Who::ValkeyDurable => &self.valkey_durable,
+            Who::Valkey => &self.valkey,
             Who::Memcached => &self.memcached,
             Who::Etcd => &self.etcd,
         };
@@ -185,13 +224,15 @@ impl Field {
     /// Returns a cell without a figure. If the server can't be measured, its note says why.
     fn cell(&self, who: Who, spec: &Spec, settings: &Settings) -> Cell {
         let name = match who {
-            Who::Ours => "raftcache",
+            Who::Ours | Who::OursEverywhere => "raftcache",
             Who::OursInBinary => "raftcache, binary protocol",
             Who::OurFollower => "raftcache, a follower",
             Who::OursInACrowd => "raftcache, 9,900 idle beside them",
             Who::OursAlone => "raftcache, one node",
-            Who::RedisDurable => "redis, fsync always",
-            Who::Redis => "redis, no persistence",
+            Who::RedisDurable => REDIS.durable_name,
+            Who::Redis => REDIS.volatile_name,
+            Who::ValkeyDurable => VALKEY.durable_name,
+            Who::Valkey => VALKEY.volatile_name,
             Who::Memcached => "memcached",
             Who::Etcd => "etcd",
         };
@@ -213,7 +254,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut field = Field::start(settings)?;
     let row = |spec: &Spec| Row {
         title: spec.title.to_owned(),
-        unit: if spec.is_p50 { Unit::Microseconds } else { Unit::PerSecond },
+        unit: if spec.quantile.is_some() { Unit::Microseconds } else { Unit::PerSecond },
         floor: spec.floor,
         cells: spec.who.iter().map(|&who| field.cell(who, spec, settings)).collect(),
     };
@@ -242,7 +283,10 @@ fn measure_one(
     settings: &Settings,
     cell: &mut Cell,
 ) -> Outcome<()> {
-    if matches!(who, Who::Ours | Who::OursInBinary | Who::OurFollower | Who::OursInACrowd) {
+    if matches!(
+        who,
+        Who::Ours | Who::OursInBinary | Who::OurFollower | Who::OursInACrowd | Who::OursEverywhere
+    ) {
         // The leader may have changed.
         field.ours.wait_until_ready()?;
         field.ours.speak_binary(who == Who::OursInBinary);
@@ -269,7 +313,8 @@ fn measure_one(
         read_share: spec.read_share,
         duration: settings.duration,
     };
-    let (tally, used) = server.measure(address, &work)?;
+    let addresses = if who == Who::OursEverywhere { &server.addresses[..] } else { &[address] };
+    let (tally, used) = server.measure(addresses, &work)?;
     if tally.wrong > 0 || tally.misses > 0 {
         let (wrong, misses) = (tally.wrong, tally.misses);
         return Err(format!("{}: {wrong} wrong values, {misses} missing", cell.name).into());
@@ -279,9 +324,11 @@ fn measure_one(
 }
 
 fn record(tally: &Tally, used: Duration, spec: &Spec, cell: &mut Cell) {
-    cell.record(tally, if spec.read_share > 0.0 { &tally.reads } else { &tally.writes });
-    if spec.is_p50 {
-        cell.rounds.clone_from(&cell.p50_us);
+    let mut latencies_ns = tally.reads.clone();
+    latencies_ns += &tally.writes;
+    cell.record(tally, &latencies_ns);
+    if let (Some(quantile), Some(figure)) = (spec.quantile, cell.rounds.last_mut()) {
+        *figure = latencies_ns.value_at_quantile(quantile) as f64 / 1000.0;
     }
     cell.cpu_us.push(used.as_secs_f64() * 1e6 / tally.done().max(1) as f64);
 }

@@ -93,12 +93,11 @@ fn run_from(
 }
 
 impl Server {
-    /// Executes the work through one node. Also returns the processor time that all nodes used for
-    /// it.
-    pub fn measure(&self, address: SocketAddr, work: &Work) -> Outcome<(Tally, Duration)> {
+    /// Executes the work at these addresses. Also returns the processor time that all nodes used
+    /// for it.
+    pub fn measure(&self, addresses: &[SocketAddr], work: &Work) -> Outcome<(Tally, Duration)> {
         let mut before = Ok(Duration::ZERO);
-        let tally =
-            run_from(self.speaks, &[address], work, &mut || before = self.processor_time())?;
+        let tally = run_from(self.speaks, addresses, work, &mut || before = self.processor_time())?;
         Ok((tally, self.processor_time()? - before?))
     }
 

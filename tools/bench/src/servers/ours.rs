@@ -81,6 +81,10 @@ impl Cluster {
         let others = &self.server.addresses;
         command.extend(others.iter().flat_map(|other| ["--join".to_owned(), other.to_string()]));
         command.extend(self.flags.iter().cloned());
+        // The default assumes that a node has the machine to itself.
+        if !self.flags.iter().any(|flag| flag.starts_with("--io-threads")) {
+            command.push("--io-threads=1".to_owned());
+        }
         let log = self.dir.join(format!("log{}", number + 1));
         self.server.nodes.push(Process::start(command, &log)?);
         self.server.addresses.push(client);

@@ -1,4 +1,4 @@
-//! One redis without replicas, either with an append-only file that is synced before each write is
+//! One redis or valkey without replicas, either with an append-only file that is synced before each write is
 //! acknowledged, or without files.
 
 use std::path::Path;
@@ -9,38 +9,60 @@ use crate::load::resp::Resp;
 use crate::process::{Process, free_addresses, version_of};
 use crate::resp_client::Connection;
 
-const PROGRAM: &str = "redis-server";
-
-/// Returns redis' version if it is installed.
-pub fn version() -> Outcome<String> {
-    version_of(PROGRAM, "--version")
+/// A server with the flags and the protocol of redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Flavour {
+    program: &'static str,
+    /// Its name in the table with an append-only file, and without.
+    pub durable_name: &'static str,
+    pub volatile_name: &'static str,
 }
 
-/// Starts a redis that syncs its append-only file before it acknowledges a write. The words of
-/// `launcher` stand before the program in its command.
-pub fn start_durable(dir: &Path, launcher: &[String]) -> Outcome<Server> {
-    let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
-    let flags = ["--appendonly", "yes", "--appendfsync", "always"];
-    start("redis, fsync always", promise, dir, launcher, &flags)
-}
+pub const REDIS: Flavour = Flavour {
+    program: "redis-server",
+    durable_name: "redis, fsync always",
+    volatile_name: "redis, no persistence",
+};
 
-/// Starts a redis that keeps everything in memory, unless it is told to `SAVE`.
-pub fn start_volatile(dir: &Path) -> Outcome<Server> {
-    let promise = Promise { writes: "in 1 memory", reads: "1 copy" };
-    start("redis, no persistence", promise, dir, &[], &["--appendonly", "no"])
+pub const VALKEY: Flavour = Flavour {
+    program: "valkey-server",
+    durable_name: "valkey, fsync always",
+    volatile_name: "valkey, no persistence",
+};
+
+impl Flavour {
+    /// Returns the version if the server is installed.
+    pub fn version(self) -> Outcome<String> {
+        version_of(self.program, "--version")
+    }
+
+    /// Starts a server that syncs its append-only file before it acknowledges a write. The words of
+    /// `launcher` stand before the program in its command.
+    pub fn start_durable(self, dir: &Path, launcher: &[String]) -> Outcome<Server> {
+        let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
+        let flags = ["--appendonly", "yes", "--appendfsync", "always"];
+        start(self, self.durable_name, promise, dir, launcher, &flags)
+    }
+
+    /// Starts a server that keeps everything in memory, unless it is told to `SAVE`.
+    pub fn start_volatile(self, dir: &Path) -> Outcome<Server> {
+        let promise = Promise { writes: "in 1 memory", reads: "1 copy" };
+        start(self, self.volatile_name, promise, dir, &[], &["--appendonly", "no"])
+    }
 }
 
 fn start(
+    flavour: Flavour,
     name: &'static str,
     promise: Promise,
     dir: &Path,
     launcher: &[String],
     flags: &[&str],
 ) -> Outcome<Server> {
-    version()?;
+    flavour.version()?;
     std::fs::create_dir_all(dir)?;
     let [address] = free_addresses()?;
-    let mut command = [launcher, &[PROGRAM.to_owned()]].concat();
+    let mut command = [launcher, &[flavour.program.to_owned()]].concat();
     let port = address.port().to_string();
     let dir_text = dir.display().to_string();
     let common = ["--bind", "127.0.0.1", "--port", &port, "--dir", &dir_text, "--save", ""];
