@@ -8,6 +8,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use super::os;
 use crate::fsm::heap::BLOCK_BYTES;
 
 /// Maximum number of blocks in the queue. Further ones are freed at once, so that unused memory
@@ -38,8 +39,10 @@ impl Allocator {
 
     /// Starts the thread. If that fails, large blocks are still freed at once.
     pub fn start(&self) {
-        let (queue, blocks) = sync_channel(MAX_QUEUED);
-        let free_all = move || blocks.iter().for_each(drop);
+        let (queue, blocks) = sync_channel::<Unused>(MAX_QUEUED);
+        // SAFETY: nothing refers to a block any more, and it is freed only afterwards.
+        let empty = |block: Unused| unsafe { os::release_pages(block.0, block.1.size()) };
+        let free_all = move || blocks.iter().for_each(empty);
         if std::thread::Builder::new().name("free".to_owned()).spawn(free_all).is_ok() {
             let _ = self.0.set(queue);
         }

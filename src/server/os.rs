@@ -132,6 +132,31 @@ pub fn return_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn return_free_memory() {}
 
+/// Gives the pages of a block back to the system, a few at a time. While the system unmaps a whole
+/// block with its pages, other threads can't get memory from it for milliseconds.
+///
+/// # Safety
+///
+/// The caller has to own the block, whose content is lost.
+#[cfg(target_os = "linux")]
+pub unsafe fn release_pages(block: *mut u8, bytes: usize) {
+    /// A multiple of every size of pages.
+    const PIECE_BYTES: usize = 256 << 10;
+    let offsets = (block.align_offset(PIECE_BYTES)..).step_by(PIECE_BYTES);
+    for offset in offsets.take_while(|offset| offset + PIECE_BYTES <= bytes) {
+        // SAFETY: the piece consists of whole pages within the block.
+        unsafe { libc::madvise(block.add(offset).cast(), PIECE_BYTES, libc::MADV_DONTNEED) };
+    }
+}
+
+/// Other systems get the pages when the block is freed.
+///
+/// # Safety
+///
+/// This has no conditions.
+#[cfg(not(target_os = "linux"))]
+pub unsafe fn release_pages(_block: *mut u8, _bytes: usize) {}
+
 /// The machine's memory in bytes.
 #[cfg(target_os = "linux")]
 pub fn machine_memory_bytes() -> u64 {
@@ -381,6 +406,17 @@ mod tests {
             unsafe { libc::dup2(pipe.as_raw_fd(), LAST_OPENED.load(Ordering::Relaxed)) };
             assert_eq!(file.sync_data().is_ok(), is_left_out, "{steps}");
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn only_pages_within_a_block_are_released() {
+        let mut memory = vec![1_u8; 4 << 20];
+        let block = 1000..3 << 20;
+        // SAFETY: the block is a part of the vector, and zeros are valid bytes.
+        unsafe { release_pages(memory.as_mut_ptr().add(block.start), block.len()) };
+        assert!(memory[..block.start].iter().chain(&memory[block.end..]).all(|&byte| byte == 1));
+        assert!(memory[1 << 20..2 << 20].iter().all(|&byte| byte == 0));
     }
 
     #[test]
