@@ -12,9 +12,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftcache::acl::Claim;
 use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
-use raftcache::group::{Input, ReadPermit, Ticket};
+use raftcache::group::{Input, Ticket};
 use raftcache::request::{Answer, Item, MemoryLimit, Reply, Request};
 use raftcache::server::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

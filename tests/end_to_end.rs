@@ -22,6 +22,8 @@ mod founding;
 mod full_disk;
 #[path = "end_to_end/invitations.rs"]
 mod invitations;
+#[path = "end_to_end/io_threads.rs"]
+mod io_threads;
 #[path = "end_to_end/large_requests.rs"]
 mod large_requests;
 #[path = "end_to_end/logs.rs"]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use raftcache::format::{Format, Program};
-use raftcache::frontend::Metrics;
+use raftcache::frontend::Durations;
 use raftcache::group::{
     Input, KeyRing, LeaderReply, NodeKey, Peer, PeerMessage, Probe, Run, RunVerdict,
 };
@@ -34,7 +34,6 @@ use raftcache::server::peers::Peers;
 use raftcache::wal::{Identity, StdDisk};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 use tokio::time::{sleep, timeout};
 
@@ -81,10 +80,9 @@ impl Node {
     ) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (reports, _) = unbounded_channel();
         let inbox = Rc::new(Inbox::default());
-        let sync_duration = Metrics::default().sync;
-        let journal = Rc::new(Journal::new(unjoined, reports, sync_duration));
+        let sync_duration = Durations::default().sync;
+        let journal = Rc::new(Journal::new(unjoined, Default::default(), sync_duration));
         let own = peer(id, cluster);
         let mut peers = Peers::new(
             own,

@@ -54,6 +54,7 @@ impl Context<'_> {
     pub fn visit_all(&mut self, mut visit: impl FnMut(&mut Common)) {
         let [_, _, ..] = self.shared.members[..] else { return visit(&mut self.common) };
         MutexGuard::unlocked(&mut self.common, || {
+            let _only_visitor = self.shared.visit.lock();
             for member in &self.shared.members {
                 let mut common = member.common.lock();
                 visit(&mut common);
@@ -325,9 +326,10 @@ impl NodeContext for Context<'_> {
 
     fn set_latency_settings(&mut self, settings: LatencySettings) {
         let slow_log = &self.shared.slow_log;
-        slow_log.lock().set_settings(settings);
-        // If two clients change the settings at once, all copies end up with the later ones.
-        self.visit_all(|common| common.latency = slow_log.lock().settings);
+        self.visit_all(|common| {
+            common.latency = settings;
+            slow_log.lock().set_settings(settings);
+        });
     }
 
     fn note_slow_command(&mut self, asked: &[u8]) {

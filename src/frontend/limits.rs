@@ -27,7 +27,7 @@ pub struct ClientLimits {
     /// total, the connection that holds most is paused, and then closed.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
-    /// as much as a command, and so does a microsecond of encoding.
+    /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
     pub work_per_turn: usize,
     /// Maximum time in which a client with unread replies neither reads nor sends.
     pub slow_reader_timeout: Duration,

@@ -94,7 +94,7 @@ impl Listener {
         }
         let stop = Waker::new(poll.registry(), STOP)?;
         let (queues, ends): (Vec<_>, Vec<_>) =
-            wakes.iter().map(|_| sync_channel(MAX_QUEUED)).unzip();
+            wakes.iter().map(|_| sync_channel(MAX_QUEUED.div_ceil(wakes.len()))).unzip();
         let counters: Vec<Arc<()>> = wakes.iter().map(|_| Arc::default()).collect();
         let hand_over = move |mut client: Accepted| {
             let fewest = (0..counters.len()).min_by_key(|&at| Arc::strong_count(&counters[at]));

@@ -329,7 +329,7 @@ impl<S: Sockets> Frontend<S> {
                      --max-connections, and the limit on open files if necessary"
                 );
                 common.info.refused_connections += 1;
-                self.excess.add(id, socket, now);
+                self.excess.add(id, socket, now, self.shared.members.len());
                 continue;
             }
             common.add_client(id, Client::new(&*socket, now));

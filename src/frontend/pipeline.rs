@@ -22,7 +22,7 @@ use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
-use crate::request::{Reply, Request, expected};
+use crate::request::{Command, Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
 pub const BUFFER_BYTES: usize = 16 << 10;
@@ -32,6 +32,9 @@ const BYTES_BEFORE_LOGIN: usize = 64 << 10;
 
 /// Searching this many bytes of plain lines takes at most as long as executing one command.
 const SCANNED_BYTES_PER_COMMAND: usize = 64;
+
+/// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
+const PREFETCH_FROM_BYTES: usize = 128;
 
 /// The last decoded request, if it can't be executed or answered yet.
 enum Delayed {
@@ -85,9 +88,10 @@ impl Pipeline {
             if self.lines.is_some() && !self.scan_lines(cx) {
                 break;
             }
-            // This looks only at the requests behind the first one, because a single request would
-            // gain nothing.
-            if let (1, Some((_, codec))) = (count % expected::MOST, &self.codec) {
+            if count % expected::MOST == 0
+                && self.input.len() >= PREFETCH_FROM_BYTES
+                && let Some((_, codec)) = &self.codec
+            {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
             }
             let decoded = self.decode_one(cx);
@@ -261,13 +265,18 @@ impl Pipeline {
         let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
         let claim = Claim { login: client.gate.login, calls };
         let number = self.replies.add_slot(Some(&request), requested_at);
+        let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
         } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
+            // A GET takes hardly longer than reading the clock, so several share one reading.
+            if !(follows_read && is_one_get(&request)) {
+                cx.read_clock();
+            }
             // Encoding the reply now frees its memory for the next one.
-            self.encode(cx);
+            self.encode_since_reading(cx);
         } else {
             let ticket = Ticket { connection: cx.id, number };
             cx.common.inputs.push(Input::Request { ticket, request, claim });
@@ -329,11 +338,19 @@ impl Pipeline {
 
     /// Encodes the replies that are next, until the output is so large that decoding pauses.
     pub fn encode(&mut self, cx: &mut Context) {
+        if self.replies.is_ready() {
+            cx.read_clock();
+        }
+        self.encode_since_reading(cx);
+    }
+
+    /// Encodes replies, and takes the last reading of the clock for the time at which they ended.
+    fn encode_since_reading(&mut self, cx: &mut Context) {
         // One call encodes only a part, because it doesn't look at the budget.
         let part_end = self.output.len() + cx.common.limits.output_pause_bytes;
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
-        let begun = if self.replies.is_ready() { cx.read_clock() } else { cx.now };
+        let begun = cx.now;
         let (before, mut follow_up, mut may_be_slow) = (self.output.len(), None, false);
         while self.output.len() < pause_bytes
             && follow_up.is_none()
@@ -365,8 +382,8 @@ impl Pipeline {
         match follow_up {
             // The wait could take forever, and the connection has to end.
             Some(Request::AwaitDurable { .. }) if self.is_closing => {}
-            // Each step takes a turn of its own. KEYS may need thousands, and other clients and
-            // nodes would have to wait for all of them.
+            // Each step waits in the queue again. KEYS may need thousands, and other clients
+            // and nodes would have to wait for all of them.
             Some(request) => self.submit(request, &mut ReadPermit::Denied, cx),
             None if self.replies.count() > 0 => {}
             None => {
@@ -443,4 +460,8 @@ impl Pipeline {
         });
         self.input.len() + self.unsent_bytes() + in_codec + delayed
     }
+}
+
+fn is_one_get(request: &Request) -> bool {
+    reads_of(request).is_some_and(|batch| matches!(batch.commands[..], [Command::Get(_)]))
 }

@@ -16,7 +16,8 @@ const TOO_MANY_CLIENTS: &str = "max number of clients reached";
 /// How long a client beyond the limit has to show its protocol. After that it gets Redis' error.
 pub const REFUSAL_WAIT: Duration = Duration::from_millis(100);
 
-/// Maximum number of such clients. They take descriptors that the limit on clients has left over.
+/// Maximum number of such clients at all front ends. They take descriptors that the limit on
+/// clients has left over.
 const MAX_WAITING: usize = 64;
 
 /// The bytes that are read of such a client. Unread ones would make the system reset the connection.
@@ -46,9 +47,9 @@ pub struct ExcessClients(VecDeque<(u64, Instant, Box<dyn Socket>)>);
 
 impl ExcessClients {
     /// Adds a client that was just accepted.
-    pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant) {
+    pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant, front_ends: usize) {
         self.0.push_back((id, now + REFUSAL_WAIT, socket));
-        if self.0.len() > MAX_WAITING {
+        if self.0.len() > MAX_WAITING.div_ceil(front_ends) {
             self.refuse(0);
         }
     }

@@ -38,8 +38,8 @@ pub struct Connections {
     /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
     ended: VecDeque<Box<dyn Socket>>,
     timers: Timers,
-    /// While the buffers exceed their total: the time at which a pause is no longer enough.
-    overflow_ends_at: Option<Instant>,
+    /// While one of these connections is paused: the time at which it will be closed.
+    pause_ends_at: Option<Instant>,
 }
 
 impl Connections {
@@ -50,7 +50,7 @@ impl Connections {
 
     /// The time at which a round is needed even if nothing happens.
     pub fn wake_at(&self) -> Option<Instant> {
-        earlier(self.timers.first().map(|&(at, _)| at), self.overflow_ends_at)
+        earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
     }
 
     /// Closes the connections of deleted users after their last replies, as Redis does.
@@ -129,9 +129,7 @@ impl Connections {
                 self.deferred.push_back(id);
             }
         }
-        cx.publish_buffered_bytes();
         self.limit_buffers(cx);
-        cx.publish_buffered_bytes();
         cx.shared.note_closed(self.ended.drain(..self.ended.len().min(CLOSES_PER_ROUND)).count());
         let Common { is_unpaused, woken, blocked, .. } = &mut *cx.common;
         if std::mem::take(is_unpaused) {
@@ -144,26 +142,25 @@ impl Connections {
     fn limit_buffers(&mut self, cx: &mut Context) {
         let limits = &cx.common.limits;
         let (total, share) = (limits.buffers_total_bytes, limits.buffers_per_client_bytes());
-        if cx.buffered_bytes() <= total && self.overflow_ends_at.is_none() {
-            return;
+        let (shared, mut holders, mut paused) = (cx.shared, BinaryHeap::new(), None);
+        if cx.buffered_bytes() > total {
+            cx.visit_all(|common| {
+                holders.extend(common.clients.iter().map(|(&id, it)| (it.buffers.total_bytes, id)));
+            });
         }
-        let mut holders = BinaryHeap::new();
-        cx.visit_all(|common| {
-            holders.extend(common.clients.iter().map(|(&id, it)| (it.buffers.total_bytes, id)));
-        });
-        let mut paused = None;
         while paused.is_none()
             && cx.buffered_bytes() > total
             && let Some((_, id)) = holders.pop()
         {
             if !self.open.contains_key(&id) {
                 // The front end of that connection comes to the same result in its next round.
-                (cx.shared.members[cx.shared.front_end_of(id)].wake)();
+                cx.publish_buffered_bytes();
+                (shared.members[shared.front_end_of(id)].wake)();
                 break;
             }
-            let ends_at = *self.overflow_ends_at.get_or_insert(cx.now + OVERFLOW_TIMEOUT);
+            let ends_at = *shared.overflow_ends_at.lock().get_or_insert(cx.now + OVERFLOW_TIMEOUT);
             if cx.now < ends_at && cx.buffered_bytes() <= total + share {
-                paused = Some(id);
+                paused = Some((id, ends_at));
                 continue;
             }
             self.visit(id, cx, |connection, cx| {
@@ -177,7 +174,13 @@ impl Connections {
                 Ok(())
             });
         }
-        self.overflow_ends_at.take_if(|_| paused.is_none());
+        cx.publish_buffered_bytes();
+        if cx.buffered_bytes() <= total && shared.overflow_ends_at.lock().take().is_some() {
+            // Another front end may have paused a connection.
+            shared.members.iter().for_each(|member| (member.wake)());
+        }
+        self.pause_ends_at = paused.map(|(_, until)| until);
+        let paused = paused.map(|(id, _)| id);
         let before = std::mem::replace(&mut cx.common.paused, paused);
         cx.common.woken.extend(before.filter(|_| before != paused));
     }

@@ -3,8 +3,8 @@
 //!
 //! A front end locks its own [`Common`] for each round. A command about the whole node, such as
 //! INFO or CLIENT KILL, *visits* all front ends: it releases that lock, and takes theirs one at a
-//! time. So no thread waits for one front end while it holds another, and other requests take no
-//! lock at all. Nothing is locked while one of the logs is.
+//! time. So no thread waits for one front end while it holds another, and ordinary requests take no
+//! further lock. No thread waits for a lock while it holds one of the logs.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,6 +36,10 @@ pub(super) struct Member {
 /// The state of all front ends of a node.
 pub struct Shared {
     pub(super) members: Vec<Member>,
+    /// Held during a visit, so that all front ends see two changes in the same order.
+    pub(super) visit: Mutex<()>,
+    /// While the buffers exceed their total: the time at which a pause is no longer enough.
+    pub(super) overflow_ends_at: Mutex<Option<Instant>>,
     pub(super) started_at: Instant,
     /// The durations that `/metrics` shows.
     pub durations: Durations,
@@ -52,6 +56,8 @@ impl Shared {
             |(common, wake)| Member { common: Mutex::new(common), wake, buffered_bytes: 0.into() };
         Self {
             members: members.map(member).collect(),
+            visit: Mutex::default(),
+            overflow_ends_at: Mutex::default(),
             started_at: Instant::now(),
             durations: Durations::default(),
             slow_log: Mutex::default(),

@@ -11,7 +11,6 @@ use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use socket2::SockRef;
 
 use super::listener::{Accepted, Listener};
-use super::worker::Worker;
 
 /// The token with which workers announce that they have finished jobs.
 const WORKERS: Token = Token(usize::MAX);
@@ -117,16 +116,10 @@ impl TcpSockets {
     }
 
     /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
-    fn reporter(&self) -> impl Fn(u64) + Send + use<> {
+    pub fn reporter(&self) -> impl Fn(u64) + Send + use<> {
         let (waker, finished) = (Arc::clone(&self.waker), self.finished.0.clone());
         // These calls fail only if the front end is gone.
         move |id| drop((finished.send(id), waker.wake()))
-    }
-
-    /// Starts a worker that first calls `prepare`. When it has finished a job, [`Sockets::poll`]
-    /// reports the job's connection.
-    pub fn start_worker(&self, name: &str, prepare: fn()) -> io::Result<Worker> {
-        Worker::start(name, prepare, self.reporter())
     }
 
     /// Returns a descriptor that becomes readable when [`Sockets::poll`] has something to report.

@@ -113,7 +113,7 @@ pub enum RunEvent {
 /// The caller may keep them for the next turn, which a leader takes within a heartbeat.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CanWait {
-    /// The leader's own disk has synced a write that no follower has acknowledged yet.
+    /// The leader's own disk has synced a write, and no follower is ahead of the commit index.
     pub own_disk: bool,
     /// A follower acknowledges entries that are committed already.
     pub followers: bool,

@@ -1,13 +1,14 @@
 //! The flags about clients, and the start of the front ends that serve them.
 
 use std::net::TcpListener;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
 
 use super::{ServerConfig, StartError, listen, os};
 use crate::address;
-use crate::frontend::{ClientLimits, Frontend, TcpSockets};
+use crate::frontend::{ClientLimits, Frontend, TcpSockets, Worker};
 use crate::protocol::plain_lines::PlainLines;
 
 /// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
@@ -102,13 +103,18 @@ impl ClientPorts {
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port, config.memory);
+        // With one thread for passwords, more front ends don't make guessing faster.
+        let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
+        let shared = Arc::clone(frontends[0].shared());
+        let report = move |id| reporters[shared.front_end_of(id)](id);
+        let hasher = Worker::start("passwords", os::lower_priority, report)?;
         for frontend in &mut frontends {
-            let hasher = frontend.sockets().start_worker("passwords", os::lower_priority)?;
-            frontend.set_up_logins(hasher, os::random_u128(), config.http.clone());
+            frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
             frontend.set_peer_address(&config.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());
             if let Some(tls) = config.tls.clone() {
-                let worker = frontend.sockets().start_worker("tls", os::lower_priority)?;
+                let worker =
+                    Worker::start("tls", os::lower_priority, frontend.sockets().reporter())?;
                 frontend.offer_tls(tls, worker);
             }
         }

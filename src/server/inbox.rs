@@ -10,6 +10,8 @@ use crate::group::{CanWait, Input};
 #[derive(Default)]
 pub struct Inbox {
     inputs: RefCell<Vec<Input>>,
+    /// Inputs that arrived before those, and needed no turn.
+    postponed: RefCell<Vec<Input>>,
     needs_turn: Cell<bool>,
     /// The inputs that need no turn, as the last turn has named them.
     pub can_wait: Cell<CanWait>,
@@ -21,10 +23,11 @@ impl Inbox {
     /// Queues an input for the replica and requests a turn, unless the input can wait. Tasks that
     /// are ready run before that turn, so their inputs share it.
     pub fn submit(&self, input: Input) {
-        if !self.can_wait.get().covers(&input) {
-            self.request_turn();
+        if !self.needs_turn() && self.can_wait.get().covers(&input) {
+            return self.postponed.borrow_mut().push(input);
         }
         self.inputs.borrow_mut().push(input);
+        self.request_turn();
     }
 
     /// Wakes the event loop to take a turn.
@@ -49,6 +52,11 @@ impl Inbox {
     /// Waits until the next turn has taken all queued inputs.
     pub async fn next_turn(&self) {
         self.turn_started.notified().await;
+    }
+
+    /// The inputs that needed no turn. A turn takes them before the requests that came later.
+    pub fn postponed(&self) -> RefMut<'_, Vec<Input>> {
+        self.postponed.borrow_mut()
     }
 
     /// Gives a turn access to the queued inputs, and wakes the tasks that wait for a turn. No input

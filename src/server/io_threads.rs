@@ -1,14 +1,14 @@
 //! Front ends on threads of their own, and the ordering thread's side of their queues.
 //!
 //! Each I/O thread has a *mailbox*, which is locked only to swap lists. The ordering thread never
-//! waits for a front end. A front end that is ahead of it runs out of budget, and sleeps until its
+//! waits for a round. A front end that is ahead of it runs out of budget, and sleeps until its
 //! inputs are taken.
 //!
 //! Only the ordering thread reads the data. It serves the reads of a mailbox at once if its lease
 //! allows that, and keeps all other inputs for the next turn.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, mem, thread};
 
@@ -29,6 +29,10 @@ use crate::router::Router;
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
 
+/// Once the replies of one poll have this size, further reads wait for a turn. Otherwise a thousand
+/// scans could take gigabytes, and hold up heartbeats.
+const REPLY_BYTES_PER_POLL: usize = 16 << 20;
+
 /// What the ordering thread and one I/O thread leave for each other.
 #[derive(Default)]
 struct Mailbox {
@@ -48,6 +52,9 @@ struct Mailbox {
 #[derive(Default)]
 struct Exchange {
     view: Mutex<View>,
+    /// Set after the first turn. Before that, a front end doesn't know the users, and would serve
+    /// clients without their password.
+    has_begun: OnceLock<()>,
     /// Whether an I/O thread has left inputs or a failure since the ordering thread last looked.
     has_news: AtomicBool,
     news: Notify,
@@ -128,17 +135,18 @@ impl IoThreads {
     }
 
     /// Takes the inputs of all threads, and serves the reads that need no turn. This does nothing
-    /// while earlier inputs wait, so that a turn gets at most one budget of work.
+    /// while earlier inputs wait, so that a turn gets at most two budgets of work.
     pub fn poll(&mut self, router: &mut Router) -> io::Result<()> {
         if self.needs_turn() || !self.exchange.has_news.swap(false, Ordering::SeqCst) {
             return Ok(());
         }
+        let mut room_bytes = REPLY_BYTES_PER_POLL;
         for at in 0..self.handles.len() {
             let mut mailbox = self.handles[at].mailbox.lock();
             let mut inputs = mem::take(&mut mailbox.inputs);
             let lacks_budget = mem::take(&mut mailbox.lacks_budget);
             drop(mailbox);
-            let replies = self.serve_reads(&mut inputs, router);
+            let replies = self.serve_reads(&mut inputs, &mut room_bytes, router);
             if !replies.is_empty() || lacks_budget {
                 self.handles[at].leave(|mailbox| {
                     mailbox.outputs.push(Output::Replies(replies));
@@ -153,6 +161,7 @@ impl IoThreads {
     fn serve_reads(
         &mut self,
         inputs: &mut Vec<Input>,
+        room_bytes: &mut usize,
         router: &mut Router,
     ) -> Vec<(Ticket, Reply)> {
         // All these requests have arrived by now, so they can share a permit.
@@ -164,10 +173,12 @@ impl IoThreads {
             for input in chunk {
                 let Input::Request { ticket, request, claim } = input else { continue };
                 let id = ticket.connection;
-                if !self.waiting_connections.contains(&id)
+                if *room_bytes > 0
+                    && !self.waiting_connections.contains(&id)
                     && let Some(it) =
                         router.try_serve_read(&mut permit, id, request, claim, os::now)
                 {
+                    *room_bytes = room_bytes.saturating_sub(it.size_bytes());
                     replies.push((*ticket, it));
                 } else {
                     self.waiting_connections.insert(id);
@@ -215,8 +226,8 @@ impl IoThreads {
                 Output::Close => closes = true,
             }
         }
-        // The view and the users come before any reply. A client that has its reply may ask
-        // another thread next.
+        // The view and the users come before any reply, so that every round that begins after a
+        // reply has them.
         self.view_due_at = self.exchange.view.lock().renew(router, has_status);
         if users.is_some() || closes {
             for handle in &self.handles {
@@ -227,6 +238,7 @@ impl IoThreads {
         for (handle, list) in self.handles.iter().zip(lists).filter(|it| !it.1.is_empty()) {
             handle.leave(|mailbox| mailbox.outputs.extend(list));
         }
+        self.exchange.has_begun.get_or_init(|| ());
     }
 
     /// Sorts replies by the threads of their connections.
@@ -273,6 +285,7 @@ impl IoThread {
     }
 
     fn serve(&mut self) -> io::Result<()> {
+        self.exchange.has_begun.wait();
         let (mut view, mut outputs) = (View::default(), Vec::new());
         loop {
             let timeout = self.hand_over();
@@ -314,5 +327,30 @@ impl IoThread {
         }
         let until = |at: Instant| at.saturating_duration_since(Instant::now()).min(LONGEST_SLEEP);
         if sleeps { self.frontend.wake_at().map_or(LONGEST_SLEEP, until) } else { Duration::ZERO }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use super::*;
+    use crate::frontend::{ClientLimits, TcpSockets};
+    use crate::server::listen::listen;
+
+    #[test]
+    fn no_client_is_served_before_the_first_turn_has_named_the_users() {
+        let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
+        let mut client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
+        let sockets = TcpSockets::start(listeners, 2, || ()).unwrap();
+        let all = Frontend::for_each(sockets, &ClientLimits::default(), 1, Default::default());
+        let threads = IoThreads::start(all).unwrap();
+        client.write_all(b"*2\r\n$4\r\nECHO\r\n$1\r\na\r\n").unwrap();
+        client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+        assert!(client.read(&mut [0]).is_err());
+        threads.exchange.has_begun.set(()).unwrap();
+        client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        assert_eq!(client.read(&mut [0]).unwrap(), 1);
     }
 }

@@ -29,7 +29,7 @@
 //! to the front end.
 //!
 //! Before a turn, the front end reads all sockets that are ready. So all requests that had arrived
-//! by then share one append to the log, one write and one fsync.
+//! by then share one append to the log and one write to the disk.
 //!
 //! # The way of a request
 //!
@@ -439,9 +439,11 @@ impl EventLoop {
         }
         let mut router = self.router.borrow_mut();
         let (begun, applied) = (Instant::now(), router.group().fsm().applied());
-        let requests = self.inputs.drain(..);
-        let mut effects =
-            router.turn(requests.chain(self.inbox.open().drain(..)).chain(reports), os::now);
+        let mut effects = {
+            let (mut postponed, mut inbox) = (self.inbox.postponed(), self.inbox.open());
+            let earlier = reports.into_iter().chain(postponed.drain(..));
+            router.turn(earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..)), os::now)
+        };
         self.inbox.can_wait.set(effects.can_wait);
         self.reports.let_wait(effects.can_wait);
         if router.group().fsm().applied() > applied {

@@ -6,7 +6,8 @@
 //!                 (batch 8)  "8 is synced"                                  (batch 9, mark)
 //! ```
 //!
-//! A mark is written after every eighth batch or so.
+//! A mark is written after every eighth batch or so. If none waits for a sync, the real disk joins
+//! the write and the `fdatasync` of a batch in [one call](super::disk::StdFile).
 //!
 //! Only one batch is in flight at a time: a batch is not written before the previous one is synced.
 //! Recovery relies on this. When it finds a batch, it concludes that all earlier ones were synced.

@@ -3,8 +3,8 @@
 //! They are two small traits, so that tests can run the journal on a disk in memory that crashes,
 //! tears writes, fails, and fills up (`tests/faulty_disk`). The journal relies on these rules:
 //!
-//! - A write is durable when `sync_data` of its file has returned. Before that, a power cut may
-//!   keep or lose any of its sectors.
+//! - A write is durable when `sync_data` of the same open file has returned. Before that, a power
+//!   cut may keep or lose any of its sectors.
 //! - The name of a file is durable when `sync_dir` has returned. This applies to created, renamed
 //!   and removed names, even if the file itself was synced.
 //! - `rename` replaces its target atomically.

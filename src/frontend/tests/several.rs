@@ -12,6 +12,11 @@ fn was_woken(server: &Server) -> bool {
     server.frontend.sockets.is_woken.swap(false, Ordering::Relaxed)
 }
 
+/// The first kilobytes of a long command.
+fn upload(kib: usize) -> String {
+    format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{}", "v".repeat(kib << 10))
+}
+
 #[test]
 fn clients_are_listed_and_killed_wherever_they_are() {
     let [mut a, mut b] = Server::several(ClientLimits::default());
@@ -60,7 +65,6 @@ fn the_limit_of_connections_counts_those_of_all_front_ends() {
 fn the_client_that_holds_most_is_closed_although_another_front_end_fills_the_buffers() {
     let limits = ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() };
     let [mut a, mut b] = Server::several(limits);
-    let upload = |kib: usize| format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{}", "v".repeat(kib << 10));
     let largest = b.connect(upload(700));
     b.settle();
     let last = a.connect(upload(400));
@@ -68,6 +72,22 @@ fn the_client_that_holds_most_is_closed_although_another_front_end_fills_the_buf
     assert!(was_woken(&b));
     (0..2).for_each(|_| [&mut a, &mut b].into_iter().for_each(|it| it.wait(OVERFLOW_TIMEOUT)));
     assert_eq!((largest.is_closed(), last.is_closed()), (true, false));
+}
+
+#[test]
+fn a_paused_client_goes_on_as_soon_as_another_front_end_has_made_room() {
+    let limits = ClientLimits { buffers_total_bytes: 1 << 20, ..Default::default() };
+    let [mut a, mut b] = Server::several(limits);
+    let _largest = b.connect(upload(700));
+    b.settle();
+    let last = a.connect(upload(400));
+    [&mut a, &mut b].into_iter().for_each(|server| _ = server.settle());
+    assert!(was_woken(&b) && b.frontend.common().paused.is_some());
+    last.reset();
+    a.settle();
+    assert!(was_woken(&b));
+    b.settle();
+    assert_eq!(b.frontend.common().paused, None);
 }
 
 #[test]
