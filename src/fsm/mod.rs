@@ -56,6 +56,7 @@
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
 //! | [`store`] | the sixteen databases, with their totals |
 //! | [`slots`], [`key_hash`] | the hash table that finds keys, and the place of a key in it |
+//! | `prefetched` | the hashes of the keys that are looked up next |
 //! | [`expiry`] | the index of deadlines |
 //! | [`heap`], [`item`] | the memory of keys and values, and their layout |
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
@@ -80,6 +81,7 @@ pub mod limits;
 pub mod memory;
 pub mod operation;
 pub mod origin;
+mod prefetched;
 pub mod reply;
 pub mod sessions;
 pub mod slots;

@@ -19,12 +19,15 @@
 //! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
 //! malicious client can choose keys that all end up in one leaf and make that leaf slow.
 
+use std::cell::RefCell;
+
 use smallvec::SmallVec;
 
 use super::hasher::Hasher;
 use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS, leaf_number};
+use super::prefetched::Prefetched;
 use crate::request::expected::{Expected, Few};
 
 /// A leaf is split when the average number of items per leaf exceeds this.
@@ -199,6 +202,7 @@ pub struct Slots {
     /// Number of items that compaction has moved.
     pub moved_items: usize,
     pub(super) hasher: Hasher,
+    prefetched: RefCell<Prefetched>,
 }
 
 impl Slots {
@@ -211,7 +215,13 @@ impl Slots {
             heap: Heap::default(),
             moved_items: 0,
             hasher,
+            prefetched: RefCell::default(),
         }
+    }
+
+    /// The hash of a name, which may be known from the last prefetch.
+    pub fn key_hash(&self, name: &[u8]) -> KeyHash {
+        self.prefetched.borrow_mut().take(name).unwrap_or_else(|| self.hasher.key_hash(name))
     }
 
     /// Finds an item by its name, even if it has expired but is not removed yet.
@@ -226,8 +236,7 @@ impl Slots {
     /// items before the next step begins.
     pub fn prefetch(&self, keys: &Expected) {
         // The names are hashed first, so that the next step does little else than load memory.
-        let hashes: Few<KeyHash> =
-            keys.names.iter().map(|name| self.hasher.key_hash(name)).collect();
+        let hashes = self.prefetched.borrow_mut().replace(&keys.names, &self.hasher);
         let leaf = |key_hash: KeyHash| {
             let slot = &self.slots[key_hash.slot()];
             Some((key_hash, &slot.leaves[slot.leaf(key_hash)?]))

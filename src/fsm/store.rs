@@ -144,7 +144,7 @@ impl Store {
     /// Finds a key, even if it has expired but is not removed yet.
     pub fn find(&self, key: &Key) -> Option<Item<'_>> {
         let slots = &self.database(key.db)?.slots;
-        slots.find(self.hasher.key_hash(&key.name), &key.name).map(|found| slots.get(found))
+        slots.find(slots.key_hash(&key.name), &key.name).map(|found| slots.get(found))
     }
 
     /// Loads keys that will be used next into the processor's caches.
@@ -160,12 +160,12 @@ impl Store {
     /// Stores an item, which replaces an item with the same name.
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
         self.end_oversized_walk();
-        let key_hash = self.hasher.key_hash(new_item.name);
         if usize::from(db) >= self.databases.len() {
             self.databases.resize_with(usize::from(db) + 1, || None);
         }
         let database =
             self.databases[usize::from(db)].get_or_insert_with(|| Database::new(self.hasher));
+        let key_hash = database.slots.key_hash(new_item.name);
         let found = match database.slots.find(key_hash, new_item.name) {
             Some(found) => {
                 database.unregister(db, key_hash, found, self.walk.as_mut());
@@ -180,8 +180,8 @@ impl Store {
     /// Deletes a key. Returns whether it existed.
     pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
         self.end_oversized_walk();
-        let key_hash = self.hasher.key_hash(name);
         let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
+        let key_hash = database.slots.key_hash(name);
         let Some(found) = database.slots.find(key_hash, name) else { return false };
         database.unregister(db, key_hash, found, self.walk.as_mut());
         database.slots.remove(found);
@@ -191,8 +191,8 @@ impl Store {
     /// Changes the deadline and the version of an existing key.
     pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
         self.end_oversized_walk();
-        let key_hash = self.hasher.key_hash(&key.name);
         let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
+        let key_hash = database.slots.key_hash(&key.name);
         let Some(found) = database.slots.find(key_hash, &key.name) else { return };
         database.unregister(key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
