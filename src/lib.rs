@@ -99,6 +99,7 @@
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
 //! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. |
 //! | ticket | Identifies a request: the number of its connection and its number there. |
+//! | ordering thread | The thread of the event loop. It owns the replica, and puts all requests in order. |
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
 
 // The simulated disk belongs to the tests, which import this library by its name.
