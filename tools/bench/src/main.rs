@@ -14,7 +14,7 @@
 //! RESULTS            the directory for the table, the JSON file and the chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text; "growth" draws
-//!                    charts of how the cost of a request grows, and where time is spent
+//!                    charts of how the cost of a request grows
 //! ```
 
 mod chart;
@@ -28,7 +28,6 @@ mod growth_chart;
 mod load;
 mod logins;
 mod many_keys;
-mod model;
 mod ordering_thread;
 mod process;
 mod redis_benchmark;
@@ -170,7 +169,6 @@ fn run() -> Outcome<()> {
         let json = growths.iter().map(Growth::json).collect::<Vec<_>>();
         write("growth.json", &format!("{:#}\n", json!({ "facts": named, "growth": json })))?;
         write("growth.svg", &growth_chart::draw(&growths, &caption))?;
-        write("model.md", &format!("{caption}.\n\n{}", model::measure(&settings)?))?;
     }
     if settings.only != "growth" {
         let rows = measure(&settings)?;

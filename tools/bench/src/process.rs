@@ -89,11 +89,6 @@ impl Drop for Process {
     }
 }
 
-/// Returns the processor time that this benchmark has used itself.
-pub fn own_processor_time() -> io::Result<Duration> {
-    Ok(time_in(&fs::read_to_string("/proc/self/stat")?))
-}
-
 fn time_in(stat: &str) -> Duration {
     // Fields 14 and 15. The second field is a name in parentheses that may contain spaces.
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields).split(' ');
