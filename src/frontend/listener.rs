@@ -80,8 +80,8 @@ struct Thread {
 }
 
 impl Listener {
-    /// Starts a thread that calls `prepare` once. Each front end has one of `wakes`, which is called
-    /// for each of its clients.
+    /// Starts a thread that calls `prepare` once. Each front end has one of `wakes`, which is
+    /// called for each of its clients.
     pub fn start(
         listeners: Vec<StdListener>,
         prepare: fn(),

@@ -17,8 +17,8 @@ impl Raft {
             && leader.progress.values().all(|progress| progress.matched <= self.commit())
     }
 
-    /// Whether this node leads and stays leader, has committed its whole log, and has sent all of it
-    /// to each follower.
+    /// Whether this node leads and stays leader, has committed its whole log, and has sent all of
+    /// it to each follower.
     pub fn has_replicated_all(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let last = self.last().index;

@@ -219,8 +219,8 @@ enum Content {
 
 /// A file of a [`StdDisk`].
 ///
-/// If everything else in it is durable, an uncached write syncs itself, and the `sync_data` after it
-/// does nothing. That is one system call instead of two, and many disks then store the write
+/// If everything else in it is durable, an uncached write syncs itself, and the `sync_data` after
+/// it does nothing. That is one system call instead of two, and many disks then store the write
 /// without flushing their whole cache. So `sync_data` covers only the writes through this value.
 pub struct StdFile {
     file: File,

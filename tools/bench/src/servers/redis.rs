@@ -1,5 +1,5 @@
-//! One redis or valkey without replicas, either with an append-only file that is synced before each write is
-//! acknowledged, or without files.
+//! One redis or valkey without replicas, either with an append-only file that is synced before
+//! each write is acknowledged, or without files.
 
 use std::path::Path;
 
