@@ -204,17 +204,18 @@ impl Cluster {
     /// Checks that all nodes have the same state. No client may write at the same time.
     pub fn assert_equal_state_hashes(&self) {
         let running = self.nodes.iter().filter(|node| node.is_running()).count();
-        let statuses = eventually("all have applied the same", || {
+        let statuses = eventually("all have applied the same, and none warns", || {
             let statuses = self.statuses();
             let all_there = statuses.len() == running;
+            // A follower calls a member silent until the leader's next report says otherwise.
+            let is_calm = statuses.iter().all(|(_, status)| status.warnings.is_empty());
             match statuses.windows(2).all(|pair| pair[0].1.applied == pair[1].1.applied) {
-                true if all_there => Ok(statuses),
+                true if all_there && is_calm => Ok(statuses),
                 _ => Err(format!("{statuses:?}")),
             }
         });
         for (_, status) in &statuses {
             assert_eq!(status.state_hash, statuses[0].1.state_hash, "{statuses:?}");
-            assert!(status.warnings.is_empty(), "{status:?}");
         }
     }
 }
