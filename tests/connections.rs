@@ -9,12 +9,12 @@
 use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
 use raftcache::group::{Input, Ticket};
-use raftcache::request::{Answer, Item, MemoryLimit, Reply, Request};
+use raftcache::request::{Answer, Item, Reply, Request};
 use raftcache::server::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -42,10 +42,6 @@ fn run(test: impl Future<Output = ()>) {
 struct Follower;
 
 impl Host for Follower {
-    fn now(&self) -> Instant {
-        Instant::now()
-    }
-
     fn seed(&self) -> u64 {
         1
     }
@@ -65,8 +61,7 @@ impl Server {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
         let sockets = TcpSockets::start(listeners, 1, || ()).unwrap();
-        let frontend =
-            Frontend::for_each(sockets, &limits, address.port(), MemoryLimit::default()).remove(0);
+        let frontend = Frontend::for_each(sockets, &limits, address.port()).remove(0);
         Self { frontend: RefCell::new(frontend), address }
     }
 

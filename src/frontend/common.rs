@@ -15,7 +15,7 @@ use crate::group::{Counts, Input};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::{Answer, MemoryLimit, Reply};
+use crate::request::{Answer, Reply};
 use crate::tls::Tls;
 
 /// A value for each connection, by its number.
@@ -48,16 +48,12 @@ pub struct Common {
     pub is_stopping: bool,
     /// Counts and durations for `/metrics`.
     pub metrics: Metrics,
-    /// The latest counts of the replica.
-    pub counts: Counts,
     /// The counts of the replica at the last CONFIG RESETSTAT.
     pub counts_at_reset: Counts,
     /// The counts for INFO. The numbers of clients are filled in only when it reads them.
     pub info: ClientCounts,
     /// The first port for clients.
     pub port: u16,
-    /// The memory limit that is in force.
-    pub memory: MemoryLimit,
     /// A copy of the slow log's settings, because every request is compared with them.
     pub latency: LatencySettings,
     /// The time and the number of requests from which the next rate is calculated.
@@ -79,9 +75,9 @@ pub struct Common {
 }
 
 impl Common {
-    /// Starts without clients. INFO and CONFIG GET show `port` and `memory`.
-    pub fn new(limits: ClientLimits, port: u16, memory: MemoryLimit) -> Self {
-        Self { budget: limits.work_per_turn, limits, port, memory, ..Self::default() }
+    /// Starts without clients. INFO and CONFIG GET show `port`.
+    pub fn new(limits: ClientLimits, port: u16) -> Self {
+        Self { budget: limits.work_per_turn, limits, port, ..Self::default() }
     }
 
     /// Adds a client that has just connected.

@@ -174,26 +174,26 @@ impl fmt::Display for Context<'_> {
 
 impl NodeContext for Context<'_> {
     fn node_info(&self) -> NodeInfo {
-        let common = &*self.common;
+        let (common, counts) = (&*self.common, self.host.counts());
         NodeInfo {
             process_id: std::process::id(),
-            format: common.counts.format,
-            election_timeout: common.counts.election_timeout,
+            format: counts.format,
+            election_timeout: counts.election_timeout,
             uptime_s: (self.now - self.shared.started_at).as_secs(),
             port: common.port,
             io_threads: self.shared.members.len(),
-            memory: common.memory,
+            memory: self.host.memory_limit(),
             clients_limit: common.limits.connections as u64,
             usage: self.host.usage(),
-            peak_memory_bytes: common.counts.peak_memory_bytes,
+            peak_memory_bytes: counts.peak_memory_bytes,
             buffered_bytes: self.buffered_bytes() as u64,
             client_settings: ClientSettings {
                 idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,
                 keepalive_s: common.limits.keepalive.as_secs() as u32,
                 output_limit_bytes: common.limits.output_limit_bytes,
             },
-            evicted: common.counts.evicted.saturating_sub(common.counts_at_reset.evicted),
-            expired: common.counts.expired.saturating_sub(common.counts_at_reset.expired),
+            evicted: counts.evicted.saturating_sub(common.counts_at_reset.evicted),
+            expired: counts.expired.saturating_sub(common.counts_at_reset.expired),
         }
     }
 
@@ -378,7 +378,7 @@ impl NodeContext for Context<'_> {
             info: self.node_info(),
             clients: self.client_counts(),
             durations: self.shared.durations.clone(),
-            counts: self.common.counts,
+            counts: self.host.counts(),
             security: self.security(),
             health: self.health(),
         };
@@ -386,7 +386,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn reset_counts(&mut self) {
-        let counts = self.common.counts;
+        let counts = self.host.counts();
         self.visit_all(|common| {
             (common.counts_at_reset, common.calls_at_reset) = (counts, common.metrics.calls());
             common.info = ClientCounts::default();

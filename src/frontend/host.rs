@@ -3,14 +3,16 @@
 use std::time::Instant;
 
 use crate::acl::Claim;
-use crate::group::ReadPermit;
+use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
-use crate::request::{Availability, Expected, Health, Reply, Request};
+use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 
 /// The services that a front end borrows from the thread on which it runs.
 pub trait Host {
     /// Reads the clock for timeouts and statistics. Leases don't depend on it.
-    fn now(&self) -> Instant;
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
 
     /// Returns a random number that is fit for secrets.
     fn seed(&self) -> u64;
@@ -18,6 +20,16 @@ pub trait Host {
     /// What the process uses of its machine.
     fn usage(&self) -> ProcessUsage {
         ProcessUsage::default()
+    }
+
+    /// The counts of the replica and the cluster format, for INFO and `/metrics`.
+    fn counts(&self) -> Counts {
+        Counts::default()
+    }
+
+    /// The memory limit that is in force.
+    fn memory_limit(&self) -> MemoryLimit {
+        MemoryLimit::default()
     }
 
     /// Whether clients should use the node.

@@ -6,7 +6,7 @@
 //! ```text
 //!                          +-----------+ --Input: requests, closed connections--> +----------+
 //!  clients <== Sockets ==> | front end |                                          | ordering |
-//!                          +-----------+ <--Output: replies, pushes, settings---- +----------+
+//!                          +-----------+ <--Output: replies, pushes, users------- +----------+
 //! ```
 //!
 //! If a node has one front end, it runs on the ordering thread itself. So its [`Host`] can answer
@@ -91,9 +91,9 @@ pub use sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSock
 pub use worker::{Job, Worker};
 
 use crate::acl::Users;
-use crate::group::{Counts, Input, Ticket};
+use crate::group::{Input, Ticket};
 use crate::protocol::http::HttpSettings;
-use crate::request::{MemoryLimit, Reply};
+use crate::request::Reply;
 use crate::tls::Tls;
 use client::Client;
 use common::Common;
@@ -116,10 +116,6 @@ pub enum Output {
     Push(u64, Bytes),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
-    /// The memory limit that is in force, for INFO and CONFIG GET.
-    MemoryLimit(MemoryLimit),
-    /// The counts of the replica and the cluster format, for INFO and `/metrics`.
-    Counts(Counts),
     /// The users have changed.
     Users(Arc<Users>),
     /// The order to accept and read no more, and to close each connection after its last reply.
@@ -144,15 +140,10 @@ pub struct Frontend<S = TcpSockets> {
 
 impl<S: Sockets> Frontend<S> {
     /// Creates a front end without clients for each set of sockets. They divide the work of a turn
-    /// among them. INFO and CONFIG GET show `port` and `memory`.
-    pub fn for_each(
-        all: Vec<S>,
-        limits: &ClientLimits,
-        port: u16,
-        memory: MemoryLimit,
-    ) -> Vec<Self> {
+    /// among them. INFO and CONFIG GET show `port`.
+    pub fn for_each(all: Vec<S>, limits: &ClientLimits, port: u16) -> Vec<Self> {
         let work_per_turn = limits.work_per_turn.div_ceil(all.len());
-        let common = || Common::new(ClientLimits { work_per_turn, ..limits.clone() }, port, memory);
+        let common = || Common::new(ClientLimits { work_per_turn, ..limits.clone() }, port);
         let shared = Arc::new(Shared::new(all.iter().map(|sockets| (common(), sockets.wake()))));
         let create = |(position, sockets)| Self {
             sockets,
@@ -276,8 +267,6 @@ impl<S: Sockets> Frontend<S> {
                 }
                 Output::Users(users) => self.connections.set_users(users, &mut common),
                 Output::Kill(id) => common.kill(id),
-                Output::MemoryLimit(limit) => common.memory = limit,
-                Output::Counts(counts) => common.counts = counts,
                 Output::Close => {
                     self.sockets.stop_listening();
                     common.is_stopping = true;

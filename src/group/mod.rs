@@ -103,5 +103,6 @@ pub use node_keys::KeyWork;
 pub use pending::Ticket;
 pub use runs::RunVerdict;
 pub use snapshot_jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+pub use streams::READ_REPLY_BYTES_PER_TURN;
 pub use turn::{CanWait, Effects, Input, RunEvent};
 pub(crate) use turn::{Outcome, Output};

@@ -24,7 +24,7 @@ const READ_COMMANDS_PER_TURN: usize = 8192;
 
 /// A turn serves reads until their replies reach this size. Without this limit, a thousand scans
 /// could take gigabytes at once.
-const READ_REPLY_BYTES_PER_TURN: usize = 16 << 20;
+pub const READ_REPLY_BYTES_PER_TURN: usize = 16 << 20;
 
 /// What the group has to remember about a stream to keep its requests in order.
 #[derive(Debug, Clone, Copy, Default)]

@@ -102,7 +102,7 @@ impl ClientPorts {
         let listeners = usual.into_iter().chain(cashe).collect();
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
-        let mut frontends = Frontend::for_each(sockets, limits, port, config.memory);
+        let mut frontends = Frontend::for_each(sockets, limits, port);
         // With one thread for passwords, more front ends don't make guessing faster.
         let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
         let shared = Arc::clone(frontends[0].shared());

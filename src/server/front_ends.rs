@@ -84,11 +84,7 @@ impl FrontEnds {
     /// Hands over the outputs of a turn.
     pub fn deliver(&mut self, outputs: impl Iterator<Item = Output>, router: &mut Router) {
         match self {
-            Self::Local(frontend, _) => {
-                let memory = Output::MemoryLimit(router.group().memory_limit());
-                let state = [memory, Output::Counts(router.counts())];
-                frontend.deliver(state.into_iter().chain(outputs), router);
-            }
+            Self::Local(frontend, _) => frontend.deliver(outputs, router),
             Self::Threads(threads) => threads.deliver(outputs, router),
         }
     }

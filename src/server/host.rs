@@ -1,4 +1,4 @@
-//! Gives a front end its view of the replica, the clock and the system.
+//! Gives a front end its view of the replica and of the system.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,16 +19,20 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(2);
 
 /// A front end on the thread of the replica can read the data between two turns.
 impl Host for Router {
-    fn now(&self) -> Instant {
-        Instant::now()
-    }
-
     fn seed(&self) -> u64 {
         os::random_u128() as u64
     }
 
     fn usage(&self) -> ProcessUsage {
         usage()
+    }
+
+    fn counts(&self) -> Counts {
+        self.counts()
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.group().memory_limit()
     }
 
     fn availability(&self) -> Availability {
@@ -61,8 +65,8 @@ impl Host for Router {
 /// The state of the replica after its last turn, for front ends on other threads.
 #[derive(Clone, Default)]
 pub struct View {
-    pub counts: Counts,
-    pub memory: MemoryLimit,
+    counts: Counts,
+    memory: MemoryLimit,
     availability: Availability,
     health: Arc<Health>,
     /// The time at which `health` was found out. `None` before the first turn.
@@ -78,23 +82,27 @@ impl View {
         if has_status || !is_recent || availability != self.availability {
             (self.health, self.checked_at) = (Arc::new(Host::health(router)), Some(now));
         }
-        (self.counts, self.memory) = (router.counts(), router.group().memory_limit());
+        (self.counts, self.memory) = (router.counts(), router.memory_limit());
         self.availability = availability;
         self.checked_at.unwrap_or(now) + VIEW_AGE
     }
 }
 
 impl Host for View {
-    fn now(&self) -> Instant {
-        Instant::now()
-    }
-
     fn seed(&self) -> u64 {
         os::random_u128() as u64
     }
 
     fn usage(&self) -> ProcessUsage {
         usage()
+    }
+
+    fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.memory
     }
 
     fn availability(&self) -> Availability {

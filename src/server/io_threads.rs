@@ -22,16 +22,12 @@ use super::host::View;
 use super::os;
 use crate::frontend::{Frontend, Output, Shared, Sockets, Wake};
 use crate::group::pending::reads_of;
-use crate::group::{Input, ReadPermit, Ticket};
+use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
 use crate::request::{Command, Expected, Reply, expected};
 use crate::router::Router;
 
 /// An I/O thread runs a round at least this often, so that its rate of requests is current.
 const LONGEST_SLEEP: Duration = Duration::from_secs(1);
-
-/// Once the replies of one poll have this size, further reads wait for a turn. Otherwise a thousand
-/// scans could take gigabytes, and hold up heartbeats.
-const REPLY_BYTES_PER_POLL: usize = 16 << 20;
 
 /// What the ordering thread and one I/O thread leave for each other.
 #[derive(Default)]
@@ -140,7 +136,7 @@ impl IoThreads {
         if self.needs_turn() || !self.exchange.has_news.swap(false, Ordering::SeqCst) {
             return Ok(());
         }
-        let mut room_bytes = REPLY_BYTES_PER_POLL;
+        let mut room_bytes = READ_REPLY_BYTES_PER_TURN;
         for at in 0..self.handles.len() {
             let mut mailbox = self.handles[at].mailbox.lock();
             let mut inputs = mem::take(&mut mailbox.inputs);
@@ -220,8 +216,6 @@ impl IoThreads {
                 Output::Push(id, _) | Output::Kill(id) => {
                     lists[self.shared.front_end_of(id)].push(output);
                 }
-                // The view has these.
-                Output::MemoryLimit(_) | Output::Counts(_) => {}
                 Output::Users(new) => users = Some(new),
                 Output::Close => closes = true,
             }
@@ -299,8 +293,7 @@ impl IoThread {
             let served = mem::take(&mut mailbox.served);
             drop((mailbox, served));
             view.clone_from(&self.exchange.view.lock());
-            let state = [Output::MemoryLimit(view.memory), Output::Counts(view.counts)];
-            self.frontend.deliver(state.into_iter().chain(outputs.drain(..)), &mut view);
+            self.frontend.deliver(outputs.drain(..), &mut view);
         }
     }
 
@@ -344,7 +337,7 @@ mod tests {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let mut client = TcpStream::connect(listeners[0].local_addr().unwrap()).unwrap();
         let sockets = TcpSockets::start(listeners, 2, || ()).unwrap();
-        let all = Frontend::for_each(sockets, &ClientLimits::default(), 1, Default::default());
+        let all = Frontend::for_each(sockets, &ClientLimits::default(), 1);
         let threads = IoThreads::start(all).unwrap();
         client.write_all(b"*2\r\n$4\r\nECHO\r\n$1\r\na\r\n").unwrap();
         client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();

@@ -180,6 +180,7 @@ pub struct FakeHost {
     pub new_permits: usize,
     pub data: Fsm,
     pub availability: Availability,
+    pub memory: MemoryLimit,
 }
 
 impl Host for FakeHost {
@@ -193,6 +194,10 @@ impl Host for FakeHost {
 
     fn is_caught_up(&self) -> bool {
         true
+    }
+
+    fn memory_limit(&self) -> MemoryLimit {
+        self.memory
     }
 
     fn availability(&self) -> Availability {
@@ -242,7 +247,7 @@ impl Server {
     pub fn several<const N: usize>(limits: ClientLimits) -> [Self; N] {
         let limits = ClientLimits { plain_lines_wait: Duration::ZERO, ..limits };
         let sockets = (0..N).map(|_| FakeSockets::default()).collect();
-        let mut all = Frontend::for_each(sockets, &limits, 1, MemoryLimit::default());
+        let mut all = Frontend::for_each(sockets, &limits, 1);
         [(); N].map(|()| Self::of(all.remove(0)))
     }
 
@@ -252,6 +257,7 @@ impl Server {
             now: Some(Instant::now()),
             has_lease: false,
             new_permits: 0,
+            memory: MemoryLimit::default(),
             data,
             availability: Availability::Serving,
         };

@@ -2,7 +2,6 @@
 
 use super::fake::Server;
 use crate::frontend::{ClientLimits, Output};
-use crate::request::MemoryLimit;
 
 const MESSAGE: &str = ">1\r\n+news\r\n";
 
@@ -86,7 +85,6 @@ fn the_order_to_close_ends_only_its_connection() {
 fn the_memory_limit_of_the_replica_is_shown() {
     let mut server = Server::start();
     let client = server.connect_resp();
-    let limit = |bytes| Output::MemoryLimit(MemoryLimit { bytes, ..Default::default() });
-    server.deliver(limit(300_000_000));
+    server.host.memory.bytes = 300_000_000;
     assert!(server.ask(&client, "CONFIG GET maxmemory").contains("300000000"));
 }
