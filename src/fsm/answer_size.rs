@@ -26,12 +26,6 @@ const SHORT_VALUE_BYTES: usize = 512;
 
 /// Whether the answers to the reads of a batch stay within a size.
 pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
-    // This is the most frequent write, and its answer is a number.
-    if let [Command::Set { .. }] = batch.commands[..]
-        && batch.guards.is_empty()
-    {
-        return size_of::<Answer>() <= limit_bytes;
-    }
     let steps = || batch.commands.iter().flat_map(Command::steps);
     let most_bytes = |step: &Command| match step {
         Command::Get(_) => GROWN_VALUE_BYTES,
