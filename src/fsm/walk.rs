@@ -97,7 +97,11 @@ impl Pieces {
     fn push(&mut self, db: u8, item: Item) {
         self.filling.push(db, item);
         if self.filling.bytes >= PIECE_BYTES {
-            self.full.push_back(std::mem::take(&mut self.filling));
+            // A piece that grew step by step would touch twice as many new pages. They take most of
+            // the time of a large `DEL` during a snapshot.
+            let encoded = Vec::with_capacity(self.filling.encoded.capacity());
+            let next = Piece { encoded, ..Piece::default() };
+            self.full.push_back(std::mem::replace(&mut self.filling, next));
         }
     }
 
