@@ -13,7 +13,8 @@ use crate::{Outcome, Settings};
 pub const KILLS: &str = "kill -9 of the leader: longest time without a write";
 const WORST: &str = "kill -9 of the leader: the same, in the worst kill";
 const ERRORS: &str = "kill -9 of the leader: errors at clients of the other nodes";
-pub const RESTARTS: &str = "rolling restart with many keys: longest time without a write";
+pub const RESTARTS: &str =
+    "rolling restart with many keys: longest time without a write in any round";
 
 /// How long clients write before the first node ends, and how long after a kill.
 const BEFORE: Duration = Duration::from_millis(500);
@@ -47,10 +48,9 @@ pub fn measure_kills(settings: &Settings) -> Outcome<[Row; 3]> {
         cluster.server.nodes[leader].restart()?;
         cluster.wait_until_ready()?;
     }
-    let worst = gaps.rounds.iter().copied().fold(0.0, f64::max);
     Ok([
-        row(KILLS, Unit::Milliseconds, 130.0, gaps),
-        row(WORST, Unit::Milliseconds, 300.0, Cell::of(&cluster.server).with(worst)),
+        row(KILLS, Unit::Milliseconds, 130.0, gaps.clone()),
+        row(WORST, Unit::Milliseconds, 300.0, gaps.worst()),
         row(ERRORS, Unit::Writes, 0.0, Cell::of(&cluster.server).with(errors as f64)),
     ])
 }
@@ -82,5 +82,5 @@ pub fn measure_restarts(settings: &Settings) -> Outcome<Row> {
         })?;
         cell.rounds.push(tally.longest_gap.as_secs_f64() * 1e3);
     }
-    Ok(row(RESTARTS, Unit::Milliseconds, 100.0, cell))
+    Ok(row(RESTARTS, Unit::Milliseconds, 100.0, cell.worst()))
 }

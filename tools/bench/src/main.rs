@@ -23,6 +23,7 @@ mod facts;
 mod failover;
 mod growth;
 mod growth_chart;
+mod large_delete;
 #[expect(dead_code, reason = "cachecli uses the rest")]
 #[path = "../../cachecli/load/mod.rs"]
 mod load;
@@ -151,6 +152,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     if many_keys::TITLES.iter().any(|title| settings.wants(title)) {
         rows.extend(many_keys::measure(settings)?);
     }
+    rows.extend(large_delete::measure(settings)?);
     rows.push(durability::check(settings)?);
     Ok(rows)
 }

@@ -20,7 +20,8 @@ impl Connection {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// Returns the reply to a command: a line without its type, or the text of a value.
+    /// Returns the reply to a command: a line without its type, or the text of a value. The parts
+    /// of an array are joined by spaces.
     ///
     /// # Errors
     ///
@@ -49,6 +50,10 @@ impl Connection {
                 self.0.read_exact(&mut value)?;
                 value.truncate(value.len() - 2);
                 Ok(String::from_utf8_lossy(&value).into_owned())
+            }
+            (Some('*'), count) => {
+                let parts = (0..count.parse::<usize>()?).map(|_| self.receive());
+                Ok(parts.collect::<Outcome<Vec<_>>>()?.join(" "))
             }
             _ => Err(format!("{line:?}").into()),
         }

@@ -77,6 +77,11 @@ impl Cell {
         self
     }
 
+    /// Keeps only the largest figure, for a goal that every round has to meet.
+    pub fn worst(self) -> Self {
+        Self { rounds: self.rounds.into_iter().reduce(f64::max).into_iter().collect(), ..self }
+    }
+
     /// Adds a round whose figure is requests per second.
     pub fn record(&mut self, tally: &Tally, latencies_ns: &Histogram<u64>) {
         if !tally.errors.is_empty() {
