@@ -64,6 +64,16 @@ fn increx(node: &Node) -> Result<String, String> {
 }
 
 /// Other errors are retried, because an election can cause them at any time.
+/// Waits until a node has ended LOADING, which it has to do under a leader of either version.
+fn wait_for_pong(node: &Node) {
+    eventually(&format!("{} says PONG", node.name), || {
+        let (mut stream, mut reply) = (TcpStream::connect(&node.address).unwrap(), String::new());
+        stream.write_all(b"*1\r\n$4\r\nPING\r\n").unwrap();
+        BufReader::new(stream).read_line(&mut reply).unwrap();
+        if reply == "+PONG\r\n" { Ok(()) } else { Err(reply) }
+    });
+}
+
 fn assert_refuses_new_command(node: &Node) {
     eventually(&format!("{} refuses INCREX", node.name), || {
         let reply = increx(node)?;
@@ -140,6 +150,7 @@ impl Rollout {
                 cluster.nodes[node].program = program.to_owned();
                 cluster.nodes[node].start();
                 cluster.wait_serving(node);
+                wait_for_pong(&cluster.nodes[node]);
             });
             total.extra_terms += cost.extra_terms.saturating_sub(has_handed_over.into());
             total.longest_wait = total.longest_wait.max(cost.longest_wait);

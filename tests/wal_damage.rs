@@ -1125,3 +1125,13 @@ fn a_journal_works_on_the_file_system() {
         assert_eq!(all, expected);
     }
 }
+
+#[test]
+fn a_start_does_not_read_the_zeros_at_the_end_of_a_segment() {
+    let (disk, config) = (FaultyDisk::default(), Config { segment_bytes: 4 << 20, ..config() });
+    let mut wal = Wal::open(disk.clone(), config.clone()).unwrap().0;
+    wal.write_and_sync(&[write(1, 1..=1, 100)]).unwrap();
+    let disk = disk.crash(Crash::Killed);
+    assert_eq!(Wal::open(disk.clone(), config).unwrap().1.entries.len(), 1);
+    assert!(disk.read_bytes() < 1 << 20, "{} bytes", disk.read_bytes());
+}

@@ -13,8 +13,8 @@ use crate::request::{Availability, Health, Replica};
 /// Otherwise a balancer could take all nodes out during an ordinary election.
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 
-/// The age of the commit index that a starting node has to reach: one heartbeat. Under a steady
-/// load, it may never have the very latest one.
+/// The age of the commit index that a starting node has to reach. Under a steady load, it may never
+/// have the very latest one. A leader of version 0.1 sends its heartbeats this often.
 const COMMIT_AGE: Duration = Duration::from_millis(50);
 
 /// Two commit indexes that leaders have sent, at least [`COMMIT_AGE`] apart.

@@ -430,6 +430,16 @@ mod tests {
     }
 
     #[test]
+    fn the_flags_about_clients_become_their_limits() {
+        let times_s = |args| {
+            let limits = parse(args).unwrap().clients;
+            [limits.idle_timeout, limits.keepalive].map(|time| time.as_secs())
+        };
+        assert_eq!(times_s(&[]), [0, 300]);
+        assert_eq!(times_s(&["--idle-timeout-s=7", "--tcp-keepalive-s=9"]), [7, 9]);
+    }
+
+    #[test]
     fn without_flags_a_node_listens_on_loopback() {
         let config = parse(&[]).unwrap();
         assert_eq!(config.listen, ["127.0.0.1:3001"]);

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
 use crate::cluster::{Cluster, cached, eventually};
 use crate::resp::{RespClient, command};
@@ -38,6 +38,9 @@ fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
     start.arg(&node.data_dir).env("CACHED_EXIT_WITH_STDIN", "1");
     let mut child = start.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a node");
     cluster.wait_serving(0);
+    // Without a log file, this signal does nothing.
+    let hangup = Command::new("kill").args(["-HUP", &child.id().to_string()]).status();
+    assert!(hangup.expect("kill runs").success());
     let mut client = RespClient::to(&node.address);
     for number in 0..2000 {
         client.send(&command(&["DEBUG".into(), "LOG".into(), format!("{number:1000}").into()]));

@@ -1,7 +1,8 @@
 //! Commands of Redis that operators use to find and solve problems.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use super::text_and_http::get;
 use crate::cluster::{Cluster, Node, eventually};
 use crate::resp::{Reply, RespClient};
 
@@ -422,29 +423,38 @@ fn a_follower_tells_how_well_its_cluster_is() {
     let leader = cluster.wait_leader();
     let (asked, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (mut wire, address) = (wire(&cluster.nodes[asked]), cluster.nodes[asked].address.clone());
-    let status_exit = || {
+    let status = || {
         let mut cachecli = std::process::Command::new(env!("CARGO_BIN_EXE_cachecli"));
-        cachecli.args(["--addr", &address, "status"]).output().expect("cachecli runs").status.code()
+        let output = cachecli.args(["--addr", &address, "status"]).output().expect("cachecli runs");
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).expect("UTF-8");
+        (output.status.code(), printed)
     };
     cluster.nodes[other].kill9();
-    cluster.nodes[asked]
-        .wait_warning(&format!("hear {}, so no further", cluster.nodes[other].name));
+    let warning = format!("hear {}, so no further voter may fail", cluster.nodes[other].name);
+    cluster.nodes[asked].wait_warning(&warning);
     let info = ask(&mut wire, "INFO replication");
     let port = format!("port={},state=online", 3001 + leader);
     assert!(info.contains("connected_slaves:1") && info.contains(&port), "{info}");
-    assert_eq!(status_exit(), Some(0));
+    let (code, printed) = status();
+    assert!(code == Some(0) && printed.contains(&warning), "{printed}");
+    let found = get(&cluster.nodes[asked], "/status").json();
+    assert_eq!(found["silent_members"][0], cluster.nodes[other].name, "{found}");
+    assert_eq!(found["tolerated_failures"], 0, "{found}");
+    let role = ask(&mut wire, "ROLE");
+    assert!(role.contains(&format!("${} $", 3001 + leader)), "{role}");
     cluster.nodes[leader].kill9();
     eventually("PING fails", || match ask(&mut wire, "PING") {
         reply if reply.starts_with("-MASTERDOWN ") => Ok(()),
         reply => Err(reply),
     });
     assert!(ask(&mut wire, "ROLE").ends_with(" *[]]"));
-    assert_eq!(status_exit(), Some(4));
+    assert_eq!(status().0, Some(4));
     cluster.nodes[asked].restart();
     cluster.nodes[asked].wait_warning("no leader");
     let mut wire = RespClient::to(&address);
     assert!(ask(&mut wire, "PING").starts_with("-LOADING "));
     assert!(ask(&mut wire, "INFO persistence").contains("nloading:1"));
+    assert_eq!(get(&cluster.nodes[asked], "/ready").status, 503);
 }
 
 #[test]
@@ -460,6 +470,8 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
         ("CONFIG GET replicaof tcp-keepalive", "*[$tcp-keepalive $300 $replicaof $]"),
         ("CONFIG SET daemonize yes", "can't set immutable config"),
         ("MODULE LIST", "*[]"),
+        ("FUNCTION LIST", "*[]"),
+        ("INFO stats", "ninstantaneous_ops_per_sec:"),
         ("BGSAVE", "+Background saving started"),
         ("INCRBYFLOAT f +inf", "-ERR increment would produce NaN or Infinity"),
         ("SET f text", "+OK"),
@@ -468,6 +480,7 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
         ("MEMORY STATS", "$keys.count :1 "),
         ("WATCH a b", "+OK"),
         ("CLIENT INFO", " multi=-1 watch=2 qbuf="),
+        ("CLIENT LIST", " events=r cmd=client|list "),
         ("INFO commandstats", "cmdstat_incrbyfloat:calls=2,"),
         ("CONFIG SET slowlog-log-slower-than 0", "+OK"),
         ("AUTH app secret", "-WRONGPASS"),
@@ -482,6 +495,14 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
         assert!(found.contains(reply), "{words}: {found}");
     }
     cluster.nodes[0].wait_warning("sends no events");
+    cluster.nodes[0].wait_log("sends no events");
+    let saved_at_s: u64 = ask(wire, "LASTSAVE")[1..].parse().expect("a number");
+    assert!(UNIX_EPOCH.elapsed().expect("a clock").as_secs().abs_diff(saved_at_s) < 600);
+    let info = ask(wire, "INFO memory");
+    let shown = info.split("used_memory_rss:").nth(1).and_then(|it| it.split('\\').next());
+    let shown: u64 = shown.and_then(|it| it.parse().ok()).expect("a number");
+    let peak = cluster.nodes[0].peak_resident_bytes();
+    assert!((peak / 2..peak * 2).contains(&shown), "{shown} bytes, {peak} at the peak");
     let limit = ["CONFIG", "SET", "client-output-buffer-limit", "normal 2mb 0 0 pubsub 1 1 1"];
     assert_eq!(wire.ask(&limit).text(), "+OK");
     assert_eq!(wire.ask(&["SET", "large", &"x".repeat(3 << 20)]).text(), "+OK");

@@ -12,8 +12,8 @@ pub fn assert_reply(wire: &mut Wire, line: &str, reply: &str) {
 
 /// An HTTP response.
 #[derive(Debug)]
-struct Response {
-    status: u16,
+pub struct Response {
+    pub status: u16,
     head: String,
     body: String,
 }
@@ -33,7 +33,7 @@ impl Response {
         Self { status, head, body: String::from_utf8(body).expect("UTF-8") }
     }
 
-    fn json(&self) -> serde_json::Value {
+    pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).expect("JSON")
     }
 }
@@ -47,6 +47,11 @@ fn send(wire: &mut Wire, request: &str, body: &str) {
 fn ask(wire: &mut Wire, request: &str, body: &str) -> Response {
     send(wire, request, body);
     Response::read(wire, !request.starts_with("HEAD"))
+}
+
+/// Asks for a path on a new connection.
+pub fn get(node: &Node, path: &str) -> Response {
+    ask(&mut Wire::to(node), &format!("GET {path}"), "")
 }
 
 /// Sends a request and expects this status and body.
@@ -137,6 +142,20 @@ fn a_text_line_that_is_too_long_gets_an_error() {
     assert_eq!(cluster.user().get("b"), Ok(None));
 }
 
+/// Such a file is larger than the node's search for the end of `redis-cli --pipe`.
+#[test]
+fn a_file_of_100_mb_in_plain_lines_is_read_as_redis_reads_it() {
+    let value = "v".repeat(50_000);
+    for (flags, first_line) in [(&["--plain-lines=redis"][..], "SET a 1"), (&[], "SELECT 0")] {
+        let cluster = Cluster::one(flags);
+        let mut wire = Wire::to(&cluster.nodes[0]);
+        wire.send(format!("{first_line}\n").as_bytes());
+        (0..2000).for_each(|n| wire.send(format!("SET k{} {value} EX 1000\n", n % 9).as_bytes()));
+        let replies = "+OK\r\n".repeat(2001) + ":50000\r\n:1\r\n";
+        assert_reply(&mut wire, "STRLEN k0\nPERSIST k0\n", &replies);
+    }
+}
+
 /// Checks what a node tells about itself and the others.
 fn check_status(cluster: &Cluster, wire: &mut Wire, node: &Node, leader: &Node) {
     let status = ask(wire, "GET /status", "");
@@ -184,7 +203,9 @@ fn check_keys(wire: &mut Wire, other_wire: &mut Wire) {
 fn check_metrics(wire: &mut Wire, leads: bool) {
     let found = ask(wire, "GET /metrics", "");
     assert_eq!(found.status, 200);
-    assert!(found.head.contains("Content-Type: text/plain"), "{}", found.head);
+    for part in ["Content-Type: text/plain; version=0.0.4", "\r\nDate: ", " GMT\r\n"] {
+        assert!(found.head.contains(part), "{}", found.head);
+    }
     let value = |name: &str| {
         let line = found.body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let line = line.unwrap_or_else(|| panic!("no {name} in\n{}", found.body));

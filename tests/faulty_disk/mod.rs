@@ -193,6 +193,7 @@ struct Machine {
     failing_sync: Option<(u64, io::ErrorKind)>,
     /// The inodes and offsets of bytes that can't be read.
     unreadable: Vec<(usize, u64)>,
+    read_bytes: usize,
     /// Each open file holds a clone, which counts them.
     open: Arc<()>,
 }
@@ -320,6 +321,11 @@ impl FaultyDisk {
         self.machine().used_bytes()
     }
 
+    /// The number of bytes that were read from all files.
+    pub fn read_bytes(&self) -> usize {
+        self.machine().read_bytes
+    }
+
     /// The number of open files.
     pub fn open_files(&self) -> usize {
         Arc::strong_count(&self.machine().open) - 1
@@ -444,7 +450,8 @@ impl DiskFile for FaultyFile {
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        let machine = self.disk.machine();
+        let mut machine = self.disk.machine();
+        machine.read_bytes += into.len();
         let content = &machine.state.inodes[self.inode].cache;
         let start = offset as usize;
         let span = offset..offset + into.len() as u64;

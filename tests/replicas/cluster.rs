@@ -45,7 +45,7 @@ pub struct Cluster {
     pub cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The answers to probes, by address.
     pub nodes_by_address: BTreeMap<String, Peer>,
-    network: VecDeque<(NodeId, NodeId, PeerMessage)>,
+    pub network: VecDeque<(NodeId, NodeId, PeerMessage)>,
     pub now_ms: u64,
     pub read_mode: ReadMode,
     pub memory: MemoryLimit,

@@ -1,9 +1,10 @@
 //! Elections after the connection to the leader has closed, and the cluster's election timeout.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::group::Input;
-use raftcache::raft::NodeId;
+use raftcache::group::{Input, PeerMessage};
+use raftcache::raft::{Message, NodeId};
 use raftcache::request::{ElectionTimeout, ErrorKind, Reply, Request, SettingsChange};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
@@ -87,6 +88,32 @@ fn a_split_vote_is_repeated_after_a_short_wait() {
     cluster.run_until("another leader", |cluster| cluster.leader().is_some());
     assert_eq!(cluster.raft(first).term().0, term.0 + 2);
     assert!(cluster.now_ms < begun + 70, "{} ms", cluster.now_ms - begun);
+}
+
+#[test]
+fn a_follower_that_cannot_win_tries_again_after_growing_random_waits() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, first, second] = cluster.roles();
+    cluster.cut(first, second);
+    cluster.end_process(leader);
+    let mut times_ms = BTreeMap::<NodeId, Vec<u64>>::new();
+    for _ in 0..2000 {
+        cluster.run_ms(1);
+        for (from, to, message) in &cluster.network {
+            if let PeerMessage::Raft { envelope, .. } = message
+                && *to == leader
+                && matches!(envelope.message, Message::PreVote { .. })
+            {
+                times_ms.entry(*from).or_default().push(cluster.now_ms);
+            }
+        }
+    }
+    let waits = |node| times_ms[&node].windows(2).take(4).map(|at| at[1] - at[0]).collect();
+    let [one, another]: [Vec<u64>; 2] = [first, second].map(waits);
+    for (doublings, wait_ms) in one.iter().enumerate() {
+        assert!((25 << doublings..=51 << doublings).contains(wait_ms), "{one:?}");
+    }
+    assert!(one.len() == 4 && one != another, "{one:?}, {another:?}");
 }
 
 /// A firewall closes the connections while the leader lives.
