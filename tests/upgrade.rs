@@ -51,29 +51,34 @@ fn http_get(node: &Node, path: &str) -> String {
     response
 }
 
-/// Deletes the key `k`, sends `INCREX k` by RESP, and returns the reply to that command of format 2.
-fn increx(node: &Node) -> Result<String, String> {
+/// Sends requests in RESP on a new connection, and returns a reader of the replies.
+fn send(node: &Node, requests: &[u8]) -> BufReader<TcpStream> {
     let mut stream = TcpStream::connect(&node.address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.write_all(b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n*2\r\n$6\r\nINCREX\r\n$1\r\nk\r\n").unwrap();
-    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    stream.write_all(requests).unwrap();
+    BufReader::new(stream)
+}
+
+/// Deletes the key `k`, sends `INCREX k` by RESP, and returns the reply to that command of format 2.
+fn increx(node: &Node) -> Result<String, String> {
+    let replies = send(node, b"*2\r\n$3\r\nDEL\r\n$1\r\nk\r\n*2\r\n$6\r\nINCREX\r\n$1\r\nk\r\n");
+    let mut lines = replies.lines().map(Result::unwrap);
     let (deleted, first) = (lines.next().unwrap(), lines.next().unwrap());
     let elements = first.strip_prefix('*').map_or(0, |count| count.parse().unwrap());
     let reply: Vec<_> = [first].into_iter().chain(lines.take(elements)).collect();
     if deleted.starts_with(':') { Ok(reply.join(" ")) } else { Err(deleted) }
 }
 
-/// Other errors are retried, because an election can cause them at any time.
 /// Waits until a node has ended LOADING, which it has to do under a leader of either version.
 fn wait_for_pong(node: &Node) {
     eventually(&format!("{} says PONG", node.name), || {
-        let (mut stream, mut reply) = (TcpStream::connect(&node.address).unwrap(), String::new());
-        stream.write_all(b"*1\r\n$4\r\nPING\r\n").unwrap();
-        BufReader::new(stream).read_line(&mut reply).unwrap();
+        let mut reply = String::new();
+        send(node, b"*1\r\n$4\r\nPING\r\n").read_line(&mut reply).unwrap();
         if reply == "+PONG\r\n" { Ok(()) } else { Err(reply) }
     });
 }
 
+/// Other errors are retried, because an election can cause them at any time.
 fn assert_refuses_new_command(node: &Node) {
     eventually(&format!("{} refuses INCREX", node.name), || {
         let reply = increx(node)?;
