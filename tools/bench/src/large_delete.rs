@@ -49,14 +49,14 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
                 cluster.server.run_all(&filling(0..settings.many_keys, VALUE_BYTES))?;
                 cluster.server.settle()?;
                 cluster.wait_until_ready()?;
-                let (node, before) = ((cluster.server.leader + distance) % 3, term(&cluster)?);
+                let (node, before) = ((cluster.server.leader + distance) % 3, cluster.term()?);
                 let process = &cluster.server.nodes[node];
                 if cores.event_loop != cores.others && !process.set_real_time(true) {
                     cell.note = Some("only root can keep other programs off the core".to_owned());
                 }
                 cell.rounds.push(longest_turn_ms(&cluster, node, &cores, settings)?);
                 process.set_real_time(false);
-                if term(&cluster)? != before {
+                if cluster.term()? != before {
                     cell.note = Some("there was an election".to_owned());
                 }
             }
@@ -77,12 +77,6 @@ fn ways_to_use_cores() -> Outcome<Vec<Cores>> {
     event_loop.set(last);
     others.unset(last);
     Ok(vec![Cores { name: "raftcache, a core for the event loop", event_loop, others }, shared])
-}
-
-/// Returns the highest term of all nodes.
-fn term(cluster: &Cluster) -> Outcome<u64> {
-    let nodes = cluster.status().unwrap_or_default();
-    Ok(nodes.iter().filter_map(|node| node["term"].as_u64()).max().ok_or("no node has a term")?)
 }
 
 /// Deletes all keys through a node, and returns the longest turn of that node.

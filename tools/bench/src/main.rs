@@ -10,11 +10,13 @@
 //!
 //! ```text
 //! CACHED, CACHECLI   the two programs of raftcache
+//! RELEASED           the directory with those of the last release; optional
 //! WORK               an empty directory on the disk to measure
 //! RESULTS            the directory for the table, the JSON file and the chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
 //! ONLY               measures only the rows whose title contains this text; "growth" draws
-//!                    charts of how the cost of a request grows
+//!                    charts of how the cost of a request grows, and "stability" counts the
+//!                    elections in an hour of slow syncs and pauses
 //! ```
 
 mod chart;
@@ -37,6 +39,7 @@ mod rows;
 mod servers;
 mod slow_disk;
 mod snapshots;
+mod stability;
 mod table;
 mod throughput;
 
@@ -60,6 +63,8 @@ pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 /// The settings of a run.
 pub struct Settings {
     pub programs: Programs,
+    /// The programs of the last release, if they have been built.
+    pub released: Option<Programs>,
     /// The directory for the data of all servers.
     pub dir: PathBuf,
     pub results: PathBuf,
@@ -81,6 +86,8 @@ pub struct Settings {
     /// clients write.
     pub snapshot_log_bytes: u64,
     pub snapshot_load: Duration,
+    /// How long clients write while syncs are slow and nodes are paused.
+    pub stability_load: Duration,
 }
 
 impl Settings {
@@ -88,7 +95,13 @@ impl Settings {
         let variable =
             |name| env::var(name).map_err(|_| format!("{name} is not set; see make bench"));
         let is_quick = env::var("QUICK").is_ok_and(|quick| !quick.is_empty());
+        let released = env::var_os("RELEASED").map(PathBuf::from).map(|dir| Programs {
+            cached: dir.join("cached"),
+            cachecli: dir.join("cachecli"),
+            launcher: Vec::new(),
+        });
         Ok(Self {
+            released: released.filter(|programs| programs.cached.exists()),
             programs: Programs {
                 cached: variable("CACHED")?.into(),
                 cachecli: variable("CACHECLI")?.into(),
@@ -107,6 +120,7 @@ impl Settings {
             restart_load: Duration::from_secs(if is_quick { 2 } else { 15 }),
             snapshot_log_bytes: if is_quick { 1 << 20 } else { 64 << 20 },
             snapshot_load: Duration::from_secs(if is_quick { 1 } else { 15 }),
+            stability_load: Duration::from_secs(if is_quick { 1 } else { 3600 }),
         })
     }
 
@@ -115,10 +129,10 @@ impl Settings {
         title.contains(&self.only)
     }
 
-    /// Whether to measure how cost grows. This takes as long as all rows together, so it has to be
-    /// asked for.
-    fn wants_growth(&self) -> bool {
-        self.only == "growth" || (self.is_quick && self.only.is_empty())
+    /// Whether to make a measurement that takes as long as all rows together, and so has to be
+    /// asked for by its name.
+    fn wants_long(&self, name: &str) -> bool {
+        self.only == name || (self.is_quick && self.only.is_empty())
     }
 }
 
@@ -153,6 +167,9 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         rows.extend(many_keys::measure(settings)?);
     }
     rows.extend(large_delete::measure(settings)?);
+    if settings.wants_long("stability") {
+        rows.push(stability::measure(settings)?);
+    }
     rows.push(durability::check(settings)?);
     Ok(rows)
 }
@@ -166,7 +183,7 @@ fn run() -> Outcome<()> {
     let named: serde_json::Map<_, _> = named.collect();
     let write = |name, text: &str| fs::write(settings.results.join(name), text);
     fs::create_dir_all(&settings.results)?;
-    if settings.wants_growth() {
+    if settings.wants_long("growth") {
         let growths = growth::measure(&settings)?;
         let json = growths.iter().map(Growth::json).collect::<Vec<_>>();
         write("growth.json", &format!("{:#}\n", json!({ "facts": named, "growth": json })))?;

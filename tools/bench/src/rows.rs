@@ -15,6 +15,7 @@ pub enum Unit {
     Milliseconds,
     Megabytes,
     Writes,
+    Elections,
 }
 
 impl Unit {
@@ -25,6 +26,7 @@ impl Unit {
             Self::Milliseconds => "ms",
             Self::Megabytes => "MB",
             Self::Writes => "writes",
+            Self::Elections => "elections",
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Measures raftcache, redis and valkey on a disk whose syncs take milliseconds, as those of
 //! network disks do. All run with the library `slow_sync`, which delays each sync by the same time.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::thread;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
     }
     let (delay, dir) =
         (Duration::from_millis(delay_ms), settings.dir.join(format!("{delay_ms}ms")));
-    let launcher = launcher(delay)?;
+    let launcher = launcher(delay..=delay)?;
     let peers = [(redis::REDIS, "redis"), (redis::VALKEY, "valkey")]
         .map(|(flavour, name)| (name, flavour.start_durable(&dir.join(name), &launcher)));
     let programs = Programs { launcher, ..settings.programs.clone() };
@@ -78,18 +78,19 @@ fn measure_disk(settings: &Settings, delay_ms: u64) -> Outcome<Vec<Row>> {
 
 /// Returns the words that start a program with delayed syncs. Cargo puts the library beside this
 /// program.
-fn launcher(delay: Duration) -> Outcome<Vec<String>> {
+pub fn launcher(delays: RangeInclusive<Duration>) -> Outcome<Vec<String>> {
     let library = std::env::current_exe()?.with_file_name("libslow_sync.so");
     if !library.exists() {
         return Err(format!("{} is missing; make bench builds it", library.display()).into());
     }
     let preload = format!("LD_PRELOAD={}", library.display());
-    Ok(vec!["env".to_owned(), preload, format!("SYNC_DELAY_US={}", delay.as_micros())])
+    let (from, to) = (delays.start().as_micros(), delays.end().as_micros());
+    Ok(vec!["env".to_owned(), preload, format!("SYNC_DELAY_US={from}-{to}")])
 }
 
 /// Fails if a single client gets its answers faster than the delay allows. A server that syncs with
 /// other calls than `slow_sync` knows would have an unfair advantage.
-fn check_delay(server: &Server, delay: Duration) -> Outcome<()> {
+pub fn check_delay(server: &Server, delay: Duration) -> Outcome<()> {
     let work = Work { clients: 1, ..writing(KEYS, VALUE_BYTES, 50 * delay) };
     let latencies_ns = server.run(&work)?.writes;
     let fastest = Duration::from_nanos(latencies_ns.min());

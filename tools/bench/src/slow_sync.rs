@@ -1,17 +1,26 @@
-//! A library for `LD_PRELOAD` that makes every sync of a program take `SYNC_DELAY_US` microseconds
-//! longer. Unlike a slow file system, it needs no privileges and takes no processor time.
+//! A library for `LD_PRELOAD` that makes every sync of a program take longer. With
+//! `SYNC_DELAY_US=50-500`, each is delayed by a random time from 50 to 500 microseconds. Unlike a
+//! slow file system, it needs no privileges and takes no processor time.
 
 use std::ffi::{CStr, c_int, c_void};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 type SyncCall = unsafe extern "C" fn(c_int) -> c_int;
 type WriteCall = unsafe extern "C" fn(c_int, *const c_void, usize, i64) -> isize;
 
-static DELAY: LazyLock<Duration> = LazyLock::new(|| {
-    let micros = std::env::var("SYNC_DELAY_US").ok().and_then(|text| text.parse().ok());
-    Duration::from_micros(micros.expect("SYNC_DELAY_US is a number"))
+static DELAY_US: LazyLock<(u64, u64)> = LazyLock::new(|| {
+    let text = std::env::var("SYNC_DELAY_US").unwrap_or_default();
+    let range = text.split_once('-').and_then(|(from, to)| from.parse().ok().zip(to.parse().ok()));
+    range.expect("SYNC_DELAY_US is two numbers with a dash between them")
 });
+
+fn delay() {
+    let (from, to) = *DELAY_US;
+    let random = RandomState::new().hash_one(());
+    std::thread::sleep(Duration::from_micros(from + random % (to - from + 1)));
+}
 
 /// Finds the function of the C library that this library replaces.
 ///
@@ -28,7 +37,7 @@ unsafe fn original<T: Copy>(name: &CStr) -> T {
 }
 
 fn sync_late(name: &CStr, descriptor: c_int) -> c_int {
-    std::thread::sleep(*DELAY);
+    delay();
     // SAFETY: both functions of the C library have this type, and accept any number.
     unsafe { original::<SyncCall>(name)(descriptor) }
 }
@@ -49,7 +58,7 @@ unsafe extern "C" fn pwrite64(file: c_int, bytes: *const c_void, count: usize, a
     // SAFETY: `fcntl` accepts any number, and the other arguments are passed on unchanged.
     unsafe {
         if libc::fcntl(file, libc::F_GETFL) & libc::O_DSYNC != 0 {
-            std::thread::sleep(*DELAY);
+            delay();
         }
         original::<WriteCall>(c"pwrite64")(file, bytes, count, at)
     }

@@ -72,7 +72,10 @@ impl Cluster {
         let number = self.server.nodes.len();
         let [client, peer] = self.addresses[number];
         let dir = self.dir.join(format!("node{}", number + 1));
-        let mut command = self.programs.launcher.clone();
+        // The default assumes that a node has the machine to itself. Unlike a flag, the variable
+        // can be overridden, and a release without that setting ignores it.
+        let mut command = vec!["env".to_owned(), "CACHED_IO_THREADS=1".to_owned()];
+        command.extend(self.programs.launcher.iter().cloned());
         command.push(self.programs.cached.display().to_string());
         command.extend(["--id".to_owned(), format!("node{}", number + 1)]);
         command.extend(["--listen".to_owned(), client.to_string()]);
@@ -81,10 +84,6 @@ impl Cluster {
         let others = &self.server.addresses;
         command.extend(others.iter().flat_map(|other| ["--join".to_owned(), other.to_string()]));
         command.extend(self.flags.iter().cloned());
-        // The default assumes that a node has the machine to itself.
-        if !self.flags.iter().any(|flag| flag.starts_with("--io-threads")) {
-            command.push("--io-threads=1".to_owned());
-        }
         let log = self.dir.join(format!("log{}", number + 1));
         self.server.nodes.push(Process::start(command, &log)?);
         self.server.addresses.push(client);
@@ -100,6 +99,13 @@ impl Cluster {
             .output()
             .ok()?;
         serde_json::from_slice(&output.stdout).ok()
+    }
+
+    /// Returns the highest term of all nodes.
+    pub fn term(&self) -> Outcome<u64> {
+        let nodes = self.status().unwrap_or_default();
+        let terms = nodes.iter().filter_map(|node| node["term"].as_u64());
+        Ok(terms.max().ok_or("no node has a term")?)
     }
 
     /// Waits until every node leads or follows and has applied every committed entry. Updates the
