@@ -94,10 +94,11 @@ impl Shared {
         self.open.load(Relaxed)
     }
 
-    /// Records that a turn of the event loop has taken this long.
-    pub fn note_turn(&self, took: Duration) {
+    /// Records how long a turn of the event loop has taken, and for how much of that it was running.
+    pub fn note_turn(&self, took: Duration, on_processor: Duration) {
         self.durations.longest_turn_ns.fetch_max(took.as_nanos() as u64, Relaxed);
         self.note_event("event-loop", took);
+        self.note_event("event-loop-cpu", on_processor);
     }
 
     /// Records the time from the proposal of an entry to its application.

@@ -345,7 +345,7 @@ impl EventLoop {
             asks_for_rebuild,
             removed: false,
             pinned: None,
-            turn_timer: TurnTimer::default(),
+            turn_timer: TurnTimer::start(),
             stop_by: None,
         })
     }
@@ -354,7 +354,7 @@ impl EventLoop {
         // This is a task of its own, so that not every turn has to check for signals.
         let mut stop = spawn_local(os::stop_signal());
         let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
-        let mut begun = Instant::now();
+        let mut begun = self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
             // A connection closes only after its client has received all replies.
@@ -370,9 +370,7 @@ impl EventLoop {
                 // links first. Otherwise that happens while the event loop waits.
                 yield_now().await;
             }
-            let ended = Instant::now();
-            self.shared.note_turn(ended - begun);
-            self.turn_timer.note(ended, ended - begun);
+            self.end_turn();
             let catch_up_at = begun + CATCH_UP_AFTER;
             let mut due_at;
             begun = loop {
@@ -388,11 +386,12 @@ impl EventLoop {
                     }
                     result = self.front_ends.ready() => {
                         result?;
-                        let begun = Instant::now();
+                        let begun = self.turn_timer.begin();
                         self.front_ends.poll(&mut self.router.borrow_mut())?;
                         if self.front_ends.needs_turn() || begun >= turn_at {
                             break begun;
                         }
+                        self.end_turn();
                         continue;
                     }
                     () = ready(()), if is_busy => {}
@@ -400,7 +399,7 @@ impl EventLoop {
                     () = self.reports.turn_requested() => {}
                     () = &mut alarm => {}
                 }
-                break Instant::now();
+                break self.turn_timer.begin();
             };
             if Instant::now() >= due_at.max(catch_up_at) {
                 // This task runs before the links do, and after SIGCONT the alarm rings before any
@@ -417,6 +416,11 @@ impl EventLoop {
             return Err(self.start_over());
         }
         Ok(())
+    }
+
+    fn end_turn(&mut self) {
+        let times = self.turn_timer.end();
+        self.shared.note_turn(times.elapsed, times.on_processor);
     }
 
     /// Accepts no more clients, and ends the event loop once all requests are answered.

@@ -101,6 +101,19 @@ pub fn processor_times() -> (Duration, Duration) {
     Default::default()
 }
 
+/// The processor time that this thread has used.
+#[cfg(target_os = "linux")]
+pub fn thread_time() -> Duration {
+    let reading = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    reading.try_into().unwrap_or_default()
+}
+
+/// Other systems aren't asked.
+#[cfg(not(target_os = "linux"))]
+pub fn thread_time() -> Duration {
+    Duration::ZERO
+}
+
 /// Makes the allocator return the memory blocks of the data set to the system as soon as they are
 /// freed. Otherwise glibc would keep all further blocks, once the first one was freed. This has to
 /// be called before the process starts other threads.

@@ -158,9 +158,10 @@ fn advice(event: &str) -> &'static str {
              network."
         }
         "event-loop" => {
-            "The node handled nothing else in this time. Check for large values and a lack of \
-             CPU time."
+            "The node handled nothing else in this time. If event-loop-cpu is much lower, the \
+             node had to wait for a CPU."
         }
+        "event-loop-cpu" => "This is the CPU time of such a turn. Check for large requests.",
         _ => {
             "This is the time from a request's arrival to its reply. SLOWLOG GET shows the \
              requests."
