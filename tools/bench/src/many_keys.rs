@@ -180,17 +180,8 @@ fn live_through(
 /// Deletes all keys but the first ones.
 fn delete_most(server: &Server, keys: u64) -> Outcome<()> {
     let mut connection = Connection::open(server.addresses[server.leader])?;
-    let names: Vec<_> = (keys / STAYS..keys).map(|number| format!("key:{number:012}")).collect();
-    for names in names.chunks(1000) {
-        let words: Vec<_> = ["DEL"].into_iter().chain(names.iter().map(String::as_str)).collect();
-        let deleted = connection.call(&words)?;
-        if deleted != names.len().to_string() {
-            return Err(
-                format!("{}: {deleted} of {} keys were deleted", server.name, names.len()).into()
-            );
-        }
-    }
-    Ok(())
+    let mut firsts = (keys / STAYS..keys).step_by(1000);
+    firsts.try_for_each(|first| connection.delete(first..keys.min(first + 1000)))
 }
 
 fn bytes_below(path: &Path) -> io::Result<u64> {

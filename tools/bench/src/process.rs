@@ -8,7 +8,6 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::Outcome;
 
@@ -73,26 +72,6 @@ impl Process {
     /// Returns the processor time of the first thread alone.
     pub fn first_thread_time(&self) -> io::Result<Duration> {
         Ok(time_in(&self.read(&format!("task/{}/stat", self.child.id()))?))
-    }
-
-    /// Restricts the first thread and the other threads to these cores.
-    pub fn set_cores(&self, first: &CpuSet, others: &CpuSet) -> Outcome<()> {
-        for thread in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
-            let id = thread?.file_name().to_string_lossy().parse()?;
-            // This fails if the thread has ended meanwhile.
-            let _ = sched_setaffinity(Pid::from_raw(id), others);
-        }
-        Ok(sched_setaffinity(Some(Pid::from_child(&self.child)), first)?)
-    }
-
-    /// Sets whether the first thread runs before all ordinary threads, including those of the
-    /// kernel. Returns `false` if this user may not do that.
-    pub fn set_real_time(&self, is_real_time: bool) -> bool {
-        let policy = if is_real_time { libc::SCHED_FIFO } else { libc::SCHED_OTHER };
-        let (id, policy) = (self.child.id().cast_signed(), policy | libc::SCHED_RESET_ON_FORK);
-        let priority = libc::sched_param { sched_priority: is_real_time.into() };
-        // SAFETY: the pointer is valid during the call.
-        unsafe { libc::sched_setscheduler(id, policy, &raw const priority) == 0 }
     }
 
     /// Returns the resident memory in bytes.

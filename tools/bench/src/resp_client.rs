@@ -2,6 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::Outcome;
@@ -29,6 +30,17 @@ impl Connection {
     pub fn call(&mut self, words: &[&str]) -> Outcome<String> {
         self.send(words)?;
         self.receive()
+    }
+
+    /// Deletes these keys of the load generator with one command. Fails if one is missing.
+    pub fn delete(&mut self, keys: Range<u64>) -> Outcome<()> {
+        let names: Vec<_> = keys.map(|number| format!("key:{number:012}")).collect();
+        let words: Vec<_> = ["DEL"].into_iter().chain(names.iter().map(String::as_str)).collect();
+        let deleted = self.call(&words)?;
+        if deleted != names.len().to_string() {
+            return Err(format!("{deleted} of {} keys were deleted", names.len()).into());
+        }
+        Ok(())
     }
 
     /// Sends a command without waiting for its reply.

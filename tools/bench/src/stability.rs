@@ -52,7 +52,8 @@ pub fn measure(settings: &Settings) -> Outcome<Row> {
     })?;
     let mut cells = Vec::new();
     for ((cluster, term), tally) in clusters.iter().zip(terms).zip(tallies) {
-        let note = format!("{} writes, {} errors", tally.done(), tally.errors.values().sum::<u64>());
+        let note =
+            format!("{} writes, {} errors", tally.done(), tally.errors.values().sum::<u64>());
         let cell = Cell::of(&cluster.server).with((cluster.term()? - term) as f64);
         cells.push(Cell { note: Some(note), ..cell });
     }
