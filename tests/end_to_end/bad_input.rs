@@ -149,30 +149,38 @@ fn a_long_pipeline_of_the_largest_values_is_answered() {
     }
 }
 
-/// 30 clients send 20 MB each of a request that they don't complete. The node limits their common
-/// size by closing some of the connections.
+/// 50 clients send 12 MiB each of a request that they don't complete, and one in their midst sends
+/// 30 MiB. The node limits their common size by closing connections, the largest one first.
 #[test]
 fn incomplete_requests_have_a_common_limit() {
+    const LARGEST: usize = 20;
     let cluster = Cluster::one(&[]);
     let node = &cluster.nodes[0];
     let mut user = cluster.user();
     let piece = vec![0; 1 << 20];
-    let mut clients: Vec<_> = (0..30).map(|_| Wire::to(node)).collect();
-    for wire in &mut clients {
-        // An MSET of 31 MiB. Sending fails if this connection is the one that is closed.
-        let mut sent = wire.0.write_all(&bytes("1b 0000f001"));
-        for _ in 0..20 {
+    let is_open = |wire: &Wire| {
+        wire.0.set_nonblocking(true).expect("the socket exists");
+        wire.0.peek(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock)
+    };
+    let mut clients = Vec::new();
+    for number in 0..=50 {
+        let mut wire = Wire::to(node);
+        // An MSET that is 1 MiB longer. Sending fails if this connection is closed.
+        let mib: u32 = if number == LARGEST { 30 } else { 12 };
+        let mut sent = wire.0.write_all(&[&[0x1b][..], &((mib + 1) << 20).to_le_bytes()].concat());
+        for _ in 0..mib {
             sent = sent.and_then(|()| wire.0.write_all(&piece));
         }
+        clients.push(wire);
         assert_served(&mut user);
+        let closed = clients.iter().position(|wire| !is_open(wire));
+        assert!(closed.is_none() || !is_open(&clients[LARGEST]), "{closed:?} was closed first");
     }
-    eventually("600 MB exceed the common limit, so a connection is closed", || {
-        let is_open = |wire: &Wire| {
-            wire.0.set_nonblocking(true).expect("the socket exists");
-            wire.0.peek(&mut [0]).is_err_and(|it| it.kind() == std::io::ErrorKind::WouldBlock)
-        };
-        if clients.iter().all(is_open) { Err("all are open".to_owned()) } else { Ok(()) }
+    eventually("630 MiB exceed the common limit, so the largest connection is closed", || {
+        if is_open(&clients[LARGEST]) { Err("it is open".to_owned()) } else { Ok(()) }
     });
+    let open = clients.iter().filter(|wire| is_open(wire)).count();
+    assert!(open >= 25, "only {open} connections are left");
     let peak = node.peak_resident_bytes();
     let bound = AT_REST_BYTES + BUFFERS_BYTES + 64 * MIB;
     assert!(peak < bound, "{} MiB were resident", peak / MIB);
