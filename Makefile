@@ -112,7 +112,7 @@ bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release
 	$(CARGO) build --locked --release $(COMPARISON) $(if $(PROTOBUF),--features etcd)
 
-bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth for charts, ONLY=stability for an hour of slow syncs
+bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth or ONLY=stability for long ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		RELEASED='$(RELEASED)' RESULTS='$(if $(QUICK)$(filter-out growth,$(ONLY)),$(TARGET)/bench-results,tools/bench/results)' \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'

@@ -94,7 +94,7 @@ impl Shared {
         self.open.load(Relaxed)
     }
 
-    /// Records how long a turn of the event loop has taken, and for how much of that it was running.
+    /// Records the duration and the processor time of a turn of the event loop.
     pub fn note_turn(&self, took: Duration, on_processor: Duration) {
         self.durations.longest_turn_ns.fetch_max(took.as_nanos() as u64, Relaxed);
         self.note_event("event-loop", took);

@@ -22,7 +22,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// The processor time of a turn may be overstated by as much.
 const READING_LASTS: Duration = Duration::from_micros(250);
 
-/// How long a turn has taken.
+/// The duration and the processor time of a turn.
 #[derive(Debug, Clone, Copy)]
 pub struct TurnTimes {
     /// The time from its beginning to its end.

@@ -233,7 +233,8 @@ fn slowlog_and_latency_list_slow_commands() {
     eventually("a large value takes a millisecond", || {
         assert_eq!(operator.ask(&["SET", "large", &large]).text(), "+OK");
         let latest = ask(&mut operator, "LATENCY LATEST");
-        if latest.contains("$command") { Ok(()) } else { Err(latest) }
+        let events = ["$command ", "$event-loop ", "$event-loop-cpu "];
+        if events.iter().all(|event| latest.contains(event)) { Ok(()) } else { Err(latest) }
     });
     assert_ne!(ask(&mut operator, "LATENCY HISTORY command"), "*[]");
     assert_reply(&mut operator, "LATENCY HISTORY nothing", "*[]");
