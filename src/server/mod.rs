@@ -354,7 +354,7 @@ impl EventLoop {
         // This is a task of its own, so that not every turn has to check for signals.
         let mut stop = spawn_local(os::stop_signal());
         let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
-        let mut begun = self.turn_timer.begin();
+        self.turn_timer.begin();
         loop {
             let effects = self.turn()?;
             // A connection closes only after its client has received all replies.
@@ -371,9 +371,9 @@ impl EventLoop {
                 yield_now().await;
             }
             self.end_turn();
-            let catch_up_at = begun + CATCH_UP_AFTER;
+            let catch_up_at = self.turn_timer.begun() + CATCH_UP_AFTER;
             let mut due_at;
-            begun = loop {
+            loop {
                 due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
                 set_alarm(&mut alarm, due_at);
                 tokio::select! {
@@ -386,10 +386,10 @@ impl EventLoop {
                     }
                     result = self.front_ends.ready() => {
                         result?;
-                        let begun = self.turn_timer.begin();
+                        self.turn_timer.begin();
                         self.front_ends.poll(&mut self.router.borrow_mut())?;
-                        if self.front_ends.needs_turn() || begun >= turn_at {
-                            break begun;
+                        if self.front_ends.needs_turn() || self.turn_timer.begun() >= turn_at {
+                            break;
                         }
                         self.end_turn();
                         continue;
@@ -399,8 +399,9 @@ impl EventLoop {
                     () = self.reports.turn_requested() => {}
                     () = &mut alarm => {}
                 }
-                break self.turn_timer.begin();
-            };
+                self.turn_timer.begin();
+                break;
+            }
             if Instant::now() >= due_at.max(catch_up_at) {
                 // This task runs before the links do, and after SIGCONT the alarm rings before any
                 // socket is reported. The first yield polls the sockets, the second runs the links.
@@ -419,8 +420,8 @@ impl EventLoop {
     }
 
     fn end_turn(&mut self) {
-        let times = self.turn_timer.end();
-        self.shared.note_turn(times.elapsed, times.on_processor);
+        let (elapsed, on_processor) = self.turn_timer.end();
+        self.shared.note_turn(elapsed, on_processor);
     }
 
     /// Accepts no more clients, and ends the event loop once all requests are answered.

@@ -22,15 +22,6 @@ const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// The processor time of a turn may be overstated by as much.
 const READING_LASTS: Duration = Duration::from_micros(250);
 
-/// The duration and the processor time of a turn.
-#[derive(Debug, Clone, Copy)]
-pub struct TurnTimes {
-    /// The time from its beginning to its end.
-    pub elapsed: Duration,
-    /// The part of `elapsed` in which the thread was running.
-    pub on_processor: Duration,
-}
-
 /// The durations of turns.
 #[derive(Debug)]
 pub struct TurnTimer {
@@ -52,15 +43,19 @@ impl TurnTimer {
         Self { begun, reading, longest: Duration::ZERO, unreported: None, reported_at: None }
     }
 
-    /// Begins a turn, and returns the present time.
-    pub fn begin(&mut self) -> Instant {
+    /// Begins a turn.
+    pub fn begin(&mut self) {
         self.begun = Instant::now();
         self.renew_reading(self.begun);
+    }
+
+    /// The beginning of the last turn.
+    pub fn begun(&self) -> Instant {
         self.begun
     }
 
-    /// Ends the turn, and warns if turns take too long.
-    pub fn end(&mut self) -> TurnTimes {
+    /// Ends the turn, and warns if turns take too long. Returns its duration and its processor time.
+    pub fn end(&mut self) -> (Duration, Duration) {
         let now = Instant::now();
         let (elapsed, before) = (now - self.begun, self.reading.1);
         let mut on_processor = elapsed;
@@ -69,7 +64,7 @@ impl TurnTimer {
             on_processor = elapsed.min(self.reading.1.saturating_sub(before));
         }
         self.log(now, elapsed);
-        TurnTimes { elapsed, on_processor }
+        (elapsed, on_processor)
     }
 
     fn renew_reading(&mut self, now: Instant) {
@@ -124,7 +119,7 @@ mod tests {
         turn_timer.begin();
         work(ms(5));
         std::thread::sleep(ms(100));
-        let TurnTimes { elapsed, on_processor } = turn_timer.end();
+        let (elapsed, on_processor) = turn_timer.end();
         assert!(elapsed >= ms(105) && (ms(5)..ms(100)).contains(&on_processor), "{on_processor:?}");
     }
 
