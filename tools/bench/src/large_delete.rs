@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::load::Work;
-use crate::resp_client::Connection;
+use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
 use crate::servers::{Server, filling, run, writing};
@@ -70,10 +70,10 @@ fn delete_under_load(server: &Server, node: usize, keys: u64) -> Outcome<()> {
     let writes = writing(keys..keys + 1000, VALUE_BYTES, duration);
     let work = Work { clients: 10, read_share: 0.5, ..writes };
     let mut connection = Connection::open(server.addresses[node])?;
-    let (speaks, addresses) = (server.speaks, &server.addresses);
+    let (speaks, addresses, deletion) = (server.speaks, &server.addresses, Deletion::of(0..keys));
     thread::scope(|scope| {
         let load = scope.spawn(|| run(speaks, addresses, &work));
-        let deleted = connection.delete(0..keys);
+        let deleted = connection.delete(&deletion);
         load.join().expect("the generator does not panic").and(deleted)
     })
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::load::Work;
-use crate::resp_client::Connection;
+use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
 use crate::servers::ours::Cluster;
 use crate::servers::{PATIENCE, Server, filling, redis, run, wait_for, writing};
@@ -181,7 +181,7 @@ fn live_through(
 fn delete_most(server: &Server, keys: u64) -> Outcome<()> {
     let mut connection = Connection::open(server.addresses[server.leader])?;
     let mut firsts = (keys / STAYS..keys).step_by(1000);
-    firsts.try_for_each(|first| connection.delete(first..keys.min(first + 1000)))
+    firsts.try_for_each(|first| connection.delete(&Deletion::of(first..keys.min(first + 1000))))
 }
 
 fn bytes_below(path: &Path) -> io::Result<u64> {

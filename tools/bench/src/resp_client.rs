@@ -7,9 +7,26 @@ use std::time::Duration;
 
 use crate::Outcome;
 use crate::load::resp::put_command;
+use crate::load::values::{PREFIX, put_key};
 
 /// The time limit for a reply. `SAVE` of a large data set takes seconds.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// An encoded `DEL` of keys of the load generator.
+pub struct Deletion {
+    request: Vec<u8>,
+    keys: usize,
+}
+
+impl Deletion {
+    pub fn of(numbers: Range<u64>) -> Self {
+        let mut words = vec![b"DEL".to_vec()];
+        numbers.for_each(|number| put_key(PREFIX, number, words.push_mut(Vec::new())));
+        let mut request = Vec::new();
+        put_command(&words.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);
+        Self { request, keys: words.len() - 1 }
+    }
+}
 
 /// A connection that waits for each reply.
 pub struct Connection(BufReader<TcpStream>);
@@ -32,13 +49,12 @@ impl Connection {
         self.receive()
     }
 
-    /// Deletes these keys of the load generator with one command. Fails if one is missing.
-    pub fn delete(&mut self, keys: Range<u64>) -> Outcome<()> {
-        let names: Vec<_> = keys.map(|number| format!("key:{number:012}")).collect();
-        let words: Vec<_> = ["DEL"].into_iter().chain(names.iter().map(String::as_str)).collect();
-        let deleted = self.call(&words)?;
-        if deleted != names.len().to_string() {
-            return Err(format!("{deleted} of {} keys were deleted", names.len()).into());
+    /// Sends a `DEL`, and fails if one of its keys is missing.
+    pub fn delete(&mut self, Deletion { request, keys }: &Deletion) -> Outcome<()> {
+        self.0.get_mut().write_all(request)?;
+        let deleted = self.receive()?;
+        if deleted != keys.to_string() {
+            return Err(format!("{deleted} of {keys} keys were deleted").into());
         }
         Ok(())
     }
