@@ -85,6 +85,7 @@
 //! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
 //! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
 //! | evidence | The last entry that each member has acknowledged. Every node keeps it, to notice a disk that has lost entries. |
+//! | inquiry | A follower's question to the leader: what became of the forwarded requests that have no reply? |
 //! | journal, mark | The journal is the write-ahead log. Its mark records up to where it was synced, so that recovery can tell damage from a write that a power cut interrupted. |
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |

@@ -281,6 +281,8 @@ mutants! {
     ForwardOvertaken,
     /// A forwarded request is sent again after a later one of its connection has taken effect.
     ResentOutOfOrder,
+    /// A forwarded request that arrives late is executed although an inquiry has led to its refusal.
+    ExecutedAfterRefusal,
     /// The leader writes the entry that raises the cluster format before all members can read it.
     NewRecordTooEarly,
     /// A node writes snapshots in its own newest format instead of the cluster's.

@@ -74,7 +74,7 @@ const FOLDERS: [(&str, &str); 5] = [
          upgrade admin agreement own_snapshots \
          backups snapshots admission streams log_time apply group status lease_reads requests",
     ),
-    ("router", "peers path monitor queue forward_ids clients forward router"),
+    ("router", "peers path monitor queue forward_ids receipts clients forward router"),
     (
         "frontend",
         "limits metrics pause worker listener sockets refusal replies gate host client common \

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::raft::{EntryId, Membership, NodeId, Term};
 
 /// Identifies one process of a node. Each start draws a new number; 0 stands for an unknown run.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run(pub u64);
 
 /// The last entry that a member has acknowledged as durable.

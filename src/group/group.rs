@@ -211,6 +211,7 @@ impl Group {
             PeerMessage::KeyProofs(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Inquiry(_)
             | PeerMessage::RelayQuestion
             | PeerMessage::RelayOffer { .. }
             | PeerMessage::PassOn(..)

@@ -52,8 +52,10 @@ pub enum PeerMessage {
         /// The reply of the other node.
         answer: LeaderReply,
     },
-    /// Asks whether the receiver leads, or reaches a leader. This and the following messages need
+    /// Asks the leader what became of forwarded requests. This and the following messages need
     /// format 2.
+    Inquiry(Inquiry),
+    /// Asks whether the receiver leads, or reaches a leader.
     RelayQuestion,
     /// The answer: the sender reaches this leader, or is the leader.
     RelayOffer {
@@ -62,7 +64,7 @@ pub enum PeerMessage {
         /// The term that it leads.
         term: Term,
     },
-    /// A forwarded request or its reply, which the receiver has to pass on to this node.
+    /// A forwarded request, an inquiry or a reply, which the receiver has to pass on to this node.
     PassOn(NodeId, Box<PeerMessage>),
     /// The same message on its second hop, with the node that it came from.
     PassedOn(NodeId, Box<PeerMessage>),
@@ -130,9 +132,23 @@ pub struct Author {
     pub claim: Claim,
     /// The run of the sender. The entry of a write has to name it.
     pub run: Run,
-    /// The highest id of a write whose deadline has passed there. Requests up to this id are not
-    /// executed any more, because later ones of their connections may have taken another path.
-    pub expired_id: u64,
+    /// Requests up to this id are not executed any more, and their replies are not asked for. It is
+    /// below the first request that still waits, unless the deadline of a later write has passed.
+    pub ended_id: u64,
+}
+
+/// The question for the outcome of requests that a broken link may have lost.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Inquiry {
+    /// The term in which the requests were sent.
+    pub term: Term,
+    /// The run of the sender.
+    pub run: Run,
+    /// Whether the sender's path has broken. Otherwise the replies may only be slow.
+    pub was_cut_off: bool,
+    /// The ids of the requests, in ascending order. A request up to the last of them that hasn't
+    /// arrived by now is never executed.
+    pub ids: Vec<u64>,
 }
 
 /// What a node at an address has told about itself.

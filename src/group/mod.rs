@@ -97,7 +97,7 @@ pub use key_holders::{KeyReport, Recipient, Visit};
 pub use key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use lease_reads::ReadPermit;
 pub use messages::{
-    Author, Forward, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
+    Author, Forward, Inquiry, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
 };
 pub use node_keys::KeyWork;
 pub use pending::Ticket;

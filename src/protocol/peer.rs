@@ -57,10 +57,11 @@
 //!         9 read index          id u64
 //!        10 read index response id u64, index u64
 //!        11 timeout now        12 outdated
+//!        31 inquiry (format 2)  term u64, run u64, was cut off u8, count u32, ascending id u64 …
 //!        32 forward             id u64, term u64, timeout in µs u64, connection u64, request
 //!        33 reply to 32         id u64, applied id, reply
 //!        34 forward (format 2)  as 32, then user u64, fingerprint of the password u64, calls,
-//!                               run u64, highest expired id u64
+//!                               run u64, ended id u64
 //!        35 password tag        tag u64 (format 2)
 //!        36 key proofs          count u32, 32 bytes … (only after a challenge)
 //!        37 you were removed    (format 2)
@@ -75,7 +76,7 @@
 //!        44 keys that were read count u32, hash u64 … (format 2)
 //!        45 memory (format 2)   --max-memory-bytes: 0 | 1, bytes u64; policy u8,
 //!                               limit of the machine u64
-//!        46 pass on (format 2)  addressee u128, then kind and payload of 32, 33 or 34
+//!        46 pass on (format 2)  addressee u128, then kind and payload of 31 to 34
 //!        47 passed on           sender u128, then the same
 //!        48 snapshot offer      last id, size u64
 //!        49 snapshot request    last id, offset u64
@@ -151,6 +152,7 @@ impl LinkClass {
             },
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Inquiry(_)
             | PeerMessage::PassOn(..)
             | PeerMessage::PassedOn(..)
             | PeerMessage::ReadKeys(_) => Self::Entries,

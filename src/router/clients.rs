@@ -5,8 +5,9 @@ use super::forward_ids::{ReceivedForwards, Sender, is_from_peer};
 use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
+use super::receipts::Receipts;
 use crate::group::pending::{NO_LEADER, OUTCOME_UNKNOWN};
-use crate::group::{Group, LeaderReply, Outcome, Output, PeerMessage, Ticket};
+use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
 use crate::raft::{EntryId, NodeId};
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
@@ -15,6 +16,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 pub struct Clients {
     pub queue: RequestQueue,
     pub received: ReceivedForwards,
+    pub receipts: Receipts,
     pub peers: Peers,
     pub replies: Vec<(Ticket, Reply)>,
     pub messages: Vec<(NodeId, PeerMessage)>,
@@ -40,7 +42,10 @@ impl Clients {
                     self.reply(group, pending.ticket, no_leader());
                 }
                 Output::Returned(pending) => self.queue.requeue(pending),
-                Output::SteppedDown => self.refuse_queued(group, is_from_peer, &no_leader()),
+                Output::SteppedDown => {
+                    self.receipts = Receipts::default();
+                    self.refuse_queued(group, is_from_peer, &no_leader());
+                }
                 Output::Unavailable(error) => self.refuse_queued(group, |_| true, &error),
             }
         }
@@ -52,7 +57,27 @@ impl Clients {
         }
     }
 
-    /// Passes a forwarded request or its reply on, as a relay.
+    /// Tells a node the outcome of its requests, as far as that is known yet. Only the leader of
+    /// their term can have all their receipts.
+    pub fn answer_inquiry(
+        &mut self,
+        group: &Group,
+        from: NodeId,
+        relay: Option<NodeId>,
+        inquiry: &Inquiry,
+    ) {
+        if !group.serves_as_leader(inquiry.term) || !group.raft().membership().contains(from) {
+            return;
+        }
+        self.received.redirect(from, relay, inquiry);
+        let refusal = LeaderReply { reply: no_leader(), applied: group.applied() };
+        for (id, answer) in self.receipts.answer(from, inquiry, &refusal) {
+            let reply = PeerMessage::ForwardReply { id, answer };
+            self.messages.push(path::address(from, relay, reply));
+        }
+    }
+
+    /// Passes a forwarded request, an inquiry or a reply on, as a relay.
     pub fn pass_on(&mut self, group: &Group, from: NodeId, to: NodeId, inner: Box<PeerMessage>) {
         let raft = group.raft();
         if to == raft.id() || !(raft.membership().contains(to) || raft.leader() == Some(to)) {
@@ -89,8 +114,10 @@ impl Clients {
             self.replies.push((ticket, reply));
             return;
         }
-        let Some(Sender { node, id, relay, .. }) = self.received.remove(ticket) else { return };
+        let Some(sender) = self.received.remove(ticket) else { return };
         let answer = LeaderReply { reply, applied };
+        self.receipts.note_reply(sender, &answer);
+        let Sender { node, id, relay, .. } = sender;
         self.messages.push(path::address(node, relay, PeerMessage::ForwardReply { id, answer }));
     }
 }

@@ -17,8 +17,12 @@
 //!   client of any other request is told that the outcome is unknown.
 //! - *The deadline passes.*
 //!
-//! All forwarded requests of a connection have the same path. If the path changes, new requests of
-//! that connection wait until the forwarded ones have ended.
+//! A link that breaks may lose requests and replies. When this node has a path to the same leader
+//! again, or a reply is overdue, it sends an *inquiry*. The leader then repeats the replies, and
+//! refuses the requests that haven't arrived; see [`receipts`](super::receipts).
+//!
+//! All forwarded requests of a connection have the same path. If the path changes or breaks, new
+//! requests of that connection wait until the forwarded ones have ended.
 
 use std::time::Duration;
 
@@ -31,13 +35,18 @@ use crate::format::Format;
 use crate::group::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
 };
-use crate::group::{Author, Forward, Group, LeaderReply, Outcome, PeerMessage};
+use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Raft, Term, Time};
+use crate::request::bytes::LIST_LIMIT;
 use crate::request::{ErrorKind, Reply, Request};
 
 /// How long a request waits after the leader has refused it.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// The time between two inquiries on a path that seems intact. Each names the requests that were
+/// sent before the last one was due. This node doesn't see every loss, such as one behind a relay.
+const INQUIRY_INTERVAL: Duration = Duration::from_millis(400);
 
 /// The forwarded requests of one connection.
 #[derive(Debug, Clone, Copy, Default)]
@@ -45,7 +54,11 @@ pub struct Forwarded {
     /// Number of requests that have no reply yet, and of the traced writes among them.
     count: u32,
     traced: u32,
+    /// The path on which more requests may follow them; `None` if it was broken since.
     path: Option<Path>,
+    /// The highest number of a request that an inquiry has named. Only then can the leader refuse
+    /// a request and execute the next.
+    last_inquired: u64,
     /// The highest number of a request that has ended, or that writes without being traced.
     /// Executing a request with a lower number now would be out of order.
     no_retry_before: u64,
@@ -74,6 +87,12 @@ pub struct Forwarding {
     connections: HashMap<u64, Forwarded, foldhash::fast::FixedState>,
     /// The highest id of a write whose deadline has passed.
     expired_id: u64,
+    /// The highest id that was sent in format 1. The leader has no receipts for such requests.
+    last_id_in_format_1: u64,
+    /// The path at the last call of [`Self::inquire`].
+    last_path: Option<Path>,
+    /// When the next inquiry is due, and the highest id that it may name.
+    next_inquiry: (Time, u64),
     /// Number of requests since the start.
     pub total: u64,
 }
@@ -84,14 +103,24 @@ impl Forwarding {
         Self { sent: SentForwards::starting_at(seed), ..Self::default() }
     }
 
-    /// The path of a connection's requests that have no reply yet; `None` if there are none.
-    pub fn path_of(&self, connection: u64) -> Option<Path> {
-        self.connections.get(&connection).filter(|forwarded| forwarded.count > 0)?.path
-    }
-
     /// Whether a request of this connection is at the leader.
     pub fn has(&self, connection: u64) -> bool {
-        self.path_of(connection).is_some()
+        self.connections.get(&connection).is_some_and(|forwarded| forwarded.count > 0)
+    }
+
+    /// Whether the next request of a connection may take this path. Earlier requests on another
+    /// path may have to be sent again, ahead of it.
+    pub fn may_follow(&self, connection: u64, path: Path) -> bool {
+        let forwarded = self.connections.get(&connection);
+        forwarded.is_none_or(|forwarded| forwarded.count == 0 || forwarded.path == Some(path))
+            || mutants::on(Mutant::ForwardOvertaken)
+    }
+
+    /// Whether a queued request was lost on its way, and a later one of its connection has ended.
+    pub fn is_overtaken(&self, pending: &PendingRequest) -> bool {
+        let forwarded = self.connections.get(&pending.ticket.connection);
+        forwarded
+            .is_some_and(|it| pending.ticket.number <= it.last_inquired && it.is_overtaken(pending))
     }
 
     /// Forgets a connection. Its requests are neither answered nor sent again.
@@ -110,12 +139,17 @@ impl Forwarding {
     ) {
         let (connection, request) = (pending.ticket.connection, pending.request.clone());
         let (timeout, bytes) = (pending.deadline.since(now), request.size_bytes());
+        let id = self.sent.next_id();
+        let first_waiting = self.sent.iter().next().map_or(id, |sent| sent.id);
         let has_author = group.fsm().format() >= Format::V2;
         let author = has_author.then(|| Author {
             claim: pending.claim.clone(),
             run: group.config().run,
-            expired_id: self.expired_id,
+            ended_id: self.expired_id.max(first_waiting - 1),
         });
+        if !has_author {
+            self.last_id_in_format_1 = id;
+        }
         let is_traced = has_author && is_one_entry(&request);
         self.total += 1;
         let forwarded = self.connections.entry(connection).or_default();
@@ -125,7 +159,6 @@ impl Forwarding {
         if !is_traced && !is_retryable(&request) {
             forwarded.forbid_retries_before(&pending);
         }
-        let id = self.sent.next_id();
         self.sent.insert(SentForward { id, pending, path, bytes, is_traced });
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = path::address(path.leader, path.relay, PeerMessage::Forward(forward));
@@ -135,6 +168,33 @@ impl Forwarding {
         clients.messages.push(message);
     }
 
+    /// Asks the leader about all requests of its term if the path is new or is back, and otherwise
+    /// about those that are overdue.
+    pub fn inquire(&mut self, group: &Group, clients: &mut Clients, now: Time, path: Option<Path>) {
+        let has_changed = std::mem::replace(&mut self.last_path, path) != path;
+        let (due_at, overdue_id) = self.next_inquiry;
+        let Some(Path { leader, term, relay }) = path.filter(|_| has_changed || now >= due_at)
+        else {
+            return;
+        };
+        self.next_inquiry = (now + INQUIRY_INTERVAL, self.sent.last_id());
+        let asked = self.sent.iter().take_while(|sent| has_changed || sent.id <= overdue_id);
+        let asked =
+            asked.filter(|sent| sent.path.term == term && sent.id > self.last_id_in_format_1);
+        let mut ids = Vec::new();
+        for sent in asked.take(LIST_LIMIT) {
+            ids.push(sent.id);
+            if let Some(forwarded) = self.connections.get_mut(&sent.pending.ticket.connection) {
+                forwarded.last_inquired = forwarded.last_inquired.max(sent.pending.ticket.number);
+                forwarded.path.take_if(|_| has_changed);
+            }
+        }
+        if !ids.is_empty() {
+            let inquiry = Inquiry { term, run: group.config().run, was_cut_off: has_changed, ids };
+            clients.messages.push(path::address(leader, relay, PeerMessage::Inquiry(inquiry)));
+        }
+    }
+
     /// Notes that a request has left `sent`. Returns the state of its connection, if that is open.
     fn note_ended(&mut self, sent: &SentForward) -> Option<&mut Forwarded> {
         let forwarded = self.connections.get_mut(&sent.pending.ticket.connection)?;
@@ -142,8 +202,8 @@ impl Forwarding {
         Some(forwarded)
     }
 
-    /// Handles the reply to a forwarded request. If the node refused because it doesn't lead, the
-    /// request had no effect, and it is queued for the next leader.
+    /// Handles the reply to a forwarded request. If the node has refused it, the request had no
+    /// effect, and it is queued again.
     pub fn on_reply(
         &mut self,
         group: &mut Group,

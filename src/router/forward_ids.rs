@@ -7,7 +7,7 @@ use std::hash::BuildHasher;
 use super::path::Path;
 
 use crate::group::pending::{EarliestDeadline, PendingRequest, Ticket};
-use crate::group::{Forward, Origin, Run};
+use crate::group::{Forward, Inquiry, Origin, Run};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};
 
@@ -55,6 +55,11 @@ impl SentForwards {
     /// Returns a new id.
     pub fn next_id(&mut self) -> u64 {
         self.last += 1;
+        self.last
+    }
+
+    /// The last id that was used.
+    pub fn last_id(&self) -> u64 {
         self.last
     }
 
@@ -109,6 +114,11 @@ impl SentForwards {
     }
 
     /// All requests, in order.
+    pub fn iter(&self) -> impl Iterator<Item = &SentForward> {
+        self.sent.values()
+    }
+
+    /// All requests, in order, for a caller that changes them.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut SentForward> {
         self.sent.values_mut()
     }
@@ -165,8 +175,8 @@ pub struct ReceivedForwards {
 struct Seen {
     /// The upper bits of its ids.
     process: u64,
-    /// The highest id that it has reported as expired.
-    expired_id: u64,
+    /// The highest id that it has reported as ended.
+    ended_id: u64,
     /// The highest id that has come by way of each relay, and directly.
     highest: BTreeMap<Option<NodeId>, u64>,
 }
@@ -191,10 +201,10 @@ impl ReceivedForwards {
             0
         });
         let seen = &mut latest[place];
-        let expired_id = forward.author.as_ref().map_or(0, |author| author.expired_id);
-        seen.expired_id = seen.expired_id.max(expired_id);
+        let ended_id = forward.author.as_ref().map_or(0, |author| author.ended_id);
+        seen.ended_id = seen.ended_id.max(ended_id);
         let highest = seen.highest.entry(relay).or_default();
-        let is_new = id > seen.expired_id.max(*highest);
+        let is_new = id > seen.ended_id.max(*highest);
         *highest = id.max(*highest);
         is_new || mutants::on(Mutant::ForwardedTwice)
     }
@@ -213,6 +223,17 @@ impl ReceivedForwards {
         let Sender { node, run, id, .. } =
             is_from_peer(ticket).then(|| self.waiting.get(&ticket))??;
         Some(Origin { node: node.0, run: (*run)?.0, number: *id })
+    }
+
+    /// Lets the replies to the requests of an inquiry take the path on which that has come.
+    pub fn redirect(&mut self, from: NodeId, relay: Option<NodeId>, inquiry: &Inquiry) {
+        for sender in self.waiting.values_mut() {
+            if (sender.node, sender.run) == (from, Some(inquiry.run))
+                && inquiry.ids.binary_search(&sender.id).is_ok()
+            {
+                sender.relay = relay;
+            }
+        }
     }
 
     /// Removes a request, and returns its sender.
@@ -281,8 +302,8 @@ mod tests {
     #[test]
     fn a_request_that_arrives_twice_or_too_late_is_not_new() {
         let mut received_forwards = ReceivedForwards::default();
-        let mut is_new = |node, relay, id, expired_id| {
-            let author = Some(Author { claim: Default::default(), run: Run(1), expired_id });
+        let mut is_new = |node, relay, id, ended_id| {
+            let author = Some(Author { claim: Default::default(), run: Run(1), ended_id });
             let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
             let forward = Forward { id, term, timeout, connection: 1, request, author };
             received_forwards.note_if_new(NodeId(node), relay, &forward)

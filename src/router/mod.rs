@@ -69,6 +69,7 @@
 //! |---|---|
 //! | `router` | turns; what happens to a request: executed here, forwarded, or queued |
 //! | `forward`, `forward_ids` | requests that a follower forwards to the leader |
+//! | `receipts` | what the leader remembers about forwarded requests, in case a link breaks |
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `queue` | requests that wait for a leader |
@@ -82,6 +83,7 @@ mod monitor;
 mod path;
 mod peers;
 mod queue;
+mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
 

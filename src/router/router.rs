@@ -194,7 +194,9 @@ impl Router {
         clients.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, &message);
         match message {
-            PeerMessage::Forward(_) | PeerMessage::ForwardReply { .. } => {
+            PeerMessage::Forward(_)
+            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Inquiry(_) => {
                 self.on_forwarding(now, from, None, message);
             }
             PeerMessage::PassedOn(sender, inner) => {
@@ -246,7 +248,7 @@ impl Router {
         self.clients.reply(&self.group, ticket, reply);
     }
 
-    /// Handles a forwarded request, or the reply to one.
+    /// Handles a forwarded request, an inquiry, or a reply.
     fn on_forwarding(
         &mut self,
         now: Now,
@@ -260,6 +262,7 @@ impl Router {
             PeerMessage::ForwardReply { id, answer } => {
                 forwarding.on_reply(group, clients, now.time, (from, id), answer);
             }
+            PeerMessage::Inquiry(inquiry) => clients.answer_inquiry(group, from, relay, &inquiry),
             _ => unreachable!("the decoder lets a relay pass on nothing else"),
         }
     }
@@ -271,12 +274,16 @@ impl Router {
         if is_stranger || !self.clients.received.note_if_new(from, relay, &forward) {
             return;
         }
-        let Forward { id, term, timeout, connection, request, author } = forward;
+        let leads = self.group.serves_as_leader(forward.term);
+        if leads && !self.clients.receipts.admit(from, &forward) {
+            return;
+        }
+        let Forward { id, timeout, connection, request, author, .. } = forward;
         let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
         let ticket =
             self.clients.received.insert(Sender { node: from, run, id, relay }, connection);
         let error = match request {
-            _ if !self.group.serves_as_leader(term) => no_leader(),
+            _ if !leads => no_leader(),
             Ping | Status | Members | Version | Usage(_) => {
                 let reason = "this request can't be forwarded: every node answers it itself";
                 Reply::Error(ErrorKind::Invalid, reason.to_owned())
@@ -309,12 +316,11 @@ impl Router {
     fn dispatch(&mut self, now: Now, pending: PendingRequest) {
         let (ticket, path) = (pending.ticket, self.path());
         let Self { group, clients, forwarding, .. } = self;
-        let earlier_path = forwarding.path_of(ticket.connection);
-        // Earlier requests on another path may have to be sent again, ahead of this one.
-        let may_go = earlier_path.is_none_or(|earlier| Some(earlier) == path)
-            || mutants::on(Mutant::ForwardOvertaken);
-        let leader = path.filter(|_| may_go).map(|path| path.leader);
-        match group.route(&pending, earlier_path.is_some(), leader) {
+        // If the path has come back in this turn, the request must not overtake lost ones.
+        forwarding.inquire(group, clients, now.time, path);
+        let open_path = path.filter(|&path| forwarding.may_follow(ticket.connection, path));
+        let leader = open_path.map(|path| path.leader);
+        match group.route(&pending, forwarding.has(ticket.connection), leader) {
             Route::Local if group.prepare_entry(&pending.request) => clients.queue.push(pending),
             Route::Local => group.submit(now, pending, clients.received.origin_of(ticket)),
             // The connection's pending reads are forwarded ahead of the request, to keep the order.
@@ -349,6 +355,7 @@ impl Router {
     fn dispatch_queued(&mut self, now: Now) -> bool {
         let path = self.path();
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
+        self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
         let count_before = self.clients.queue.len();
         if count_before == 0 || path.is_none() || self.group.raft().is_transferring() {
             return false;
@@ -364,6 +371,8 @@ impl Router {
         for (pending, must_wait) in queued.into_iter().zip(must_wait) {
             if must_wait || self.clients.queue.has(pending.ticket.connection) {
                 self.clients.queue.push(pending);
+            } else if self.forwarding.is_overtaken(&pending) {
+                self.clients.reply(&self.group, pending.ticket, no_leader());
             } else {
                 self.dispatch(now, pending);
                 self.clients.take_outputs(&mut self.group);

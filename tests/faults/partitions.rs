@@ -1,5 +1,8 @@
 //! Links between nodes that are cut, in one direction or in both.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
 use raftcache::request::RoleName;
 
 use crate::clients::{Clients, PATIENT, seed};
@@ -106,4 +109,48 @@ fn a_follower_without_a_link_to_the_leader_can_not_depose_it() {
     }
     network.heal();
     finish_and_check(&cluster, clients);
+}
+
+/// The link fails, and later comes back, while writes are under way. These clients repeat nothing.
+#[test]
+fn clients_of_a_follower_notice_only_a_pause_when_its_link_to_the_leader_fails() {
+    let (cluster, network) = Network::around(3, &["--request-timeout-ms=60000"]);
+    let connect = |node: usize| {
+        let connect = |_| BufReader::new(TcpStream::connect(&cluster.nodes[node].address).unwrap());
+        (0..40).map(connect).collect::<Vec<_>>()
+    };
+    let mut counts = 1..;
+    let mut count_during = |clients: &mut [BufReader<TcpStream>], event: &dyn Fn()| {
+        for (round, count) in (0..20).zip(&mut counts) {
+            for (key, client) in clients.iter_mut().enumerate() {
+                client.get_mut().write_all(format!("INCR {key}\r\n").as_bytes()).unwrap();
+                if (round, key) == (10, 20) {
+                    event();
+                }
+            }
+            for client in clients.iter_mut() {
+                assert_eq!(client.lines().next().unwrap().unwrap(), format!(":{count}"));
+            }
+        }
+    };
+    for (cut, can_send, can_receive) in [
+        (Cut::Stall, false, false),
+        (Cut::Stall, true, false),
+        (Cut::Stall, false, true),
+        (Cut::Close, false, false),
+    ] {
+        let leader = cluster.wait_leader();
+        let follower = (leader + 1) % 3;
+        let mut clients = connect(follower);
+        count_during(&mut clients, &|| {
+            if !can_send {
+                network.cut(follower, leader, cut);
+            }
+            if !can_receive {
+                network.cut(leader, follower, cut);
+            }
+        });
+        count_during(&mut clients, &|| network.heal());
+        cluster.wait_caught_up();
+    }
 }

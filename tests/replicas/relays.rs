@@ -1,13 +1,13 @@
 //! A follower that has lost only its link to the leader sends requests by way of the third node.
 
-use raftcache::group::Input;
+use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::NodeId;
 use raftcache::request::{Availability, ErrorKind};
 
 use crate::cluster::Cluster;
 use crate::forwarded_writes::{Counter, integer};
 use crate::health::availability;
-use crate::{error, get, increment, set, stale, value, warnings};
+use crate::{error, get, increment, is_stored, set, stale, value, warnings};
 
 /// Cuts the link between the leader and a follower, and waits until that one has a relay.
 fn force_relay(cluster: &mut Cluster, leader: NodeId, follower: NodeId) {
@@ -93,13 +93,123 @@ fn a_relayed_write_takes_effect_once_whenever_the_leader_ends() {
     }
 }
 
-/// The leader may have got the write, so a second copy could take effect twice.
+/// The link fails while requests are on their way to the leader, wait for their commit, or have a
+/// reply on its way back.
 #[test]
-fn a_write_that_was_sent_directly_is_not_sent_by_a_relay_in_the_same_term() {
+fn a_pipeline_notices_only_a_pause_whenever_and_however_its_link_fails() {
+    let directions = [(false, false), (false, true), (true, false)];
+    for (cut_at_ms, (can_send, can_receive)) in (0..9).flat_map(|ms| directions.map(|it| (ms, it)))
+    {
+        let mut cluster = Cluster::upgraded(3);
+        cluster.fsync_ms = 4;
+        cluster.duplicates_messages = true;
+        let [leader, follower, _] = cluster.roles();
+        let term = cluster.raft(leader).term();
+        let mut counter = Counter::default();
+        for ms in 0..1500 {
+            if ms == cut_at_ms {
+                cluster.cut_links.extend((!can_send).then_some((follower, leader)));
+                cluster.cut_links.extend((!can_receive).then_some((leader, follower)));
+            }
+            if ms < 10 || ms % 10 == 0 {
+                counter.send(&mut cluster, follower);
+            }
+            cluster.run_ms(1);
+        }
+        counter.check(&mut cluster);
+        assert_eq!(cluster.raft(leader).term(), term);
+    }
+}
+
+#[test]
+fn a_write_that_is_still_under_way_at_the_leader_is_answered_by_way_of_the_relay() {
     let mut cluster = Cluster::upgraded(3);
-    let [leader, follower, _] = cluster.roles();
+    let [leader, follower, third] = cluster.roles();
+    cluster.stuck_disks.insert(third);
     cluster.cut_links.insert((leader, follower));
-    assert_eq!(error(&cluster.call(follower, 1, increment("n"))).0, ErrorKind::Unknown);
+    let asked = cluster.send(follower, 1, increment("n"));
+    cluster.input(follower, Input::LinkLost(leader));
+    cluster.run_ms(150);
+    assert!(warnings(&mut cluster, follower).contains("by way of"));
+    assert_eq!(cluster.reply(asked), None);
+    cluster.stuck_disks.clear();
+    assert_eq!(cluster.wait_for(asked), integer(1));
+}
+
+/// Waits for a matching message, and takes it out of the network.
+fn intercept(cluster: &mut Cluster, matches: fn(&PeerMessage) -> bool) -> PeerMessage {
+    let place = |cluster: &Cluster| cluster.network.iter().position(|(.., it)| matches(it));
+    cluster.run_until("the message", |cluster| place(cluster).is_some());
+    cluster.network.remove(place(cluster).unwrap()).unwrap().2
+}
+
+/// The old connection can still deliver the write at any time, and the client can send its next one.
+#[test]
+fn a_write_on_a_link_that_is_reset_takes_effect_once_and_in_order() {
+    for (arrives_at_ms, next_at_ms) in (0..70).flat_map(|ms| [(ms, 0), (ms, ms), (69, ms)]) {
+        let mut cluster = Cluster::upgraded(3);
+        let [leader, follower, _] = cluster.roles();
+        let first = cluster.send(follower, 1, increment("n"));
+        let message = intercept(&mut cluster, |it| matches!(it, PeerMessage::Forward(_)));
+        cluster.input(follower, Input::LinkLost(leader));
+        let mut second = None;
+        for ms in 0..70 {
+            if ms == arrives_at_ms {
+                cluster.input(leader, Input::Peer { from: follower, message: message.clone() });
+            }
+            if ms == next_at_ms {
+                second = Some(cluster.send(follower, 1, increment("n")));
+            }
+            cluster.run_ms(1);
+        }
+        assert_eq!([first, second.unwrap()].map(|it| cluster.wait_for(it)), [1, 2].map(integer));
+    }
+}
+
+#[test]
+fn a_loss_behind_the_relay_is_noticed_although_the_path_stays() {
+    let losses: [fn(&PeerMessage) -> bool; 2] = [
+        |it| matches!(it, PeerMessage::PassedOn(_, it) if matches!(**it, PeerMessage::Forward(_))),
+        |it| matches!(it.content(), PeerMessage::ForwardReply { .. }),
+    ];
+    for is_lost in losses {
+        let mut cluster = Cluster::upgraded(3);
+        let [leader, follower, _] = cluster.roles();
+        force_relay(&mut cluster, leader, follower);
+        let asked = cluster.send(follower, 1, increment("n"));
+        intercept(&mut cluster, is_lost);
+        intercept(&mut cluster, |it| matches!(it.content(), PeerMessage::Inquiry(_)));
+        assert_eq!(cluster.wait_for(asked), integer(1));
+        assert_eq!(cluster.call(follower, 1, increment("n")), integer(2));
+    }
+}
+
+/// The refusal of the first write arrives before or after the reply to the second one.
+#[test]
+fn a_lost_write_that_a_later_one_has_overtaken_is_reported_as_not_applied() {
+    for fsync_ms in [1, 60] {
+        let mut cluster = Cluster::upgraded(3);
+        cluster.fsync_ms = fsync_ms;
+        let [leader, follower, _] = cluster.roles();
+        let asked = ["first", "second"].map(|text| cluster.send(follower, 1, set("k", text)));
+        intercept(&mut cluster, |it| matches!(it, PeerMessage::Forward(_)));
+        cluster.input(follower, Input::LinkLost(leader));
+        assert_eq!(error(&cluster.wait_for(asked[0])).0, ErrorKind::NoLeader);
+        assert!(is_stored(&cluster.wait_for(asked[1])));
+        assert_eq!(value(&cluster.call(follower, 1, get("k"))).as_deref(), Some("second"));
+    }
+}
+
+/// The leader has no receipt for that write, although it has executed it.
+#[test]
+fn a_write_from_before_the_upgrade_is_not_sent_again() {
+    let mut cluster = Cluster::new(3);
+    let [leader, follower, _] = cluster.roles();
+    let asked = cluster.send(follower, 1, increment("n"));
+    intercept(&mut cluster, |it| matches!(it, PeerMessage::ForwardReply { .. }));
+    let mut cluster = cluster.upgrade();
+    cluster.input(follower, Input::LinkLost(leader));
+    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::Unknown);
     assert_eq!(cluster.call(follower, 1, increment("n")), integer(2));
 }
 
@@ -122,8 +232,18 @@ fn another_relay_takes_over_as_soon_as_the_first_one_is_gone() {
     force_relay(&mut cluster, leader, follower);
     let warning = warnings(&mut cluster, follower);
     let is_relay = |node: &NodeId| warning.contains(&format!("by way of node{}", node.0));
-    cluster.end_process(cluster.nodes.keys().copied().find(is_relay).unwrap());
-    assert_eq!(cluster.call(follower, 1, increment("n")), integer(1));
+    let relay = cluster.nodes.keys().copied().find(is_relay).unwrap();
+    let asked = [1, 2].map(|connection| {
+        let asked = cluster.send(follower, connection, increment("n"));
+        cluster.run_ms(2);
+        asked
+    });
+    let lost = cluster.send(follower, 3, increment("n"));
+    cluster.run_ms(1);
+    cluster.end_process(relay);
+    assert_eq!(asked.map(|it| cluster.wait_for(it)), [1, 2].map(integer));
+    assert_eq!(cluster.wait_for(lost), integer(3));
+    assert_eq!(cluster.call(follower, 1, increment("n")), integer(4));
 }
 
 /// Otherwise the node would remember the connection for ever.

@@ -68,7 +68,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 71] = [
+const EVENT_KINDS: [&str; 72] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -92,6 +92,7 @@ const EVENT_KINDS: [&str; 71] = [
     "elections",
     "full disks",
     "isolations",
+    "inquiries",
     "late snapshots",
     "leaders left with learners",
     "leaders without a majority",

@@ -123,6 +123,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ResentAfterSnapshot, "replicas", "forwarded_writes"),
     (Mutant::ForwardOvertaken, "replicas", "forwarded_writes"),
     (Mutant::ResentOutOfOrder, "replicas", "forwarded_writes"),
+    (Mutant::ExecutedAfterRefusal, "replicas", "relays"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

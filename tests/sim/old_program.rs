@@ -19,6 +19,7 @@ pub fn needs_format_2(message: &PeerMessage) -> bool {
         | PeerMessage::Report(_)
         | PeerMessage::RunQuestion(_)
         | PeerMessage::ReadKeys(_)
+        | PeerMessage::Inquiry(_)
         | PeerMessage::RelayQuestion
         | PeerMessage::RelayOffer { .. }
         | PeerMessage::PassOn(..)

@@ -229,11 +229,11 @@ fn crash_points_in(effects: &Effects, before: (bool, Index), process: &Process) 
     points
 }
 
-/// The index that the leader had applied, if the input is its reply by way of a relay. Later
-/// entries can overtake such a reply.
-fn index_of_relayed_reply(input: &Input) -> Option<u64> {
-    let Input::Peer { message: PeerMessage::PassedOn(_, inner), .. } = input else { return None };
-    let PeerMessage::ForwardReply { answer, .. } = &**inner else { return None };
+/// The index that the leader had applied, if the input is its reply. Later entries can overtake a
+/// reply that comes by way of a relay, or is repeated after an inquiry.
+fn index_of_reply(input: &Input) -> Option<u64> {
+    let Input::Peer { message, .. } = input else { return None };
+    let PeerMessage::ForwardReply { answer, .. } = message.content() else { return None };
     Some(answer.applied.index.0)
 }
 
@@ -550,7 +550,7 @@ impl World {
         // The process was suspended just before it took its inputs.
         let stopped = process.paused.take().map(|(since, _)| machine.clock.read(since));
         let shows = machine.clock.read(now);
-        let relayed_index = process.inbox.iter().filter_map(index_of_relayed_reply).min();
+        let reply_index = process.inbox.iter().filter_map(index_of_reply).min();
         let could_wait = process.inbox.iter().all(|input| process.can_wait.covers(input));
         let is_drained = Cell::new(false);
         let arrived = std::mem::take(&mut process.inbox).into_iter().chain(iter::from_fn(|| {
@@ -584,7 +584,7 @@ impl World {
             took_us = self.rng.random_range(1..5 * MS);
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
-        self.dispatch(number, epoch, effects, relayed_index);
+        self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {
             self.wake(number, at);
         }
@@ -597,13 +597,7 @@ impl World {
         }
     }
 
-    fn dispatch(
-        &mut self,
-        number: usize,
-        epoch: u64,
-        effects: Effects,
-        relayed_index: Option<u64>,
-    ) {
+    fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects, reply_index: Option<u64>) {
         self.check_formats(number, &effects);
         let fault = effects.fault.clone();
         let machine = &mut self.machines[number];
@@ -630,7 +624,7 @@ impl World {
             let node = process.node();
             self.invariants.writes(number, node, write);
         }
-        let applied = self.invariants.applied(number).min(relayed_index.unwrap_or(u64::MAX));
+        let applied = self.invariants.applied(number).min(reply_index.unwrap_or(u64::MAX));
         let Machine { process: Some(process), is_copy, .. } = &mut self.machines[number] else {
             return;
         };
@@ -659,6 +653,8 @@ impl World {
             }
             if matches!(message, PeerMessage::PassedOn(..)) {
                 self.trace.count("relayed requests");
+            } else if matches!(message, PeerMessage::Inquiry(_)) {
+                self.trace.count("inquiries");
             }
             self.check_copy(number, &message);
             self.invariants.check_vote(&message);

@@ -10,8 +10,8 @@ use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, w
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::eviction::MAX_READ_KEYS;
 use crate::group::{
-    Acknowledged, Author, Evidence, Forward, LeaderReply, MemoryReport, PeerMessage, Report, Run,
-    SnapshotMessage, StateMessage,
+    Acknowledged, Author, Evidence, Forward, Inquiry, LeaderReply, MemoryReport, PeerMessage,
+    Report, Run, SnapshotMessage, StateMessage,
 };
 use crate::protocol::resp::find_declaration;
 use crate::raft::message::{
@@ -33,6 +33,7 @@ const NUMBER_LIMIT: u64 = 1 << 62;
 /// The longest duration in a message.
 const DURATION_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
+const INQUIRY: u8 = 31;
 const FORWARD: u8 = 32;
 const FORWARDED: u8 = 33;
 const FORWARD_WITH_AUTHOR: u8 = 34;
@@ -166,9 +167,9 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             forward.timeout.encode(buffer);
             forward.connection.encode(buffer);
             encode_request(buffer, &forward.request);
-            if let Some(Author { claim, run, expired_id }) = &forward.author {
+            if let Some(Author { claim, run, ended_id }) = &forward.author {
                 encode_claim(claim, buffer);
-                (*run, *expired_id).encode(buffer);
+                (*run, *ended_id).encode(buffer);
             }
         }
         PeerMessage::ForwardReply { id, answer } => {
@@ -176,6 +177,10 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             id.encode(buffer);
             answer.applied.encode(buffer);
             encode_reply(buffer, &answer.reply);
+        }
+        PeerMessage::Inquiry(inquiry) => {
+            buffer.put_u8(INQUIRY);
+            inquiry.encode(buffer);
         }
         PeerMessage::RelayQuestion => buffer.put_u8(RELAY_QUESTION),
         PeerMessage::RelayOffer { leader, term } => (RELAY_OFFER, *leader, *term).encode(buffer),
@@ -272,7 +277,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let envelope = Envelope { from: endpoints.from, to: endpoints.to, term, message };
             PeerMessage::Raft { envelope, clock }
         }
-        FORWARD..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
+        INQUIRY..=FORWARD_WITH_AUTHOR => decode_forwarding(kind, reader)?,
         RELAY_QUESTION => PeerMessage::RelayQuestion,
         RELAY_OFFER => {
             PeerMessage::RelayOffer { leader: Wire::decode(reader)?, term: Wire::decode(reader)? }
@@ -300,9 +305,10 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
     })
 }
 
-/// Reads a forwarded request or its reply.
+/// Reads a forwarded request, an inquiry or a reply.
 fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malformed> {
     Ok(match kind {
+        INQUIRY => PeerMessage::Inquiry(Wire::decode(reader)?),
         FORWARD | FORWARD_WITH_AUTHOR => PeerMessage::Forward(Forward {
             id: Wire::decode(reader)?,
             term: Wire::decode(reader)?,
@@ -314,7 +320,7 @@ fn decode_forwarding(kind: u8, reader: &mut Reader) -> Result<PeerMessage, Malfo
                 _ => Some(Author {
                     claim: decode_claim(reader)?,
                     run: Wire::decode(reader)?,
-                    expired_id: reader.u64()?,
+                    ended_id: reader.u64()?,
                 }),
             },
         }),
@@ -364,6 +370,7 @@ wire_structs! {
     HeartbeatResponse { round, matched, received, durable, has_room, is_serving }
     EntryId { term, index }
     MemoryReport { flags, machine_bytes }
+    Inquiry { term, run, was_cut_off, ids = decode_ascending }
     Acknowledged { entry, run }
     Report { term, leads, wants_reply, evidence, witnesses = decode_nodes, last, voters = decode_nodes, runs = decode_nodes, silent = decode_nodes }
 }
@@ -389,6 +396,12 @@ fn decode_list<T: Wire>(reader: &mut Reader, limit: usize) -> Result<Vec<T>, Mal
         count if count <= limit => (0..count).map(|_| T::decode(reader)).collect(),
         _ => Err(Malformed("a list is too long")),
     }
+}
+
+/// Reads the ids of an inquiry. Each repetition of an id would make the leader copy a reply.
+fn decode_ascending(reader: &mut Reader) -> Result<Vec<u64>, Malformed> {
+    let ids = Vec::decode(reader)?;
+    ids.is_sorted_by(|a, b| a < b).then_some(ids).ok_or(Malformed("the ids do not ascend"))
 }
 
 impl Wire for NodeId {

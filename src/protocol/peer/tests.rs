@@ -12,8 +12,8 @@ use crate::encoding::Wire;
 use crate::format::{Format, Program};
 use crate::group::clock::{ClockReading, WallReading};
 use crate::group::{
-    Acknowledged, Author, Evidence, Forward, KeyRing, LeaderReply, MemoryReport, NodeKey, Peer,
-    Report, Run, SnapshotMessage, StateMessage,
+    Acknowledged, Author, Evidence, Forward, Inquiry, KeyRing, LeaderReply, MemoryReport, NodeKey,
+    Peer, Report, Run, SnapshotMessage, StateMessage,
 };
 use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
@@ -207,11 +207,17 @@ fn the_bytes_of_handshakes_and_frames_do_not_change() {
 }
 
 #[test]
+fn an_inquiry_that_repeats_an_id_is_refused() {
+    let inquiry = Inquiry { term: Term(1), run: Run(9), was_cut_off: true, ids: vec![11, 11] };
+    assert!(decoded(&encoded(&PeerMessage::Inquiry(inquiry))).is_err());
+}
+
+#[test]
 fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };
     let (term, timeout, request) = (Term(3), Duration::from_secs(3), Request::OpenSession);
-    let author = Some(Author { claim, run: Run(9), expired_id: 10 });
+    let author = Some(Author { claim, run: Run(9), ended_id: 10 });
     let forward = Forward { id: 1, term, timeout, connection: 8, request, author };
     let passed = || Box::new(PeerMessage::Forward(forward.clone()));
     let keys = vec![NodeKey([7; 32])];
@@ -231,10 +237,12 @@ fn the_bytes_of_format_2_do_not_change() {
         runs,
         silent: vec![NodeId(3)],
     };
+    let inquiry = Inquiry { term, run: Run(9), was_cut_off: true, ids: vec![11, 12] };
     let flags = MemoryValues { bytes: Some(7), eviction: EvictionPolicy::AllKeysLfu };
     let mut lines = Vec::new();
     for (name, frame) in [
         ("report", PeerMessage::Report(Box::new(report))),
+        ("inquiry", PeerMessage::Inquiry(inquiry)),
         ("relay question", PeerMessage::RelayQuestion),
         ("relay offer", PeerMessage::RelayOffer { leader: NodeId(6), term }),
         ("pass on", PeerMessage::PassOn(NodeId(6), passed())),
@@ -520,7 +528,7 @@ fn a_large_forward_is_not_copied_and_is_checksummed_in_pieces_at_both_ends() {
     let many = Many::new(Verb::Delete, 1, names.iter().map(|name| &name[..])).unwrap();
     let (list, request) = (many.list().clone(), Request::run(Command::Many(many)));
     let (term, timeout) = (Term(2), Duration::from_secs(3));
-    let author = Some(Author { claim: Claim::OF_NODE, run: Run(5), expired_id: 0 });
+    let author = Some(Author { claim: Claim::OF_NODE, run: Run(5), ended_id: 0 });
     let message =
         PeerMessage::Forward(Forward { id: 1, term, timeout, connection: 4, request, author });
     let mut frame = LargeFrame::of(&endpoints(), &message).unwrap();

@@ -1,0 +1,235 @@
+//! What a leader remembers about forwarded requests, so that a broken link costs only a pause.
+//!
+//! A node that has lost its link to the leader doesn't know which of its requests have arrived. It
+//! may not simply send a write again, and without entries its own log can't tell. So it sends an
+//! [`Inquiry`], and the leader looks each request up:
+//!
+//! - *It has a receipt with a reply.* The leader repeats the reply.
+//! - *It has a receipt without one.* The reply will take the path of the inquiry.
+//! - *It has no receipt.* The leader refuses the request, and won't execute it if it still arrives.
+//!   So the node can send it again.
+//!
+//! The leader says nothing if it may have dropped the receipt, or has dropped the reply.
+//!
+//! Each forwarded request tells which earlier ones have ended, so there are usually only as many
+//! receipts as requests under way. They need format 2, and they end with the leadership.
+
+use std::collections::BTreeMap;
+
+use super::forward_ids::Sender;
+use crate::group::{Forward, Inquiry, LeaderReply, Run};
+use crate::mutants::{self, Mutant};
+use crate::raft::NodeId;
+
+/// The most receipts for one run of a node. Beyond that, the oldest ones are dropped.
+const MAX_RECEIPTS: usize = 1 << 18;
+
+/// The memory for the replies to one run. Beyond it, the oldest replies are dropped.
+const MAX_REPLY_BYTES: usize = 16 << 20;
+
+/// The most that is repeated at a time for a node that wasn't cut off. If its link is only slow,
+/// copies make the next replies later still, and so cause more copies.
+const MAX_REPEATED_BYTES: usize = 64 << 10;
+
+/// Only this many runs get receipts during one leadership. None can give up its place: if it came
+/// back, the leader would deny requests that it has executed.
+const MAX_RUNS: usize = 1024;
+
+/// The receipts for one run of a node.
+#[derive(Debug, Default)]
+struct RunReceipts {
+    /// The ids of the requests that have arrived, and their replies as far as they are kept.
+    receipts: BTreeMap<u64, Option<LeaderReply>>,
+    reply_bytes: usize,
+    /// A lower bound for the ids of the kept replies.
+    first_kept_id: u64,
+    /// The highest id whose receipt was dropped. Every later request that has arrived has one.
+    dropped_id: u64,
+    /// The highest id that an inquiry has covered. No request up to it is admitted any more.
+    closed_id: u64,
+}
+
+impl RunReceipts {
+    /// Drops the receipts up to this id, and more if there are too many.
+    fn drop_through(&mut self, id: u64) {
+        let is_full = self.receipts.len() > MAX_RECEIPTS;
+        let id = self.receipts.keys().next().filter(|_| is_full).map_or(id, |&first| id.max(first));
+        while let Some(first) = self.receipts.first_entry().filter(|first| *first.key() <= id) {
+            self.dropped_id = self.dropped_id.max(*first.key());
+            self.reply_bytes -= first.remove().map_or(0, |answer| answer.reply.size_bytes());
+        }
+    }
+
+    /// Keeps the reply to a request that has a receipt, and drops older ones to make room.
+    fn keep(&mut self, id: u64, answer: &LeaderReply) {
+        let bytes @ ..=MAX_REPLY_BYTES = answer.reply.size_bytes() else { return };
+        while self.reply_bytes + bytes > MAX_REPLY_BYTES {
+            let mut later = self.receipts.range_mut(self.first_kept_id..);
+            let oldest = later.find_map(|(&id, kept)| Some((id, kept.take()?)));
+            let (oldest_id, oldest) = oldest.expect("the bytes belong to replies");
+            self.reply_bytes -= oldest.reply.size_bytes();
+            self.first_kept_id = oldest_id;
+        }
+        if let Some(kept @ None) = self.receipts.get_mut(&id) {
+            *kept = Some(answer.clone());
+            self.reply_bytes += bytes;
+            self.first_kept_id = self.first_kept_id.min(id);
+        }
+    }
+}
+
+/// The receipts since this node became the leader.
+#[derive(Debug, Default)]
+pub struct Receipts {
+    runs: BTreeMap<(NodeId, Run), RunReceipts>,
+}
+
+impl Receipts {
+    /// The receipts for a run; `None` if there are too many runs. A new run frees the memory of the
+    /// node's other runs.
+    fn of_run(&mut self, node: NodeId, run: Run) -> Option<&mut RunReceipts> {
+        if !self.runs.contains_key(&(node, run)) && self.runs.len() < MAX_RUNS {
+            let others = self.runs.range_mut((node, Run(0))..=(node, Run(u64::MAX)));
+            others.for_each(|(_, other)| other.drop_through(u64::MAX));
+            self.runs.insert((node, run), RunReceipts::default());
+        }
+        self.runs.get_mut(&(node, run))
+    }
+
+    /// Notes that a request has arrived. Returns false if an inquiry has come before it; then it
+    /// must not be executed.
+    pub fn admit(&mut self, from: NodeId, forward: &Forward) -> bool {
+        let Some(author) = &forward.author else { return true };
+        let Some(run) = self.of_run(from, author.run) else { return true };
+        if forward.id <= run.closed_id && !mutants::on(Mutant::ExecutedAfterRefusal) {
+            return false;
+        }
+        run.receipts.entry(forward.id).or_default();
+        run.drop_through(author.ended_id);
+        true
+    }
+
+    /// Keeps the reply to a request.
+    pub fn note_reply(&mut self, sender: Sender, answer: &LeaderReply) {
+        if let Some(run) = sender.run.and_then(|run| self.runs.get_mut(&(sender.node, run))) {
+            run.keep(sender.id, answer);
+        }
+    }
+
+    /// Returns the replies to an inquiry with their ids: the kept ones, and `refusal` for the
+    /// requests that haven't arrived.
+    pub fn answer(
+        &mut self,
+        from: NodeId,
+        inquiry: &Inquiry,
+        refusal: &LeaderReply,
+    ) -> Vec<(u64, LeaderReply)> {
+        let Some(run) = self.of_run(from, inquiry.run) else { return Vec::new() };
+        run.closed_id = inquiry.ids.iter().copied().fold(run.closed_id, u64::max);
+        let mut room = if inquiry.was_cut_off { usize::MAX } else { MAX_REPEATED_BYTES };
+        let mut answer = |id| {
+            let Some(kept) = run.receipts.get(&id) else {
+                return (id > run.dropped_id).then(|| refusal.clone());
+            };
+            room = room.checked_sub(size_of_val(kept) + kept.as_ref()?.reply.size_bytes())?;
+            kept.clone()
+        };
+        inquiry.ids.iter().filter_map(|&id| Some((id, answer(id)?))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::group::Author;
+    use crate::raft::{EntryId, Term};
+    use crate::request::{ErrorKind, Reply, Request};
+    use crate::router::clients::no_leader;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn admit(receipts: &mut Receipts, run: u64, id: u64, ended_id: u64) -> bool {
+        let author = Some(Author { claim: Default::default(), run: Run(run), ended_id });
+        let (term, timeout, request) = (Term(1), Duration::ZERO, Request::OpenSession);
+        receipts.admit(NODE, &Forward { id, term, timeout, connection: 1, request, author })
+    }
+
+    fn reply(receipts: &mut Receipts, id: u64, reply: Reply) {
+        let sender = Sender { node: NODE, run: Some(Run(1)), id, relay: None };
+        receipts.note_reply(sender, &LeaderReply { reply, applied: EntryId::ZERO });
+    }
+
+    fn reply_of(bytes: usize) -> Reply {
+        Reply::Error(ErrorKind::Invalid, "x".repeat(bytes))
+    }
+
+    fn refusal() -> LeaderReply {
+        LeaderReply { reply: no_leader(), applied: EntryId::ZERO }
+    }
+
+    fn inquire(receipts: &mut Receipts, run: u64, ids: &[u64]) -> Vec<(u64, Reply)> {
+        let inquiry =
+            Inquiry { term: Term(1), run: Run(run), was_cut_off: true, ids: ids.to_vec() };
+        let answers = receipts.answer(NODE, &inquiry, &refusal());
+        answers.into_iter().map(|(id, answer)| (id, answer.reply)).collect()
+    }
+
+    #[test]
+    fn a_reply_is_repeated_and_a_lost_request_is_refused_for_good() {
+        let mut receipts = Receipts::default();
+        assert!(admit(&mut receipts, 1, 1, 0) && admit(&mut receipts, 1, 2, 0));
+        reply(&mut receipts, 1, Reply::Done);
+        assert_eq!(inquire(&mut receipts, 1, &[1, 2, 3]), [(1, Reply::Done), (3, no_leader())]);
+        assert!(!admit(&mut receipts, 1, 3, 0));
+        assert!(admit(&mut receipts, 1, 4, 0) && admit(&mut receipts, 2, 3, 0));
+    }
+
+    #[test]
+    fn a_request_whose_receipt_was_dropped_is_never_refused() {
+        let last = MAX_RECEIPTS as u64 + 1;
+        // The request has ended, another run has begun, or there are too many receipts.
+        for (run, ids, ended_id) in [(1, 2..=2, 1), (2, 1..=1, 0), (1, 2..=last, 0)] {
+            let mut receipts = Receipts::default();
+            admit(&mut receipts, 1, 1, 0);
+            reply(&mut receipts, 1, Reply::Done);
+            ids.for_each(|id| assert!(admit(&mut receipts, run, id, ended_id)));
+            assert_eq!(inquire(&mut receipts, 1, &[1, last + 1]), [(last + 1, no_leader())]);
+        }
+    }
+
+    #[test]
+    fn the_oldest_replies_make_room_but_their_requests_are_not_refused() {
+        let mut receipts = Receipts::default();
+        (1..=5).for_each(|id| assert!(admit(&mut receipts, 1, id, 0)));
+        for (id, fifths, kept) in
+            [(2, 2, &[2][..]), (3, 2, &[2, 3]), (1, 2, &[1, 3]), (4, 6, &[1, 3]), (5, 4, &[5])]
+        {
+            reply(&mut receipts, id, reply_of(MAX_REPLY_BYTES / 5 * fifths));
+            let answers = inquire(&mut receipts, 1, &[1, 2, 3, 4, 5]);
+            assert_eq!(answers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), kept);
+        }
+    }
+
+    #[test]
+    fn little_is_repeated_on_a_link_that_may_only_be_slow() {
+        let mut receipts = Receipts::default();
+        for (id, bytes) in [(1, MAX_REPEATED_BYTES / 2), (2, MAX_REPEATED_BYTES / 2), (3, 1)] {
+            admit(&mut receipts, 1, id, 0);
+            reply(&mut receipts, id, reply_of(bytes));
+        }
+        let inquiry =
+            Inquiry { term: Term(1), run: Run(1), was_cut_off: false, ids: vec![1, 2, 3] };
+        let answers = receipts.answer(NODE, &inquiry, &refusal());
+        assert_eq!(answers.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [1, 3]);
+    }
+
+    #[test]
+    fn a_run_beyond_the_limit_is_served_without_receipts() {
+        let (mut receipts, limit) = (Receipts::default(), MAX_RUNS as u64);
+        assert!((0..=limit).all(|run| admit(&mut receipts, run, 1, 0)));
+        assert_eq!(inquire(&mut receipts, limit, &[1]), []);
+        assert_eq!(receipts.runs.len(), MAX_RUNS);
+    }
+}
