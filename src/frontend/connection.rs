@@ -24,8 +24,8 @@ use crate::protocol::node_context::Buffers;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Bytes that are read at a time while a codec packs a long list of keys. Parsing and packing
-/// them takes several times as long as reading them.
-const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 4;
+/// them takes several times as long as reading them, and almost three times as much new memory.
+const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 8;
 
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
 /// much again, if it looks for a reply only after it has sent a file that is too large.

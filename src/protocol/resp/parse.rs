@@ -28,8 +28,9 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 const MAX_KEPT_ARGUMENTS: usize = 16;
 
 /// An incomplete command is packed once it has this size. A client can't send as much before its
-/// login, so a stranger can't make the parser reserve memory.
-const PACK_FROM_BYTES: usize = 256 << 10;
+/// login, so a stranger can't make the parser reserve memory. All that has arrived by then is copied
+/// and packed in one turn, so this is less than a full input buffer of 256 KiB.
+const PACK_FROM_BYTES: usize = 192 << 10;
 
 /// Returns the verb of a command whose arguments are all keys, or keys with their values.
 pub(super) fn verb_of(name: &[u8]) -> Option<Verb> {
@@ -142,7 +143,7 @@ impl Parser {
             self.missing = usize::try_from(count).unwrap_or(0);
         }
         while self.missing > 0 && self.bulk(input, limits)? {}
-        if self.ranges.len() > FORMAT_1_PARTS {
+        if self.ranges.len() + self.missing > FORMAT_1_PARTS {
             self.pack(input, limits);
         }
         if self.missing > 0 {
@@ -158,7 +159,8 @@ impl Parser {
     #[cold]
     fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
         let is_due = self.missing == 0 || self.position >= PACK_FROM_BYTES;
-        let Some(verb) = verb_of(&input[self.ranges[0].clone()]).filter(|_| is_due) else { return };
+        let name = self.ranges.first().filter(|_| is_due);
+        let Some(verb) = name.and_then(|name| verb_of(&input[name.clone()])) else { return };
         let packer = self.packer.get_or_insert_with(|| {
             // A buffer that grows may be copied. So the input, the ranges and the list get room for
             // missing arguments of twice the size so far, within the limits. This only takes

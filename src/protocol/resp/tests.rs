@@ -719,7 +719,7 @@ fn many_keys_are_packed_as_they_arrive() {
 fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
     let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
-    let capacities = [9000, 2000, 100_000].map(|count| {
+    let capacities = [7000, 1000, 100_000].map(|count| {
         input.extend_from_slice(&key.repeat(count));
         assert!(codec.decode(&mut input).unwrap().is_none());
         input.capacity() >> 20
