@@ -364,6 +364,9 @@ impl EventLoop {
             }
             let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
             let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
+            if wait.is_zero() {
+                os::sort_freed_memory();
+            }
             let is_busy = wait.is_zero() || self.front_ends.needs_turn();
             if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
                 // The next turn follows at once, so this lets tokio look at the sockets and run the

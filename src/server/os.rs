@@ -145,6 +145,13 @@ pub fn return_free_memory() {
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
 pub fn return_free_memory() {}
 
+/// Makes the allocator sort and merge the small pieces that were freed since the last call. glibc
+/// puts that off until a larger piece is requested, and then takes up to 4 ms at once. This is for
+/// work that takes many turns, such as a long `DEL`, which may free memory and request none.
+pub fn sort_freed_memory() {
+    std::hint::black_box(Vec::<u8>::with_capacity(4096));
+}
+
 /// Gives the pages of a block back to the system, a few at a time. While the system unmaps a whole
 /// block with its pages, other threads can't get memory from it for milliseconds.
 ///
