@@ -28,8 +28,8 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 const MAX_KEPT_ARGUMENTS: usize = 16;
 
 /// An incomplete command is packed once it has this size. A client can't send as much before its
-/// login, so a stranger can't make the parser reserve memory. All that has arrived by then is copied
-/// and packed in one turn, so this is less than a full input buffer of 256 KiB.
+/// login, so a stranger can't make the parser reserve memory. All that has arrived by then is
+/// copied and packed in one turn, so this is less than a full input buffer of 256 KiB.
 const PACK_FROM_BYTES: usize = 192 << 10;
 
 /// Returns the verb of a command whose arguments are all keys, or keys with their values.
