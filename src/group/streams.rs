@@ -226,7 +226,9 @@ impl Streams {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let expired = core.writes.take_expired(now);
+        let Core { writes, fsm, raft, .. } = core;
+        let applying = || raft.peek_committed().next().filter(|_| fsm.is_applying());
+        let expired = writes.take_expired(now, || applying().map(|entry| entry.id));
         self.abandon(core, expired);
         for Read { ticket, .. } in self.reads.take_expired(now) {
             self.end_read(core, ticket, Outcome::Overtaken);

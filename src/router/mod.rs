@@ -62,6 +62,7 @@
 //!   never repeats a request that may have had an effect. It may repeat one that had none, such as
 //!   a write that a node refused because it doesn't lead.
 //! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.
+//!   Only a write whose long entry this node is applying by then gets the time to finish.
 //!
 //! # Which file has what
 //!

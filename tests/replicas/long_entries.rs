@@ -51,6 +51,25 @@ fn later_entries_are_committed_meanwhile_and_applied_afterwards() {
 }
 
 #[test]
+fn a_write_gets_its_reply_even_if_applying_it_outlasts_the_request_timeout() {
+    for is_forwarded in [false, true] {
+        let (mut cluster, leader) = slow_cluster(u64::MAX);
+        cluster.call(leader, 1, Request::Upgrade { check: false });
+        cluster.run_ms(100);
+        let node = if is_forwarded { cluster.follower() } else { leader };
+        let long = cluster.send(node, 1, together(count_up(4000)));
+        let behind = cluster.send(node, 1, increment("n"));
+        // A request that only waits for the entry ends in time.
+        assert_eq!(error(&cluster.wait_for(behind)).0, ErrorKind::Unknown);
+        assert!(fsm(&cluster, node).is_applying());
+        let read = cluster.send(node, 1, get("n"));
+        let counted = (1..=4000).map(Answer::Integer).collect();
+        assert!(cluster.wait_for(long) == Reply::Answers(counted), "forwarded: {is_forwarded}");
+        assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("4001"));
+    }
+}
+
+#[test]
 fn no_read_sees_a_part_of_an_entry() {
     let (mut cluster, leader) = slow_cluster(u64::MAX);
     begin(&mut cluster, [count_up(500), vec![Command::Delete(Key::new("n"))]].concat());
