@@ -25,7 +25,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Bytes that are read at a time while a codec packs a long list of keys. Parsing and packing
 /// them takes several times as long as reading them, and almost three times as much new memory.
-const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 8;
+const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
 
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
 /// much again, if it looks for a reply only after it has sent a file that is too large.
@@ -241,8 +241,8 @@ impl Connection {
             // A buffer that requests still refer to is copied, so it has to grow in large steps.
             input.reserve(BUFFER_BYTES.max(input.len() / 2));
         }
-        let is_packing = input.len() >= CHUNK_BYTES
-            && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.is_packing());
+        let is_packing = input.len() >= BUFFER_BYTES
+            && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.has_long_list());
         let chunk_bytes = if is_packing { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
         let room = (input.capacity() - input.len()).min(chunk_bytes);
         let count = match &self.tls {

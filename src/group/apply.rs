@@ -119,7 +119,7 @@ impl Applier {
         // are rarely in the processor's caches, so even the usual limit would make a long turn.
         let max_bytes = match &proposal.action {
             Action::Run { batch, .. } if batch.many().is_some() => {
-                core.config.applied_bytes_per_turn / 2
+                core.config.applied_bytes_per_turn / 4
             }
             _ => max_bytes,
         };

@@ -11,7 +11,7 @@ use crate::fsm::{Action, Origin, Proposal};
 use crate::request::{Batch, Command};
 
 /// The number of bytes that are copied in a turn.
-const COPIED_BYTES: usize = 256 << 10;
+const COPIED_BYTES: usize = 128 << 10;
 
 /// The room before and after the list, for the other bytes of a proposal.
 const MARGIN_BYTES: usize = 256;

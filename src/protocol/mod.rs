@@ -142,8 +142,8 @@ pub trait Codec {
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError>;
 
-    /// Whether the codec copies the keys of an incomplete request into a list as they arrive.
-    fn is_packing(&self) -> bool {
+    /// Whether an incomplete request has a long list of keys, which the codec packs as they arrive.
+    fn has_long_list(&self) -> bool {
         false
     }
 

@@ -322,8 +322,8 @@ impl Codec for RespCodec {
         Ok(decoded)
     }
 
-    fn is_packing(&self) -> bool {
-        self.parser.packed_bytes() > 0
+    fn has_long_list(&self) -> bool {
+        self.parser.has_long_list()
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {

@@ -13,7 +13,7 @@ use crate::protocol::peer::LargeFrame;
 const KEPT_BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes of a large frame that are written or read between two pauses.
-pub const PIECE_BYTES: usize = 256 << 10;
+pub const PIECE_BYTES: usize = 128 << 10;
 
 /// A checksum is about this many times as fast as a write, so its pieces are that much larger.
 const CHECKSUM_SPEEDUP: usize = 4;

@@ -27,10 +27,10 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 /// A connection keeps the memory for at most this many arguments.
 const MAX_KEPT_ARGUMENTS: usize = 16;
 
-/// An incomplete command is packed once it has this size. A client can't send as much before its
-/// login, so a stranger can't make the parser reserve memory. All that has arrived by then is
-/// copied and packed in one turn, so this is less than a full input buffer of 256 KiB.
-const PACK_FROM_BYTES: usize = 192 << 10;
+/// An incomplete command is packed once it has this size. The input buffer of a client without a
+/// login holds at most 128 KiB, so a stranger can't make the parser reserve memory. All that has
+/// arrived by then is copied and packed in one turn, so this is only a little more.
+const PACK_FROM_BYTES: usize = 132 << 10;
 
 /// Returns the verb of a command whose arguments are all keys, or keys with their values.
 pub(super) fn verb_of(name: &[u8]) -> Option<Verb> {
@@ -120,6 +120,11 @@ impl Parser {
         self.packer.as_ref().map_or(0, |packer| packer.size_bytes())
     }
 
+    /// Whether the incomplete command has announced so many arguments that they may be packed.
+    pub(super) fn has_long_list(&self) -> bool {
+        self.ranges.len() + self.missing > FORMAT_1_PARTS
+    }
+
     /// Keeps the memory of an executed command for the next one.
     pub(super) fn reuse(&mut self, words: Words) {
         let mut ranges = words.ranges;
@@ -143,7 +148,7 @@ impl Parser {
             self.missing = usize::try_from(count).unwrap_or(0);
         }
         while self.missing > 0 && self.bulk(input, limits)? {}
-        if self.ranges.len() + self.missing > FORMAT_1_PARTS {
+        if self.has_long_list() {
             self.pack(input, limits);
         }
         if self.missing > 0 {

@@ -707,10 +707,10 @@ fn many_keys_are_packed_as_they_arrive() {
         }
         let many = Many::new(verb, 3, names.iter().map(String::as_bytes)).unwrap();
         assert_eq!(codec.buffered_bytes(), many.list().len() - 4 - "key:29999".len());
-        assert!(codec.is_packing());
+        assert!(codec.has_long_list());
         input.extend_from_slice(b"\n");
         let Some(Decoded::Request(request)) = codec.decode(&mut input).unwrap() else { panic!() };
-        assert!(!codec.is_packing());
+        assert!(!codec.has_long_list());
         assert!(request == Request::run(Command::Many(many)), "{name}");
     }
 }
@@ -719,7 +719,8 @@ fn many_keys_are_packed_as_they_arrive() {
 fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
     let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
-    let capacities = [7000, 1000, 100_000].map(|count| {
+    // The first step is more than a client without a login can send.
+    let capacities = [4900, 200, 100_000].map(|count| {
         input.extend_from_slice(&key.repeat(count));
         assert!(codec.decode(&mut input).unwrap().is_none());
         input.capacity() >> 20
