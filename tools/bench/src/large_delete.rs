@@ -1,12 +1,15 @@
 //! Measures the longest turn of each node's event loop while one `DEL` removes a million keys, and
 //! other clients read and write.
 //!
-//! The goal applies to the processor time of a turn, in the worst round. The second cell of a row
-//! adds the time in which the node waited for a core, which it shares with two nodes and the load.
+//! The goal applies to the processor time of a turn, in the worst round, with [cores that stay
+//! awake](crate::awake). The second cell of a row adds the time in which the node waited for a
+//! core, which it shares with two nodes and the load. The other two let the cores sleep, with and
+//! without the `DEL`, to show what the machine adds.
 
 use std::thread;
 use std::time::Duration;
 
+use crate::awake::with_awake_cores;
 use crate::load::Work;
 use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
@@ -20,9 +23,12 @@ const VALUE_BYTES: usize = 100;
 /// The node that gets the command, and its distance from the leader in the list.
 const NODES: [(&str, usize); 2] = [("the leader", 0), ("a follower", 1)];
 
-/// The name of each cell, and the event of `LATENCY` that it shows.
-const CELLS: [(&str, &str); 2] =
-    [("raftcache, processor time", "event-loop-cpu"), ("raftcache, elapsed time", "event-loop")];
+const CELLS: [&str; 4] = [
+    "raftcache, processor time, cores awake",
+    "raftcache, elapsed time, cores awake",
+    "raftcache, processor time, cores may sleep",
+    "the same load without the DEL",
+];
 
 /// Measures all selected rows.
 pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
@@ -36,17 +42,19 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         eprintln!("{title}");
         let dir = settings.dir.join(format!("delete{distance}"));
         let mut cluster = Cluster::start(&settings.programs, &dir, 3, &[])?;
-        let mut cells = CELLS.map(|(name, _)| Cell::new(name, cluster.server.promise));
+        let mut cells = CELLS.map(|name| Cell::new(name, cluster.server.promise));
         for _ in 0..settings.rounds {
-            cluster.server.run_all(&filling(0..settings.many_keys, VALUE_BYTES))?;
-            cluster.server.settle()?;
-            cluster.wait_until_ready()?;
-            let (server, term) = (&cluster.server, cluster.term()?);
-            call_each(server, &["CONFIG", "SET", "latency-monitor-threshold", "1"])?;
-            call_each(server, &["LATENCY", "RESET"])?;
-            delete_under_load(server, (server.leader + distance) % 3, settings.many_keys)?;
-            for (cell, (_, event)) in cells.iter_mut().zip(CELLS) {
-                cell.rounds.push(longest_ms(server, event)?);
+            let key_count = settings.many_keys;
+            let term = fill(&mut cluster, key_count)?;
+            let node = (cluster.server.leader + distance) % 3;
+            let delete = |server: &Server| load(server, key_count, Some(node));
+            let [awake, elapsed] =
+                longest_turn(&cluster.server, |server| with_awake_cores(|| delete(server)))?;
+            fill(&mut cluster, key_count)?;
+            let [alone, _] = longest_turn(&cluster.server, |server| load(server, key_count, None))?;
+            let [asleep, _] = longest_turn(&cluster.server, delete)?;
+            for (cell, turn_ms) in cells.iter_mut().zip([awake, elapsed, asleep, alone]) {
+                cell.rounds.push(turn_ms);
             }
             if cluster.term()? != term {
                 cells[0].note = Some("there was an election".to_owned());
@@ -58,22 +66,39 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     Ok(rows)
 }
 
+/// Stores the keys, and waits until the cluster is quiet. Returns its term.
+fn fill(cluster: &mut Cluster, keys: u64) -> Outcome<u64> {
+    cluster.server.run_all(&filling(0..keys, VALUE_BYTES))?;
+    cluster.server.settle()?;
+    cluster.wait_until_ready()?;
+    cluster.term()
+}
+
+/// Returns the longest processor time and the longest elapsed time of a turn during `work`, in ms.
+fn longest_turn(server: &Server, work: impl FnOnce(&Server) -> Outcome<()>) -> Outcome<[f64; 2]> {
+    call_each(server, &["CONFIG", "SET", "latency-monitor-threshold", "1"])?;
+    call_each(server, &["LATENCY", "RESET"])?;
+    work(server)?;
+    Ok([longest_ms(server, "event-loop-cpu")?, longest_ms(server, "event-loop")?])
+}
+
 /// Sends a command to every node, and returns the replies.
 fn call_each(server: &Server, words: &[&str]) -> Outcome<Vec<String>> {
     server.addresses.iter().map(|&address| Connection::open(address)?.call(words)).collect()
 }
 
-/// Deletes all keys through one node, while clients read and write at all nodes.
-fn delete_under_load(server: &Server, node: usize, keys: u64) -> Outcome<()> {
+/// Lets clients read and write at all nodes. Meanwhile all keys are deleted through the node
+/// `delete_at`, if there is one.
+fn load(server: &Server, keys: u64, delete_at: Option<usize>) -> Outcome<()> {
     // A million keys take up to four seconds, and their memory is freed after the reply.
     let duration = Duration::from_secs(1) + Duration::from_micros(5 * keys);
     let writes = writing(keys..keys + 1000, VALUE_BYTES, duration);
     let work = Work { clients: 10, read_share: 0.5, ..writes };
-    let mut connection = Connection::open(server.addresses[node])?;
     let (speaks, addresses, deletion) = (server.speaks, &server.addresses, Deletion::of(0..keys));
     thread::scope(|scope| {
         let load = scope.spawn(|| run(speaks, addresses, &work));
-        let deleted = connection.delete(&deletion);
+        let deleted =
+            delete_at.map_or(Ok(()), |node| Connection::open(addresses[node])?.delete(&deletion));
         load.join().expect("the generator does not panic").and(deleted)
     })
 }

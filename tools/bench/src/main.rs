@@ -19,6 +19,7 @@
 //!                    elections in an hour of slow syncs and pauses
 //! ```
 
+mod awake;
 mod chart;
 mod durability;
 mod facts;
