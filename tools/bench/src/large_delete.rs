@@ -1,15 +1,13 @@
 //! Measures the longest turn of each node's event loop while one `DEL` removes a million keys, and
 //! other clients read and write.
 //!
-//! The goal applies to the processor time of a turn, in the worst round, with [cores that stay
-//! awake](crate::awake). The second cell of a row adds the time in which the node waited for a
-//! core, which it shares with two nodes and the load. The other two let the cores sleep, with and
-//! without the `DEL`, to show what the machine adds.
+//! The goal applies to the processor time of a turn, in the worst round. All rounds do the same
+//! work, so a worst round far above the median points to a stall of the machine. The elapsed time
+//! adds the wait for a core, which the node shares with two nodes and the load.
 
 use std::thread;
 use std::time::Duration;
 
-use crate::awake::with_awake_cores;
 use crate::load::Work;
 use crate::resp_client::{Connection, Deletion};
 use crate::rows::{Cell, Floor, Row, Unit};
@@ -24,10 +22,10 @@ const VALUE_BYTES: usize = 100;
 const NODES: [(&str, usize); 2] = [("the leader", 0), ("a follower", 1)];
 
 const CELLS: [&str; 4] = [
-    "raftcache, processor time, cores awake",
-    "raftcache, elapsed time, cores awake",
-    "raftcache, processor time, cores may sleep",
-    "the same load without the DEL",
+    "raftcache, processor time, worst round",
+    "raftcache, processor time, median round",
+    "raftcache, elapsed time, worst round",
+    "the same load without the DEL, processor time, worst round",
 ];
 
 /// Measures all selected rows.
@@ -44,24 +42,20 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         let mut cluster = Cluster::start(&settings.programs, &dir, 3, &[])?;
         let mut cells = CELLS.map(|name| Cell::new(name, cluster.server.promise));
         for _ in 0..settings.rounds {
-            let key_count = settings.many_keys;
-            let term = fill(&mut cluster, key_count)?;
+            let term = fill(&mut cluster, settings.many_keys)?;
             let node = (cluster.server.leader + distance) % 3;
-            let delete = |server: &Server| load(server, key_count, Some(node));
-            let [awake, elapsed] =
-                longest_turn(&cluster.server, |server| with_awake_cores(|| delete(server)))?;
-            fill(&mut cluster, key_count)?;
-            let [alone, _] = longest_turn(&cluster.server, |server| load(server, key_count, None))?;
-            let [asleep, _] = longest_turn(&cluster.server, delete)?;
-            for (cell, turn_ms) in cells.iter_mut().zip([awake, elapsed, asleep, alone]) {
+            let [alone, _] = longest_turn(&cluster.server, settings.many_keys, None)?;
+            let [turn, elapsed] = longest_turn(&cluster.server, settings.many_keys, Some(node))?;
+            for (cell, turn_ms) in cells.iter_mut().zip([turn, turn, elapsed, alone]) {
                 cell.rounds.push(turn_ms);
             }
             if cluster.term()? != term {
                 cells[0].note = Some("there was an election".to_owned());
             }
         }
-        let (floor, cells) = (Some(Floor::Limit(5.0)), cells.map(Cell::worst).into());
-        rows.push(Row { title, unit: Unit::Milliseconds, floor, cells });
+        let [turn, median, elapsed, alone] = cells;
+        let cells = vec![turn.worst(), median, elapsed.worst(), alone.worst()];
+        rows.push(Row { title, unit: Unit::Milliseconds, floor: Some(Floor::Limit(5.0)), cells });
     }
     Ok(rows)
 }
@@ -74,11 +68,11 @@ fn fill(cluster: &mut Cluster, keys: u64) -> Outcome<u64> {
     cluster.term()
 }
 
-/// Returns the longest processor time and the longest elapsed time of a turn during `work`, in ms.
-fn longest_turn(server: &Server, work: impl FnOnce(&Server) -> Outcome<()>) -> Outcome<[f64; 2]> {
+/// Returns the longest processor time and the longest elapsed time of a turn under [`load`], in ms.
+fn longest_turn(server: &Server, keys: u64, delete_at: Option<usize>) -> Outcome<[f64; 2]> {
     call_each(server, &["CONFIG", "SET", "latency-monitor-threshold", "1"])?;
     call_each(server, &["LATENCY", "RESET"])?;
-    work(server)?;
+    load(server, keys, delete_at)?;
     Ok([longest_ms(server, "event-loop-cpu")?, longest_ms(server, "event-loop")?])
 }
 
@@ -94,11 +88,12 @@ fn load(server: &Server, keys: u64, delete_at: Option<usize>) -> Outcome<()> {
     let duration = Duration::from_secs(1) + Duration::from_micros(5 * keys);
     let writes = writing(keys..keys + 1000, VALUE_BYTES, duration);
     let work = Work { clients: 10, read_share: 0.5, ..writes };
-    let (speaks, addresses, deletion) = (server.speaks, &server.addresses, Deletion::of(0..keys));
+    let (speaks, addresses) = (server.speaks, &server.addresses);
+    let deletion = delete_at.map(|node| (addresses[node], Deletion::of(0..keys)));
     thread::scope(|scope| {
         let load = scope.spawn(|| run(speaks, addresses, &work));
         let deleted =
-            delete_at.map_or(Ok(()), |node| Connection::open(addresses[node])?.delete(&deletion));
+            deletion.map_or(Ok(()), |(address, it)| Connection::open(address)?.delete(&it));
         load.join().expect("the generator does not panic").and(deleted)
     })
 }

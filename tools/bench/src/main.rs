@@ -19,7 +19,6 @@
 //!                    elections in an hour of slow syncs and pauses
 //! ```
 
-mod awake;
 mod chart;
 mod durability;
 mod facts;
