@@ -226,9 +226,8 @@ impl Streams {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let Core { writes, fsm, raft, .. } = core;
-        let applying = || raft.peek_committed().next().filter(|_| fsm.is_applying());
-        let expired = writes.take_expired(now, || applying().map(|entry| entry.id));
+        let applying = core.fsm.is_applying().then(|| core.raft.peek_committed().next()).flatten();
+        let expired = core.writes.take_expired(now, applying.map(|entry| entry.id));
         self.abandon(core, expired);
         for Read { ticket, .. } in self.reads.take_expired(now) {
             self.end_read(core, ticket, Outcome::Overtaken);

@@ -99,15 +99,10 @@ impl Writes {
 
     /// Removes the writes whose deadline has passed. The write in the entry that is being applied
     /// has no deadline any more, because its reply depends on this node alone.
-    pub fn take_expired(
-        &mut self,
-        now: Time,
-        applying: impl FnOnce() -> Option<EntryId>,
-    ) -> Vec<(EntryId, Ticket)> {
+    pub fn take_expired(&mut self, now: Time, applying: Option<EntryId>) -> Vec<(EntryId, Ticket)> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
-        let applying = applying();
         let taken = self.take(|entry, write| write.deadline <= now && Some(entry) != applying);
         let waiting = self.by_entry.iter().filter(|(entry, _)| Some(*entry) != applying);
         self.due = waiting.map(|(_, write)| write.deadline).collect();
@@ -203,7 +198,7 @@ mod tests {
         let settled = writes.take_settled(EntryId::new(5, 4));
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
-        let expired = writes.take_expired(Time::from_millis(60), || None);
+        let expired = writes.take_expired(Time::from_millis(60), None);
         assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);
         assert_eq!((writes.len(), writes.entry_bytes(), writes.deadline()), (0, 0, None));
     }
