@@ -18,12 +18,12 @@ use super::context::Context;
 use super::encryption::Encryption;
 use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
-use crate::protocol::node_context::Buffers;
+use crate::protocol::node_context::{Buffers, NodeContext};
 
 /// Bytes that are read from one client, or written to it, before the next client is served.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Bytes that are read at a time while a codec packs a long list of keys. Parsing and packing
+/// Bytes that are read at a time while a request with a long list arrives. Parsing and packing
 /// them takes several times as long as reading them, and almost three times as much new memory.
 const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
 
@@ -241,9 +241,9 @@ impl Connection {
             // A buffer that requests still refer to is copied, so it has to grow in large steps.
             input.reserve(BUFFER_BYTES.max(input.len() / 2));
         }
-        let is_packing = input.len() >= BUFFER_BYTES
+        let is_long_list = input.len() >= BUFFER_BYTES
             && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.has_long_list());
-        let chunk_bytes = if is_packing { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
+        let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { CHUNK_BYTES };
         let room = (input.capacity() - input.len()).min(chunk_bytes);
         let count = match &self.tls {
             Some(tls) if tls.has_client_closed() => Some(0),

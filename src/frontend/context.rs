@@ -136,12 +136,6 @@ impl Context<'_> {
         self.shared.slow_log.lock().add_request(slow);
     }
 
-    /// Whether the client has logged in, or needn't, by the users that the node has now.
-    pub fn has_login(&self) -> bool {
-        let login = self.common.clients[&self.id].gate.login;
-        self.common.logins.users().user_of(login).is_ok()
-    }
-
     fn judge<T>(&mut self, decide: impl FnOnce(&mut Judge) -> T) -> T {
         let Common { clients, logins, inputs, .. } = &mut *self.common;
         let gate = &mut clients.get_mut(&self.id).expect("the connection is open").gate;
@@ -241,6 +235,11 @@ impl NodeContext for Context<'_> {
         }
         let verdict = self.judge(|judge| judge.authorize(judgement, check));
         self.note_verdict(verdict, None)
+    }
+
+    fn has_login(&self) -> bool {
+        let login = self.common.clients[&self.id].gate.login;
+        self.common.logins.users().user_of(login).is_ok()
     }
 
     fn check_login(&mut self) -> Verdict {

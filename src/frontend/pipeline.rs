@@ -19,6 +19,7 @@ use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
+use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};

@@ -261,9 +261,14 @@ pub trait NodeContext {
         Poll::Ready(Ok(()))
     }
 
-    /// Checks that this connection has a valid login, or needs none.
+    /// Whether this connection has a valid login, or needs none.
+    fn has_login(&self) -> bool {
+        true
+    }
+
+    /// Refuses the request unless [`has_login`](Self::has_login) is true.
     fn check_login(&mut self) -> Verdict {
-        Poll::Ready(Ok(()))
+        Poll::Ready(self.has_login().then_some(()).ok_or(Denial::NoLogin))
     }
 
     /// Logs this connection in.

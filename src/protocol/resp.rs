@@ -312,7 +312,13 @@ impl Codec for RespCodec {
         } else {
             self.parser.next(input, &self.limits)?
         };
-        let Some(words) = words else { return Ok(None) };
+        let Some(words) = words else {
+            // A client without a login must not make the parser reserve memory.
+            if self.parser.has_long_list() && node.has_login() {
+                self.parser.pack(input, &self.limits);
+            }
+            return Ok(None);
+        };
         let decoded =
             if words.count() == 0 { Some(Decoded::NoReply) } else { self.handle(&words, node) };
         match decoded {

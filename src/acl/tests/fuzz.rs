@@ -3,7 +3,6 @@
 //! Each test goes on for `FUZZ_SECONDS` if that is set. `FUZZ_SEED` chooses the first seed.
 
 use std::sync::{Arc, LazyLock};
-use std::task::Poll;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::*;
 use crate::protocol::binary::{BinaryCodec, decode_reply, encode_request};
 use crate::protocol::http::HttpCodec;
-use crate::protocol::node_context::{NodeContext, Verdict};
+use crate::protocol::node_context::NodeContext;
 use crate::protocol::slow_log::SlowLog;
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{Password, Reply};
@@ -133,8 +132,8 @@ impl NodeContext for ClosedNode {
         self.0.lock()
     }
 
-    fn check_login(&mut self) -> Verdict {
-        Poll::Ready(Err(Denial::NoLogin))
+    fn has_login(&self) -> bool {
+        false
     }
 }
 

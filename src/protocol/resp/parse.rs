@@ -27,10 +27,9 @@ const MAX_ARGUMENTS: usize = 1 << 21;
 /// A connection keeps the memory for at most this many arguments.
 const MAX_KEPT_ARGUMENTS: usize = 16;
 
-/// An incomplete command is packed once it has this size. The input buffer of a client without a
-/// login holds at most 128 KiB, so a stranger can't make the parser reserve memory. All that has
-/// arrived by then is copied and packed in one turn, so this is only a little more.
-const PACK_FROM_BYTES: usize = 132 << 10;
+/// An incomplete command is packed once it has this size. All that has arrived by then is copied
+/// and packed in one turn.
+const PACK_FROM_BYTES: usize = 128 << 10;
 
 /// Returns the verb of a command whose arguments are all keys, or keys with their values.
 pub(super) fn verb_of(name: &[u8]) -> Option<Verb> {
@@ -148,11 +147,11 @@ impl Parser {
             self.missing = usize::try_from(count).unwrap_or(0);
         }
         while self.missing > 0 && self.bulk(input, limits)? {}
-        if self.has_long_list() {
-            self.pack(input, limits);
-        }
         if self.missing > 0 {
             return Ok(None);
+        }
+        if self.has_long_list() {
+            self.pack(input, limits);
         }
         let bytes = input.split_to(self.position).freeze();
         let Self { ranges, packer, .. } = std::mem::take(self);
@@ -160,9 +159,10 @@ impl Parser {
         Ok(Some(Words { bytes, ranges, packed }))
     }
 
-    /// Packs the arguments that have arrived since the last call, if the command has a verb.
+    /// Packs the arguments that have arrived since the last call, if the command has a verb. The
+    /// first call reserves memory for the missing ones.
     #[cold]
-    fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
+    pub(super) fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
         let is_due = self.missing == 0 || self.position >= PACK_FROM_BYTES;
         let name = self.ranges.first().filter(|_| is_due);
         let Some(verb) = name.and_then(|name| verb_of(&input[name.clone()])) else { return };

@@ -4,8 +4,10 @@
 mod other_codec;
 
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
+use crate::protocol::slow_log::SlowLog;
 use crate::request::{
     Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Test, Ttl,
 };
@@ -719,11 +721,30 @@ fn many_keys_are_packed_as_they_arrive() {
 fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
     let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
-    // The first step is more than a client without a login can send.
-    let capacities = [4900, 200, 100_000].map(|count| {
+    let capacities = [4800, 200, 100_000].map(|count| {
         input.extend_from_slice(&key.repeat(count));
         assert!(codec.decode(&mut input).unwrap().is_none());
         input.capacity() >> 20
     });
     assert_eq!(capacities, [0, 32, 32]);
+}
+
+#[test]
+fn a_client_without_a_login_gets_no_room_for_many_keys() {
+    struct Stranger(Mutex<SlowLog>);
+    impl NodeContext for Stranger {
+        fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
+            self.0.lock()
+        }
+
+        fn has_login(&self) -> bool {
+            false
+        }
+    }
+    let (mut codec, key) = (codec(), b"$20\r\nkey:0000000000000000\r\n");
+    let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
+    input.extend_from_slice(&key.repeat(10_000));
+    let capacity = input.capacity();
+    assert!(codec.decode_with(&mut input, &mut Stranger(Mutex::default())).unwrap().is_none());
+    assert_eq!((input.capacity(), codec.buffered_bytes()), (capacity, 0));
 }
