@@ -153,10 +153,12 @@ fn for_terminal(text: &[u8]) -> Vec<u8> {
             text.chars().map(escape).collect::<String>().into()
         }
         Err(_) => {
-            let start = text[..text.len().min(SHOWN_BYTES)].escape_ascii();
+            // The last line end belongs to the output, not to the value.
+            let value = text.strip_suffix(b"\n").unwrap_or(text);
+            let start = value[..value.len().min(SHOWN_BYTES)].escape_ascii();
             format!(
                 "{start}\n({} bytes that are no text; --output raw > FILE saves them)\n",
-                text.len() - 1
+                value.len()
             )
             .into()
         }
@@ -215,7 +217,9 @@ mod tests {
         let shown = |text: &[u8]| String::from_utf8(for_terminal(text)).unwrap();
         assert_eq!(shown("plain ä\n".as_bytes()), "plain ä\n");
         assert_eq!(shown(b"\x1b[2Jcleared\n"), "\\u{1b}[2Jcleared\n");
-        let binary = shown(&[0xff; 5000]);
+        assert_eq!(shown(b"a\xff\n").lines().next(), Some("a\\xff"));
+        assert_eq!(shown(b"a\xff\n\n").lines().next(), Some("a\\xff\\n"));
+        let binary = shown(&[&[0xff; 4999][..], b"\n"].concat());
         assert!(binary.len() < 2000 && binary.contains("(4999 bytes that are no text"), "{binary}");
     }
 
