@@ -443,6 +443,7 @@ fn another_server_at_the_address_is_recognised() {
     for reply in [raftcache::protocol::peer::NOT_FOR_CLIENTS, ""] {
         says(&stranger(reply.as_bytes()), "use the one for clients (--listen)");
     }
+    says(&stranger(b"-ERR go \x1b[2Jaway\r\nmore"), "it answers \"ERR go \\x1b[2Jaway\"");
 }
 
 /// Editors on Windows put an invisible byte order mark in front of a file.

@@ -102,7 +102,7 @@ impl Connection {
                 return Err(Error::other("no reply is awaited"));
             };
             let reply = decode_reply(awaited, limits, &mut self.input)
-                .map_err(|error| Error::new(ErrorKind::InvalidData, error))?;
+                .map_err(|error| invalid_reply(error, &self.input))?;
             if let Some(reply) = reply {
                 self.awaited.pop_front();
                 self.last_used_at = Instant::now();
@@ -143,6 +143,19 @@ impl Connection {
             }
         }
         Ok(())
+    }
+}
+
+/// Explains an input that is no reply. A port for nodes and a Redis server both send an error line,
+/// which says more than the error of the decoder.
+fn invalid_reply(error: ProtocolError, input: &[u8]) -> Error {
+    const SHOWN_BYTES: usize = 200;
+    let line = input[..input.len().min(SHOWN_BYTES)].split(|&byte| byte == b'\r').next();
+    match line.and_then(|line| line.strip_prefix(b"-")) {
+        Some(text) => {
+            Error::new(ErrorKind::InvalidData, format!("it answers \"{}\"", text.escape_ascii()))
+        }
+        None => Error::new(ErrorKind::InvalidData, error),
     }
 }
 

@@ -127,7 +127,7 @@ pub const VERSION: u16 = 2;
 /// address for nodes. Version 0.1 answers with an error of the text protocol.
 pub const JOIN_QUESTION: &str = "RAFTJOIN\n";
 
-/// The answer of the port for nodes to every other protocol.
+/// The answer of the port for nodes to every other protocol. HTTP gets its text in a response.
 pub const NOT_FOR_CLIENTS: &str = "-ERR this is not the port for clients\r\n";
 
 /// The purpose of a connection. A node has one for each purpose to every other node, so that urgent

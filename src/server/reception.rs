@@ -17,6 +17,7 @@ use crate::format::Format;
 use crate::protocol::peer::{
     Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
 };
+use crate::protocol::{Protocol, Recognition, http, recognise};
 use crate::request::{Reply, Request};
 use crate::{address, tls};
 
@@ -61,6 +62,9 @@ pub async fn greet(
     };
     let answer = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(PeerError::OtherVersion(_)) => Welcome::Refused(Refusal::UnknownVersion).encode(),
+        Some(_) if recognise(&talk.input) == Recognition::Protocol(Protocol::Http) => {
+            http::refusal(400, NOT_FOR_CLIENTS.trim_start_matches("-ERR ").trim_end()).into()
+        }
         Some(_) => NOT_FOR_CLIENTS.into(),
         None => return Err(error),
     };

@@ -142,10 +142,16 @@ fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
     let mut cluster = closed(1);
     let node = &cluster.nodes[0];
     let (status, address) = (wait_status(node, |_| true), node.peer_address.clone());
-    let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
-    stream.write_all(b"PING\r\n").unwrap();
-    stream.read_to_string(&mut answer).unwrap();
-    assert_eq!(answer, NOT_FOR_CLIENTS);
+    let answer_to = |request: &[u8]| {
+        let (mut stream, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
+        stream.write_all(request).unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        answer
+    };
+    assert_eq!(answer_to(b"PING\r\n"), NOT_FOR_CLIENTS);
+    let response = answer_to(b"GET /status HTTP/1.1\r\nHost: node\r\n\r\n");
+    assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
+    assert!(response.contains("\"this is not the port for clients\""), "{response}");
     node.user().ask(async |_| {
         let access = Access::default();
         for program in [Program::current(), Program::first()] {
