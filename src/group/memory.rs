@@ -163,7 +163,8 @@ pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
     explain_too_small(core, &peer.name, bytes)
 }
 
-fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
+/// Says what to do if the limit of a machine is too small for the data set.
+pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
     let held_bytes = held_bytes(core);
     is_too_small(core.fsm.memory_settings()?, machine_bytes, held_bytes).then(|| {
         format!(

@@ -8,6 +8,7 @@ use super::config::Config;
 use super::core::Counts;
 use super::evidence::{Evidence, Run};
 use super::group::Group;
+use super::memory::explain_too_small;
 use super::node_keys::{self, KeyWork};
 use super::runs::RunVerdict;
 use super::upgrade::explain_too_old;
@@ -73,7 +74,12 @@ impl Group {
     }
 
     /// Keeps a default memory limit from growing any further, because the node has caught up.
+    /// Warns if the data set is too large for this machine.
     pub(crate) fn fix_memory_limit(&mut self) {
+        let Config { name, machine_limit_bytes, .. } = &self.core.config;
+        if let Some(reason) = explain_too_small(&self.core, name, *machine_limit_bytes) {
+            log::warn!("{reason}");
+        }
         let Config { name, memory, default_memory_bytes, .. } = &mut self.core.config;
         if let Some(default_bytes) = default_memory_bytes.take().filter(|&it| memory.bytes > it) {
             log::warn!(

@@ -191,6 +191,7 @@ fn the_smallest_machine_limits_the_cluster_unless_that_holds_more() {
     cluster.nodes[2].show_memory(4 * MIB);
     cluster.nodes[2].start();
     cluster.nodes[cluster.wait_leader()].wait_warning("the machine of node3 is too small");
+    cluster.nodes[2].wait_log("the machine of node3 is too small");
     make_leader(&cluster, 2);
     cluster.nodes[2].wait_warning("the machine of node3 is too small");
     fill(&cluster, 3000..3100);
