@@ -4,6 +4,7 @@
 //! It answers a read at once if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
+use std::sync::Once;
 use std::task::Poll;
 use std::time::Instant;
 
@@ -30,6 +31,9 @@ pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// The maximum size of an incomplete request of a client that still has to log in.
 const BYTES_BEFORE_LOGIN: usize = 64 << 10;
+
+/// This many bytes of plain lines at once are probably the beginning of a file.
+const FILE_FROM_BYTES: usize = 8 << 10;
 
 /// Searching this many bytes of plain lines takes at most as long as executing one command.
 const SCANNED_BYTES_PER_COMMAND: usize = 64;
@@ -151,7 +155,7 @@ impl Pipeline {
             Finding::Protocol(_) if self.replies.count() > 0 => return false,
             Finding::Protocol(protocol) => self.codec = Some((protocol, new_codec(protocol, cx))),
             Finding::SharedWrites if limits.plain_lines_wait.is_zero() => {}
-            _ if self.input.len() > most => {}
+            _ if self.input.len() > most => self.stop_looking_ahead(cx),
             Finding::SharedWrites | Finding::Incomplete => {
                 self.has_requests = false;
                 return false;
@@ -166,8 +170,19 @@ impl Pipeline {
         !self.has_requests && self.lines.as_ref().is_some_and(|lines| lines.scanned_bytes > 0)
     }
 
-    /// Gives the waiting lines to the text protocol.
-    pub fn stop_looking_ahead(&mut self) {
+    /// Gives the waiting lines to the text protocol. If they look like a file, the node warns, but
+    /// only once, because clients of the text protocol may send files too.
+    pub fn stop_looking_ahead(&mut self, cx: &mut Context) {
+        if self.input.len() >= FILE_FROM_BYTES && cx.has_login() {
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                log::warn!(
+                    "the plain lines of {cx} go to the text protocol, in which `SET k v EX 60` \
+                     stores `v EX 60`; if they are meant for Redis, as with redis-cli --pipe, send \
+                     them again behind the line SELECT 0, or use --plain-lines redis"
+                );
+            });
+        }
         (self.lines, self.has_requests) = (None, true);
     }
 

@@ -156,6 +156,14 @@ fn a_file_of_100_mb_in_plain_lines_is_read_as_redis_reads_it() {
     }
 }
 
+#[test]
+fn the_log_names_the_flag_when_many_plain_lines_go_to_the_text_protocol() {
+    let cluster = Cluster::one(&[]);
+    let (node, lines) = (&cluster.nodes[0], "SET k v EX 60\n".repeat(1500));
+    assert_reply(&mut Wire::to(node), &lines, &"Success\n".repeat(1500));
+    node.wait_log("--plain-lines redis");
+}
+
 /// Checks what a node tells about itself and the others.
 fn check_status(cluster: &Cluster, wire: &mut Wire, node: &Node, leader: &Node) {
     let status = ask(wire, "GET /status", "");
