@@ -1,7 +1,7 @@
 //! The cluster format: one number that says what nodes may store and send to each other.
 //!
-//! This module has the values that all layers share. `group/upgrade.rs` raises the number, and
-//! `wal/identity.rs` keeps older programs away from newer files.
+//! This module has the values that all layers share. `group/members/upgrade.rs` raises the number,
+//! and `wal/identity.rs` keeps older programs away from newer files.
 //!
 #![doc = include_str!("docs/formats.md")]
 

@@ -1,9 +1,22 @@
 //! A key-value cache that speaks Redis and never loses an acknowledged write.
 //!
-//! This page is the map of the code. [`server`] and [`frontend`] own threads, sockets, clocks and
-//! files. Everything up to [`storage`] is pure: time, randomness and the disk are passed in as
-//! values. That lets the tests run whole clusters, faults included, from one seed, and repeat each
-//! run exactly.
+//! # For programs
+//!
+//! | item | what it is for |
+//! |---|---|
+//! | [`client`] | talks to a cluster: an async client that finds a node and retries safely |
+//! | [`request`] | the requests that a client can send, and their replies |
+//! | [`protocol::binary`] | encodes and decodes them, for a client of your own |
+//! | [`server::run`] | runs a node in your process |
+//!
+//! These items, and the types that they name, keep working in later releases; enums may gain
+//! variants. **Everything else is internal.** It is public for our tests, and may change.
+//!
+//! # The map of the code
+//!
+//! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`]
+//! is pure: time, randomness and the disk are passed in as values. That lets the tests run whole
+//! clusters, faults included, from one seed, and repeat each run exactly.
 //!
 //! # Modules, from the bottom up
 //!
@@ -40,9 +53,9 @@
 //! | `frontend/connection.rs` | The bytes are read from the socket. |
 //! | `frontend/pipeline.rs` | It has them decoded, and queues the request. |
 //! | `protocol/resp.rs`, `resp/parse.rs`, `resp/strings.rs` | The bytes become words, and the words a command. |
-//! | `server/mod.rs` | A turn takes the queue. |
+//! | `server/event_loop/mod.rs` | A turn takes the queue. |
 //! | `router/router.rs` | The request gets its deadline and its route. |
-//! | `group/requests.rs` | It is admitted, and takes its place in its stream. |
+//! | `group/requests/submit.rs` | It is admitted, and takes its place in its stream. |
 //! | `group/core.rs` | It gets its log time, and is proposed to Raft. |
 //!
 //! # Where does it happen?
@@ -52,26 +65,26 @@
 //! | What becomes of a request? | [`router`]: it follows a write, a read and a failover through the files |
 //! | Who gets a vote, and when does an election start? | `raft/election.rs` |
 //! | When is an entry committed? | `raft/leader.rs`, `raft/quorum.rs` |
-//! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/lease_reads.rs` |
+//! | How does a leader serve reads without asking the others? | `raft/lease.rs`, `group/requests/lease_reads.rs` |
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
-//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/admission.rs` refuses writes |
-//! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/rebuild.rs` and `group/rebuild.rs` decide on a repair |
+//! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/capacity/admission.rs` refuses writes |
+//! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
 //! | What does a command do? | `fsm/execute.rs`; its definition is in `request/command.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
-//! | When does a key expire? | `group/clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/log_time.rs` advance an idle log |
-//! | Which keys are evicted when memory is full? | `group/eviction.rs`, `request/eviction.rs` |
-//! | Where does the memory limit come from? | `group/memory.rs`, `fsm/memory.rs` |
+//! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
+//! | Which keys are evicted when memory is full? | `group/capacity/eviction.rs`, `request/eviction.rs` |
+//! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/memory.rs` |
 //! | How is a write forwarded to the leader? | `router/forward.rs`; `router/path.rs` finds a relay if the link is lost |
 //! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forward.rs` |
-//! | How does a follower serve reads? | `group/reads.rs`, `raft/reads.rs` |
-//! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots.rs` sends a snapshot |
-//! | How are snapshots made, sent and installed? | `group/snapshots.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
-//! | How is a backup made and restored? | `group/backups.rs`; `server/restore.rs`, `storage/backup.rs` |
-//! | How do nodes with the same list found one cluster? | [`server::founding`] |
-//! | How does a node join, move or leave? | `group/joining.rs`, `group/replacement.rs`, `group/removal.rs`, `raft/membership_change.rs`, `server/join.rs` |
-//! | How is an old copy of a disk noticed, or a clone? | `group/disk_check.rs`, `group/runs.rs` |
-//! | How do two versions run together, and how is a cluster upgraded? | `group/upgrade.rs`; `wal/identity.rs` stops an older program |
-//! | Which nodes may connect? | `server/reception.rs`; `group/key_ring.rs` says how the node key changes |
+//! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
+//! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
+//! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
+//! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/commands/restore.rs`, `storage/backup.rs` |
+//! | How do nodes with the same list found one cluster? | [`server::lifecycle::founding`] |
+//! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
+//! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
+//! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older program |
+//! | Which nodes may connect? | `server/peer_auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
 //! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
 //! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
 //! | How do I add a command? | [`request::operation`] |
@@ -120,6 +133,7 @@ pub mod frontend;
 pub mod fsm;
 pub mod group;
 pub mod mutants;
+mod old_paths;
 pub mod protocol;
 pub mod raft;
 pub mod request;

@@ -3,12 +3,13 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use raftcache::server::allocator::Allocator;
+use raftcache::server::commands::key_reset::{self, NewNodeKey};
+use raftcache::server::commands::password_reset::{self, ResetPassword};
+use raftcache::server::commands::restore::{Recover, Restore};
 use raftcache::server::config::EXIT_WITH_STDIN;
-use raftcache::server::key_reset::{self, NewNodeKey};
-use raftcache::server::password_reset::{self, ResetPassword};
-use raftcache::server::restore::{Recover, Restore};
-use raftcache::server::{Flags, ServerConfig, logging, os, run};
+use raftcache::server::system::allocator::Allocator;
+use raftcache::server::system::{logging, os};
+use raftcache::server::{Flags, ServerConfig, run};
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator::unstarted();

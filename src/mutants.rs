@@ -326,7 +326,7 @@ mod chosen {
 
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use super::Mutant;
+    use crate::mutants::Mutant;
 
     const NOT_ASKED: usize = 0;
     const NONE: usize = 1;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use raftcache::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
 use raftcache::group::{Input, Ticket};
 use raftcache::request::{Answer, Item, Reply, Request};
-use raftcache::server::listen::listen;
+use raftcache::server::system::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::{LocalSet, yield_now};

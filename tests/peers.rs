@@ -24,13 +24,12 @@ use raftcache::protocol::peer::{
 use raftcache::raft::message::Append;
 use raftcache::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, Payload, Term};
 use raftcache::request::{Answer, ErrorKind, Item, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
-use raftcache::server::access::Access;
 use raftcache::server::config::PeerLimits;
-use raftcache::server::conversation::Stream;
-use raftcache::server::inbox::Inbox;
-use raftcache::server::incoming;
-use raftcache::server::journal::{Journal, Unjoined};
-use raftcache::server::peers::Peers;
+use raftcache::server::disk::journal::{Journal, Unjoined};
+use raftcache::server::event_loop::inbox::Inbox;
+use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peer_auth::handshake::Stream;
+use raftcache::server::peers::{Peers, incoming};
 use raftcache::wal::{Identity, StdDisk};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -215,7 +214,7 @@ fn append(index: u64, size: usize) -> Message {
 /// Connects as a node without a key and without a certificate.
 async fn dial(address: &str, hello: &Hello, time: Duration) -> Result<(TcpStream, Peer), String> {
     let (opened, peer) =
-        raftcache::server::dial::dial(address, hello, &Access::default(), time).await?;
+        raftcache::server::peers::dial::dial(address, hello, &Access::default(), time).await?;
     let Stream::Left(socket) = opened.talk.stream else { panic!("the connection has TLS") };
     Ok((socket, peer))
 }

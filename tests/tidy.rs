@@ -55,7 +55,7 @@ const LAYERS: [(&str, &str); 13] = [
     ("raft", "encoding format"),
     ("fsm", "encoding format request acl"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format request acl raft fsm"),
+    ("group", "encoding format request acl raft fsm old_paths"),
     ("router", "format request acl raft group"),
     ("protocol", "encoding format units request acl"),
     ("storage", "encoding format request raft fsm wal group"),
@@ -63,16 +63,20 @@ const LAYERS: [(&str, &str); 13] = [
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
-/// folder's own module, which is on top. A subfolder counts as a part of the file with its name.
+/// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
+/// unless its files are listed.
 const FOLDERS: [(&str, &str); 5] = [
     (
         "group",
-        "key_ring key_holders evidence \
-         clock clock_note config pending snapshot_jobs messages turn usage eviction reads writes \
-         draft early_users core node_keys runs disk_check \
-         wall_clocks memory passwords stopping await_durable removal replacement joining rebuild \
-         upgrade admin agreement own_snapshots \
-         backups snapshots admission streams log_time apply group status lease_reads requests",
+        "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
+         requests/pending snapshots/jobs messages effects capacity/key_usage capacity/eviction \
+         requests/reads requests/writes requests/large_entry auth/early_users core \
+         auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
+         capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
+         members/replacement members/joining members/rebuild members/upgrade members/tasks \
+         integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
+         capacity/admission requests/streams time/ticks requests/apply group status \
+         requests/lease_reads requests/submit",
     ),
     ("router", "peers path monitor queue forward_ids receipts clients forward router"),
     (
@@ -158,26 +162,47 @@ fn pure_layers_are_functions_of_their_inputs() {
     assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
 }
 
-/// Returns the names that follow a path in some code: `a` and `b` for `super::{a::C, b}`.
-fn names_after<'a>(code: &'a str, path: &str) -> Vec<&'a str> {
-    let first_name = |text: &'a str| {
-        text.trim_start().split(|c: char| !c.is_alphanumeric() && !"_*".contains(c)).next()
-    };
-    let mut names = Vec::new();
-    for rest in code.split(path).skip(1) {
-        names.extend(first_name(rest));
-        let mut depth = 0;
-        for (at, c) in rest.char_indices() {
-            depth += i32::from(c == '{') - i32::from(c == '}');
-            match (depth, c) {
-                (0, _) => break,
-                (1, '{' | ',') => names.extend(first_name(&rest[at + 1..])),
-                _ => {}
+/// Reads the path or the tree of paths at the start of `text`: `a/C` and `b` from `{a::C, b}`.
+fn take_paths(text: &mut &str) -> Vec<String> {
+    *text = text.trim_start();
+    if text.starts_with('{') {
+        let mut paths = Vec::new();
+        while text.starts_with(['{', ',']) {
+            *text = &text[1..];
+            paths.extend(take_paths(text));
+            *text = text.trim_start_matches(|c| !",}".contains(c));
+        }
+        *text = &text[1..];
+        return paths;
+    }
+    let rest = text.trim_start_matches(|c: char| c.is_alphanumeric() || "_*".contains(c));
+    let name = &text[..text.len() - rest.len()];
+    let goes_on = rest.starts_with("::") && !rest.starts_with("::<");
+    *text = rest.trim_start_matches(':');
+    match name {
+        "" => Vec::new(),
+        _ if goes_on => take_paths(text).iter().map(|path| format!("{name}/{path}")).collect(),
+        _ => vec![name.to_owned()],
+    }
+}
+
+/// Returns all that a file names through `crate` and `super`, as paths such as `raft/log/Log`.
+fn imports(file: &str, code: &str) -> Vec<String> {
+    let module = file.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+    let resolve = |path: String| {
+        let mut names: Vec<&str> = module.split('/').collect();
+        for name in path.split('/') {
+            match name {
+                "crate" => names.clear(),
+                "super" => _ = names.pop(),
+                _ => names.push(name),
             }
         }
-    }
-    names.retain(|name| !name.is_empty());
-    names
+        names.join("/")
+    };
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let starts = starts.filter(|&(at, _)| !code[..at].ends_with("::"));
+    starts.flat_map(|(at, _)| take_paths(&mut &code[at..])).map(resolve).collect()
 }
 
 /// Returns the files of the product at or below a path in `src`, with their code.
@@ -195,8 +220,8 @@ fn layers_import_only_what_lies_below() {
             // The codec for messages between nodes has to know those messages.
             let more = if file.starts_with("src/protocol/peer") { "raft group" } else { "" };
             let allowed = format!("mutants {} {below} {more}", layer.trim_end_matches(".rs"));
-            for name in names_after(&code, "crate::") {
-                if !allowed.split(' ').any(|module| module == name) {
+            for name in imports(&file, &code) {
+                if !allowed.split_whitespace().any(|module| Path::new(&name).starts_with(module)) {
                     wrong.push(format!("{file} must not import `{name}`; see src/lib.rs"));
                 }
             }
@@ -207,15 +232,12 @@ fn layers_import_only_what_lies_below() {
 
 /// Returns what a file imports from its folder against the `order` of the files. `inner` is the
 /// file's path in the folder, without `.rs`.
-fn imports_from_above<'a>(folder: &str, order: &str, inner: &str, code: &'a str) -> Vec<&'a str> {
-    let own = inner.split('/').next().unwrap();
-    assert!(order.split(' ').any(|name| name == own), "add `{own}` of {folder} to FOLDERS");
-    let below = order.split(' ').take_while(|&name| name != own);
-    let allowed: Vec<&str> = below.chain([own]).collect();
-    let mut names = names_after(code, &"super::".repeat(inner.split('/').count()));
-    names.extend(names_after(code, &format!("crate::{}::", folder.replace('/', "::"))));
-    names.retain(|name| !allowed.contains(name));
-    names
+fn imports_from_above(folder: &str, order: &str, inner: &str, code: &str) -> Vec<String> {
+    let place = |path: &str| order.split(' ').position(|name| Path::new(path).starts_with(name));
+    let own = place(inner).unwrap_or_else(|| panic!("add `{inner}` of {folder} to FOLDERS"));
+    let imports = imports(&format!("{folder}/{inner}"), code);
+    let within = imports.iter().filter_map(|path| path.strip_prefix(&format!("{folder}/")));
+    within.filter(|path| place(path).is_none_or(|it| it > own)).map(str::to_owned).collect()
 }
 
 #[test]
@@ -236,19 +258,21 @@ fn the_files_of_a_folder_import_in_no_circle() {
 fn circles_are_found() {
     let found = |inner, code| imports_from_above("a/b", "low middle high", inner, code);
     assert_eq!(found("middle", "use super::{\n low::{X, Y},\n high,\n};"), ["high"]);
-    assert_eq!(found("middle", "let x = crate::a::b::high::f(super::low::X, y);"), ["high"]);
+    assert_eq!(found("middle", "let x = crate::a::b::high::f(super::low::X, y);"), ["high/f"]);
     assert_eq!(found("high", "use super::FromTheModule; use super::*;"), ["FromTheModule", "*"]);
-    assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle"]);
+    assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle/Y"]);
+    let found = |code| imports_from_above("a", "part/low core part/high", "core", code);
+    assert_eq!(found("use super::part::{low::X as Y, high::{self}};"), ["part/high/self"]);
 }
 
 #[test]
 fn code_for_single_operating_systems_is_in_one_file() {
     let mut wrong = Vec::new();
-    for file in sources("src").iter().filter(|file| short(file) != "src/server/os.rs") {
+    for file in sources("src").iter().filter(|file| short(file) != "src/server/system/os.rs") {
         for (line, text) in code(file) {
             let names_a_system = ["unix", "windows", "target_"].iter().any(|s| text.contains(s));
             if text.contains("cfg") && names_a_system {
-                wrong.push(format!("{}:{line}: belongs in src/server/os.rs", short(file)));
+                wrong.push(format!("{}:{line}: belongs in src/server/system/os.rs", short(file)));
             }
         }
     }

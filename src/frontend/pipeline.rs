@@ -18,7 +18,7 @@ use super::limits::ClientLimits;
 use super::replies::{ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
-use crate::group::pending::reads_of;
+use crate::group::requests::pending::reads_of;
 use crate::group::{Input, ReadPermit, Ticket};
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;

@@ -36,7 +36,7 @@
 //! This module decides nothing about eviction, and applying an entry never fails for lack of
 //! memory. Before the leader proposes a write, it asks [`Fsm::fits`] whether there is room for it.
 //! If there is none, it refuses the write, or it proposes to delete other keys first. It chooses
-//! them in `group::eviction`.
+//! them in `group::capacity::eviction`.
 //!
 //! # Comparing nodes
 //!

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::clock_note::ClockNote;
-use super::evidence::{Evidence, Run};
+use super::integrity::evidence::{Evidence, Run};
+use super::time::clock_note::ClockNote;
 use crate::format::Program;
 use crate::raft::ClusterId;
 use crate::request::MemoryLimit;

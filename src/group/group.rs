@@ -1,25 +1,28 @@
 //! The group itself: it passes each input to the part that handles it, and has the steps of a turn.
 
-use super::admin::Tasks;
-use super::agreement::Agreement;
-use super::apply::Applier;
-use super::clock::Now;
+use super::auth::key_rotation;
+use super::auth::passwords::Passwords;
+use super::capacity::admission;
+use super::capacity::settings::Memory;
 use super::config::Config;
 use super::core::Core;
-use super::disk_check::DiskCheck;
-use super::memory::Memory;
+use super::effects::{CanWait, Effects, Input, Output, RunEvent};
+use super::integrity::clone_check::Runs;
+use super::integrity::rollback_check::DiskCheck;
+use super::integrity::state_check::Agreement;
+use super::members::replacement::Replacements;
+use super::members::stopping::Stopping;
+use super::members::tasks::Tasks;
+use super::members::{removal, upgrade};
 use super::messages::PeerMessage;
-use super::passwords::Passwords;
-use super::pending::Reclaim;
-use super::replacement::Replacements;
-use super::runs::Runs;
-use super::snapshot_jobs::SnapshotInfo;
-use super::snapshots::Snapshots;
-use super::stopping::Stopping;
-use super::streams::Streams;
-use super::turn::{CanWait, Effects, Input, Output, RunEvent};
-use super::wall_clocks::WallClocks;
-use super::{admission, log_time, node_keys, removal, upgrade};
+use super::requests::apply::Applier;
+use super::requests::pending::Reclaim;
+use super::requests::streams::Streams;
+use super::snapshots::jobs::SnapshotInfo;
+use super::snapshots::transfer::Snapshots;
+use super::time::log_clock::Now;
+use super::time::offset::WallClocks;
+use super::time::ticks;
 use crate::format::Format;
 use crate::fsm::Fsm;
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
@@ -138,7 +141,7 @@ impl Group {
             Input::Fetched { fetch, read } => core.raft.entries_read(now.time, fetch, read),
             Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
             Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
-            Input::NodeKey(report) => node_keys::on_report(core, now.time, *report),
+            Input::NodeKey(report) => key_rotation::on_report(core, now.time, *report),
             Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
             Input::MemoryLimit(limit) => {
                 let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
@@ -182,7 +185,7 @@ impl Group {
                 }
                 core.raft.receive(now.time, envelope);
                 if let Some(reading) = clock.filter(|_| term == core.raft.term()) {
-                    log_time::on_clock_reading(core, now, from, reading);
+                    ticks::on_clock_reading(core, now, from, reading);
                 }
             }
             PeerMessage::Snapshot(message) => {
@@ -232,7 +235,7 @@ impl Group {
         let core = &mut self.core;
         let leads = matches!(core.raft.role(), Role::Leader(_));
         if leads && !core.leads {
-            log_time::start_leading(core, now);
+            ticks::start_leading(core, now);
         }
         if !leads && core.leads {
             if core.clock.undecided_until.take().is_none() {
@@ -245,7 +248,7 @@ impl Group {
         }
         core.leads = leads;
         if leads {
-            log_time::lead(core, now);
+            ticks::lead(core, now);
         } else {
             self.tasks.release(core);
         }
@@ -260,13 +263,13 @@ impl Group {
         }
         self.runs.advance(core, now.time);
         self.disk_check.restrain_raft(core, &self.runs, now.time);
-        node_keys::begin_turn(core);
+        key_rotation::begin_turn(core);
         self.tasks.advance(core, now.time, self.stopping == Some(Stopping::NoSuccessor));
         self.replacements.advance(core, now.time);
         self.passwords.advance(core, now);
         self.wall_clocks.advance(core, now);
         self.memory.advance(core, now);
-        log_time::tick(core, &self.streams.reads, now);
+        ticks::tick(core, &self.streams.reads, now);
         let has_more_work = admission::evict(core, now);
         Turn { ready: core.raft.ready(now.time), has_more_work }
     }
@@ -328,7 +331,7 @@ impl Group {
             core.send(leader, PeerMessage::ReadKeys(hashes));
         }
         self.disk_check.send_reports(core, &self.runs, now.time, &ready.messages);
-        ready.messages.into_iter().for_each(|envelope| log_time::send(core, now, envelope));
+        ready.messages.into_iter().for_each(|envelope| ticks::send(core, now, envelope));
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
             write: ready.write,
@@ -357,7 +360,7 @@ impl Group {
     fn wake_at(&self, now: Now) -> Option<Time> {
         let times = [
             Some(self.core.raft.wake_at()),
-            log_time::next_tick_at(&self.core, now),
+            ticks::next_tick_at(&self.core, now),
             self.core.writes.deadline(),
             self.streams.reads.deadline(),
             self.tasks.deadlines().min(),

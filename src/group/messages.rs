@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::clock::{ClockReading, WallReading};
-use super::evidence::{Report, Run};
-use super::snapshot_jobs::SnapshotMessage;
+use super::integrity::evidence::{Report, Run};
+use super::snapshots::jobs::SnapshotMessage;
+use super::time::log_clock::{ClockReading, WallReading};
 use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use super::clock::Now;
-use super::clock_note::ClockNote;
+use super::auth::key_rotation::{self, KeyWork};
+use super::capacity::settings::explain_too_small;
 use super::config::Config;
 use super::core::Counts;
-use super::evidence::{Evidence, Run};
 use super::group::Group;
-use super::memory::explain_too_small;
-use super::node_keys::{self, KeyWork};
-use super::runs::RunVerdict;
-use super::upgrade::explain_too_old;
+use super::integrity::clone_check::RunVerdict;
+use super::integrity::evidence::{Evidence, Run};
+use super::members::upgrade::explain_too_old;
+use super::time::clock_note::ClockNote;
+use super::time::log_clock::Now;
 use crate::acl::Users;
 use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
@@ -107,7 +107,7 @@ impl Group {
 
     /// The work on node keys that is due. Only a leader has any.
     pub fn key_work(&self, now: Now) -> Option<KeyWork> {
-        node_keys::work(&self.core, now.time)
+        key_rotation::work(&self.core, now.time)
     }
 
     /// The counters since the start, with the router's.
@@ -238,7 +238,7 @@ impl Group {
         warnings.extend(self.replacements.warnings(&self.core));
         warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
-        warnings.extend(node_keys::warning(&self.core));
+        warnings.extend(key_rotation::warning(&self.core));
         warnings
     }
 

@@ -6,7 +6,7 @@ use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
 use super::receipts::Receipts;
-use crate::group::pending::{NO_LEADER, OUTCOME_UNKNOWN};
+use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
 use crate::raft::{EntryId, NodeId};
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};

@@ -32,7 +32,7 @@ use super::clients::{Clients, no_leader};
 use super::forward_ids::{SentForward, SentForwards};
 use super::path::{self, Path};
 use crate::format::Format;
-use crate::group::pending::{
+use crate::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};

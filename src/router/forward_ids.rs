@@ -6,7 +6,7 @@ use std::hash::BuildHasher;
 
 use super::path::Path;
 
-use crate::group::pending::{EarliestDeadline, PendingRequest, Ticket};
+use crate::group::requests::pending::{EarliestDeadline, PendingRequest, Ticket};
 use crate::group::{Forward, Inquiry, Origin, Run};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Term, Time};

@@ -20,25 +20,25 @@
 //! A client sends `SET k v` to the leader. It arrives with a [`Ticket`](crate::group::Ticket),
 //! which its reply will carry.
 //!
-//! 1. `router` has the request checked, and submits it to the group. `group/requests` makes sure
-//!    that there is memory for it, if need be by eviction, and proposes it to Raft as an entry of
-//!    the log. `group/writes` keeps the ticket until the entry is applied.
+//! 1. `router` has the request checked, and submits it to the group. `group/requests/submit` makes
+//!    sure that there is memory for it, if need be by eviction, and proposes it to Raft as an entry
+//!    of the log. `requests/writes` keeps the ticket until the entry is applied.
 //! 2. The effects of the turn have the new entry, for the followers and for this node's disk.
 //! 3. In a later turn, the leader learns that a majority has the entry on disk, and commits it.
-//!    `group/apply` applies it to the state machine, and `clients` passes the outcome on.
+//!    `requests/apply` applies it to the state machine, and `clients` passes the outcome on.
 //!
 //! If the client is connected to a follower, `forward` sends the request to the leader, and passes
 //! the reply on to the client.
 //!
 //! # A read on a follower
 //!
-//! Followers serve reads from their own state. A `GET k` waits in `group/reads` for its read index:
-//! the leader tells which entries were committed when the read arrived, and this node has to apply
-//! them. So the read sees every write that was acknowledged before. Then `group/streams` executes
-//! it. If the key's TTL has just ended, the read may also have to wait for
-//! [log time](crate::group::clock).
+//! Followers serve reads from their own state. A `GET k` waits in `requests/reads` for its read
+//! index: the leader tells which entries were committed when the read arrived, and this node has to
+//! apply them. So the read sees every write that was acknowledged before. Then `requests/streams`
+//! executes it. If the key's TTL has just ended, the read may also have to wait for [log
+//! time](crate::group::time::log_clock).
 //!
-//! A leader with a valid lease needs none of this: `group/lease_reads` replies as soon as the
+//! A leader with a valid lease needs none of this: `requests/lease_reads` replies as soon as the
 //! request arrives.
 //!
 //! # A failover

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::group::pending::{EarliestDeadline, PendingRequest};
+use crate::group::requests::pending::{EarliestDeadline, PendingRequest};
 use crate::raft::Time;
 
 /// The queued requests, in order of arrival.

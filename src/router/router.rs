@@ -13,7 +13,7 @@ use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
 use crate::acl::Claim;
-use crate::group::pending::{PendingRequest, Route, reads_of};
+use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
     Counts, Effects, Forward, Group, Input, Now, Outcome, PeerMessage, ReadPermit, Ticket,
 };

@@ -9,193 +9,72 @@
 //! [`frontend`](crate::frontend), which serves the clients, so a request needs no switch between
 //! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
 //! are tokio tasks on the thread of the event loop. Three more threads do work that would block
-//! it: one writes and fsyncs the journal, one reads and writes snapshot files (both in
-//! [`disk`]), and one frees the disk space of deleted files ([`discard`]). Further threads accept
-//! clients, write the log, hash passwords, do the cryptography of handshakes ([`conversation`]),
-//! and free large blocks of memory ([`allocator`]).
+//! it: one writes and fsyncs the journal, one reads and writes snapshot files, and one frees the
+//! disk space of deleted files (all in [`disk`]). Further threads accept clients, write the log,
+//! hash passwords, do the cryptography of handshakes, and free large blocks of memory.
 //!
-//! # The event loop
+//! # Folders
 //!
-//! ```text
-//!  front end ----------requests-------------+
-//!  other nodes --------messages--> inbox -->+--> turn --> replies, messages to other nodes
-//!  disk threads -------reports------------->+        \--> jobs for the disk threads
-//!  timer ---------------------------------->+
-//! ```
-//!
-//! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
-//! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
-//! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
-//! to the front end.
-//!
-//! Before a turn, the front end reads all sockets that are ready. So all requests that had arrived
-//! by then share one append to the log and one write to the disk.
-//!
-//! # The way of a request
-//!
-//! With one front end:
-//!
-//! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
-//!    loop lets the front end run.
-//! 2. `frontend/connection.rs` reads from the socket. In `frontend/pipeline.rs`, the codec of the
-//!    client's protocol decodes a [`Request`](crate::request::Request).
-//! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
-//!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
-//!    ticket: the numbers of the connection and of the request.
-//! 4. The next turn gives the request to the replica. A follower forwards it to the leader. The
-//!    leader appends a write to its log, and sends it to the disk thread and to the followers.
-//! 5. The disk thread and the followers report that they have fsynced the entry. Once a majority
-//!    has, a later turn applies the entry and returns the reply with the ticket.
-//! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
-//!    socket, still within that turn.
-//!
-//! # Files
-//!
-//! | file | what it does |
+//! | folder | job |
 //! |---|---|
-//! | [`config`], `address_flags`, `peer_limits` | turn flags and environment variables into settings; add fixed ones |
-//! | [`credentials`], [`password_reset`] | read the password of the node; replace a lost one |
-//! | [`own_requests`] | makes requests for tasks of the server |
+//! | [`config`] | turns flags and environment variables into settings |
 //! | [`start`] | opens the data directory and builds the replica |
-//! | [`restore`], [`seed`], [`old_members`] | make a new cluster from a backup, or from a lost one |
-//! | [`rebuild`], [`consent`], [`old_data`] | set the data aside for a fresh copy, if a leader agrees |
-//! | [`modes`] | keeps other users out of the data directory |
-//! | [`listen`] | listens on the addresses for clients and nodes, and accepts nodes |
-//! | [`clients`], `front_ends`, `io_threads` | start the front ends; exchange inputs and outputs with them |
-//! | [`inbox`], [`reports`] | queue the messages of other nodes, and of the disk threads, for the next turn |
-//! | [`peers`], [`links`], [`dial`] | find the other nodes and send to them |
-//! | `frame_queue` | holds the frames of a link, and hands out a large one in pieces |
-//! | [`incoming`] | receives what other nodes send |
-//! | [`reception`], [`conversation`] | shake hands with a node that connects; encrypt a handshake |
-//! | [`access`], [`key_file`], [`key_reset`] | hold and store the node keys; replace lost ones |
-//! | [`admission`], [`courier`] | give the node key to a newcomer, and a new one to the members |
-//! | [`join`] | asks to join a cluster, and tells it when this node has a new address |
-//! | [`founding`], `moving` | found a cluster with the nodes of `--join`; leave an unused one |
-//! | [`invitation`] | takes in a node that was started alone |
-//! | `host` | lets a front end read from the replica |
-//! | [`journal`], [`disk`] | run the threads for the journal and for snapshot files |
-//! | [`discard`], [`allocator`] | run the threads that free deleted files and large blocks of memory |
-//! | [`clock_file`], [`evidence_file`] | write down log time, and what the members have acknowledged |
-//! | [`turn_timer`] | warns about long turns |
-//! | [`memory`] | finds the limit of a container, and returns unused memory to the system |
-//! | [`logging`] | writes the log on a thread of its own |
-//! | [`os`] | contains every call that differs between systems |
+//! | [`event_loop`] | runs the turns; it also tells the way of a request |
+//! | [`front_ends`] | opens the ports for clients, and runs the front ends |
+//! | [`peers`] | finds the other nodes, and exchanges messages with them |
+//! | [`peer_auth`] | decides which nodes may connect, and hands out the node key |
+//! | [`lifecycle`] | gets this node into a cluster: by founding, joining, a rebuild or a restore |
+//! | [`disk`] | runs the disk threads, and keeps the small files of the data directory |
+//! | [`commands`] | has the subcommands of `cached`, which work on a stopped node |
+//! | [`system`] | calls the operating system: clocks, signals, memory, ports and the log |
 //!
 #![doc = include_str!("../docs/operations.md")]
 
-pub mod access;
-mod address_flags;
-pub mod admission;
-pub mod allocator;
-pub mod clients;
-pub mod clock_file;
+pub mod commands;
 pub mod config;
-pub mod consent;
-pub mod conversation;
-pub mod courier;
-pub mod credentials;
-pub mod dial;
-pub mod discard;
 pub mod disk;
 mod error;
-pub mod evidence_file;
-pub mod founding;
-mod frame_queue;
-mod front_ends;
-mod host;
-pub mod inbox;
-pub mod incoming;
-pub mod invitation;
-mod io_threads;
-pub mod join;
-pub mod journal;
-pub mod key_file;
-pub mod key_reset;
-pub mod links;
-pub mod listen;
-pub mod logging;
-pub mod memory;
-pub mod modes;
-mod moving;
-pub mod old_data;
-pub mod old_members;
-pub mod os;
-pub mod own_requests;
-pub mod password_reset;
-mod peer_limits;
+pub mod event_loop;
+pub mod front_ends;
+pub mod lifecycle;
+pub mod peer_auth;
 pub mod peers;
-pub mod rebuild;
-pub mod reception;
-pub mod reports;
-pub mod restore;
-pub mod seed;
 pub mod start;
-pub mod turn_timer;
+pub mod system;
 
-use std::cell::RefCell;
-use std::future::ready;
-use std::net::TcpListener as StdListener;
-use std::pin::Pin;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::time::Duration;
+use std::net::TcpListener;
 
-use tokio::net::TcpListener;
-use tokio::task::{LocalSet, spawn_local, yield_now};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::task::LocalSet;
 
+#[doc(hidden)]
+pub use crate::old_paths::server::*;
 pub use config::{Flags, ServerConfig};
 pub use error::StartError;
 
-use crate::frontend::{Output, Shared};
-use crate::group::{Effects, Input};
-use crate::raft::Index;
-use crate::router::Router;
-use crate::storage::JournalJob;
-use access::Access;
-use clients::ClientPorts;
-use config::PeerLimits;
-use evidence_file::EvidenceFile;
-use founding::Founder;
-use front_ends::FrontEnds;
-use inbox::Inbox;
-use join::{Joiner, MembershipStatus};
-use journal::Journal;
-use own_requests::OwnRequests;
-use peers::Peers;
-use reports::Reports;
-use start::Started;
-use turn_timer::TurnTimer;
-
-/// Maximum time that a stopping node waits until all requests are answered. This is also the
-/// maximum time between two turns.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Maximum time that a stopping node waits until the other nodes have received its last messages.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// If the last turn began this long ago, the sockets are read again before a timeout is judged.
-const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
+use event_loop::EventLoop;
+use front_ends::ports::ClientPorts;
 
 /// Runs a node until it is asked to stop. The process has to end afterwards, because the state is
 /// never freed. The node binds its addresses before it touches the data directory, so a node
 /// that finds its port in use leaves no trace.
 pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
-    seed::await_old_members(&config)?;
-    let descriptors = os::raise_descriptor_limit();
+    lifecycle::from_backup::await_old_members(&config)?;
+    let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&config)?;
-    let nodes = listen::listen("--peer-listen", &config.peer_listen)?;
-    config.advertise = listen::fill_in_port(&config.advertise, &clients.usual)?;
-    config.peer_advertise = listen::fill_in_port(&config.peer_advertise, &nodes)?;
-    config.clients.connections = listen::limit_connections(config.clients.connections, descriptors);
+    let nodes = system::listen::listen("--peer-listen", &config.peer_listen)?;
+    config.advertise = system::listen::fill_in_port(&config.advertise, &clients.usual)?;
+    config.peer_advertise = system::listen::fill_in_port(&config.peer_advertise, &nodes)?;
+    config.clients.connections =
+        system::listen::limit_connections(config.clients.connections, descriptors);
     if !config.is_named {
-        config.name = founding::name::choose(&config, &clients.usual).unwrap_or(config.name);
+        config.name =
+            lifecycle::founding::name::choose(&config, &clients.usual).unwrap_or(config.name);
     }
-    moving::follow_invitation(&mut config)?;
-    let (started, asks_for_rebuild) = rebuild::open(&mut config)?;
+    lifecycle::change_cluster::follow_invitation(&mut config)?;
+    let (started, asks_for_rebuild) = lifecycle::rebuild::open(&mut config)?;
     let bound =
-        clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(StdListener::local_addr);
-    for warning in bound.filter_map(|it| listen::exposure(it, started.requires_login())) {
+        clients.usual.iter().chain(&clients.cashe).chain(&nodes).flat_map(TcpListener::local_addr);
+    for warning in bound.filter_map(|it| system::listen::exposure(it, started.requires_login())) {
         log::warn!("{warning}");
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -212,289 +91,4 @@ pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
     // This doesn't wait for a lookup of a host name that is still running.
     runtime.shutdown_background();
     result
-}
-
-/// Makes sure that the alarm rings by `at`. It may ring earlier, which costs one turn. Setting it
-/// costs two system calls, and most turns only move their deadline to a later time. So the alarm is
-/// not moved to a later time before it has rung.
-fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
-    if alarm.is_elapsed() || at < alarm.deadline() {
-        alarm.as_mut().reset(at);
-    }
-}
-
-struct EventLoop {
-    config: ServerConfig,
-    founder: Rc<Founder>,
-    router: Rc<RefCell<Router>>,
-    inbox: Rc<Inbox>,
-    peers: Rc<Peers>,
-    journal: Rc<Journal>,
-    evidence_file: Arc<EvidenceFile>,
-    reports: Reports,
-    front_ends: FrontEnds,
-    /// The count of connections, and the metrics.
-    shared: Arc<Shared>,
-    /// The inputs of clients. It is empty between two turns.
-    inputs: Vec<Input>,
-    /// The queue to the front ends, which receive it at the end of each turn.
-    outputs: Vec<Output>,
-    /// The hash of the users that the front ends have.
-    users_hash: u64,
-    own_requests: Rc<OwnRequests>,
-    /// Whether the node runs only until a leader agrees to its rebuild.
-    asks_for_rebuild: bool,
-    removed: bool,
-    /// The journal keeps the entries after this index, as it was last told.
-    pinned: Option<Index>,
-    turn_timer: TurnTimer,
-    /// When a stopping node ends, even if requests are unanswered. `None` until it is asked to
-    /// stop.
-    stop_by: Option<Instant>,
-}
-
-impl EventLoop {
-    /// Starts the disk threads and all tasks.
-    fn start(
-        config: &ServerConfig,
-        started: Started,
-        asks_for_rebuild: bool,
-        clients: ClientPorts,
-        nodes: Vec<StdListener>,
-    ) -> Result<Self, StartError> {
-        let reports = Reports::default();
-        let frontends = clients.open(config)?;
-        let shared = Arc::clone(frontends[0].shared());
-        let sync_duration = shared.durations.sync.clone();
-        let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
-        if let Some(wal) = started.journal {
-            journal.start(wal)?;
-        }
-        let router = Rc::new(RefCell::new(Router::new(started.group)));
-        let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
-        spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
-        let evidence_file = EvidenceFile::new(&config.data_dir, started.disk.clone());
-        spawn_local(Arc::clone(&evidence_file).run(Rc::clone(&router)));
-        let remembered = started.keys.addresses.clone();
-        let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
-        let mut peers = Peers::new(
-            started.own,
-            config.peer_advertise.clone(),
-            PeerLimits::default(),
-            Rc::clone(&inbox),
-            Rc::clone(&journal),
-            Rc::clone(&access),
-            move |node| {
-                Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
-            },
-        );
-        let judge = Rc::clone(&router);
-        peers.run_verdict =
-            Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
-        let judge = Rc::clone(&router);
-        peers.invitations.is_unused = Box::new(move || start::is_unused(judge.borrow().group()));
-        peers.invitations.may_move = config.founds_alone();
-        let peers = Rc::new(peers);
-        spawn_local(moving::forget_invitation(config.data_dir.clone(), Rc::clone(&peers)));
-        for listener in nodes {
-            spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
-        }
-        let (clients, nodes) = (config.listen.join(", "), config.peer_listen.join(", "));
-        log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
-        let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
-        let shared_router = Rc::clone(&router);
-        if asks_for_rebuild {
-            let (named, known) = (config.join.clone(), remembered.clone());
-            spawn_local(rebuild::ask_while_running(named, known, Rc::clone(&peers)));
-        }
-        let joiner = Joiner {
-            join_addresses: config.join.clone(),
-            own: peers.own(),
-            remembered,
-            access: Rc::clone(&access),
-            peer_address: config.peer_advertise.clone(),
-            status: Box::new(move || {
-                MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
-            }),
-            logged: RefCell::default(),
-        };
-        let own_requests = Rc::clone(&access.requests);
-        spawn_local(password_reset::propose_note(
-            config.data_dir.clone(),
-            Rc::clone(&own_requests),
-        ));
-        let founder =
-            Founder::start(config, joiner, peers.clone(), journal.clone(), router.clone());
-        spawn_local(courier::run(Rc::clone(&router), Rc::clone(&peers)));
-        spawn_local(memory::return_unused(Rc::clone(&router)));
-        Ok(Self {
-            config: config.clone(),
-            founder,
-            router,
-            inbox,
-            peers,
-            journal,
-            evidence_file,
-            reports,
-            front_ends: FrontEnds::start(frontends)?,
-            shared,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
-            users_hash: 0,
-            own_requests,
-            asks_for_rebuild,
-            removed: false,
-            pinned: None,
-            turn_timer: TurnTimer::start(),
-            stop_by: None,
-        })
-    }
-
-    async fn run(mut self) -> Result<(), StartError> {
-        // This is a task of its own, so that not every turn has to check for signals.
-        let mut stop = spawn_local(os::stop_signal());
-        let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
-        self.turn_timer.begin();
-        loop {
-            let effects = self.turn()?;
-            // A connection closes only after its client has received all replies.
-            let is_done = effects.drained && self.shared.connection_count() == 0;
-            if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
-                break;
-            }
-            let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
-            let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
-            if wait.is_zero() {
-                os::sort_freed_memory();
-            }
-            let is_busy = wait.is_zero() || self.front_ends.needs_turn();
-            if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
-                // The next turn follows at once, so this lets tokio look at the sockets and run the
-                // links first. Otherwise that happens while the event loop waits.
-                yield_now().await;
-            }
-            self.end_turn();
-            let catch_up_at = self.turn_timer.begun() + CATCH_UP_AFTER;
-            let mut due_at;
-            loop {
-                due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
-                set_alarm(&mut alarm, due_at);
-                tokio::select! {
-                    biased;
-                    // The signal comes first, so that it is noticed however much work there is.
-                    result = &mut stop, if self.stop_by.is_none() => {
-                        result.expect("the task is never cancelled")?;
-                        log::info!("{}: stopping", self.config.name);
-                        self.stop();
-                    }
-                    result = self.front_ends.ready() => {
-                        result?;
-                        self.turn_timer.begin();
-                        self.front_ends.poll(&mut self.router.borrow_mut())?;
-                        if self.front_ends.needs_turn() || self.turn_timer.begun() >= turn_at {
-                            break;
-                        }
-                        self.end_turn();
-                        continue;
-                    }
-                    () = ready(()), if is_busy => {}
-                    () = self.inbox.turn_requested() => {}
-                    () = self.reports.turn_requested() => {}
-                    () = &mut alarm => {}
-                }
-                self.turn_timer.begin();
-                break;
-            }
-            if Instant::now() >= due_at.max(catch_up_at) {
-                // This task runs before the links do, and after SIGCONT the alarm rings before any
-                // socket is reported. The first yield polls the sockets, the second runs the links.
-                yield_now().await;
-                yield_now().await;
-                self.front_ends.poll(&mut self.router.borrow_mut())?;
-            }
-        }
-        self.peers.close(CLOSE_TIMEOUT).await;
-        self.journal.close();
-        self.evidence_file.save(self.router.borrow().group().evidence().clone());
-        if self.peers.founding.starts_over.get() && !stop.is_finished() {
-            return Err(self.start_over());
-        }
-        Ok(())
-    }
-
-    fn end_turn(&mut self) {
-        let (elapsed, on_processor) = self.turn_timer.end();
-        self.shared.note_turn(elapsed, on_processor);
-    }
-
-    /// Accepts no more clients, and ends the event loop once all requests are answered.
-    fn stop(&mut self) {
-        // Connections of other nodes stay open, because one of them has to take over leadership.
-        self.outputs.push(Output::Close);
-        self.inbox.submit(Input::Stop);
-        self.peers.founding.is_stopping.set(true);
-        self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
-    }
-
-    /// Passes all inputs to the replica and carries out its effects.
-    fn turn(&mut self) -> Result<Effects, StartError> {
-        let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
-        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
-        if self.founder.is_waiting() {
-            self.take_founding_requests();
-        } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
-            self.stop();
-        }
-        let mut router = self.router.borrow_mut();
-        let (begun, applied) = (Instant::now(), router.group().fsm().applied());
-        let mut effects = {
-            let (mut postponed, mut inbox) = (self.inbox.postponed(), self.inbox.open());
-            let earlier = reports.into_iter().chain(postponed.drain(..));
-            router.turn(earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..)), os::now)
-        };
-        self.inbox.can_wait.set(effects.can_wait);
-        self.reports.let_wait(effects.can_wait);
-        if router.group().fsm().applied() > applied {
-            self.shared.durations.apply.observe(begun.elapsed().as_secs_f64());
-        }
-        effects.slowest_commit.into_iter().for_each(|took| self.shared.note_commit(took));
-        let raft = router.group().raft();
-        // An uncommitted entry doesn't count, because it may be replaced.
-        self.peers.set_member(raft.applied_membership().contains(raft.id()));
-        self.peers.access.observe(router.group());
-        drop(router);
-        // Messages go first, because a commit waits for a follower, whose way is the longer one.
-        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
-        self.peers.dispatch(
-            effects.peer_addresses.take(),
-            std::mem::take(&mut effects.messages),
-            std::mem::take(&mut effects.probes),
-        );
-        if let Some(write) = effects.write.take() {
-            self.journal.submit(JournalJob::Write(write));
-        }
-        for fetch in effects.fetch.drain(..) {
-            self.journal.submit(JournalJob::Fetch(fetch));
-        }
-        for job in effects.snapshots.drain(..) {
-            self.journal.submit_snapshot(job);
-        }
-        if let Some(last) = effects.snapshot_taken.take() {
-            self.journal.submit(JournalJob::SnapshotTaken(last));
-        }
-        if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
-            self.journal.submit(JournalJob::Pin(effects.pinned));
-        }
-        self.stop_if_removed(effects.removed);
-        let mut router = self.router.borrow_mut();
-        let users = router.group().users();
-        if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
-            self.outputs.push(Output::Users(Arc::clone(users)));
-        }
-        self.peers.founding.end_turn(router.group(), &mut effects.replies);
-        self.own_requests.take_replies(&mut effects.replies);
-        self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.front_ends.deliver(self.outputs.drain(..), &mut router);
-        Ok(effects)
-    }
 }

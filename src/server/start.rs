@@ -3,12 +3,15 @@
 use std::io;
 use std::path::Path;
 
+use super::StartError;
 use super::config::ServerConfig;
-use super::credentials::Credentials;
-use super::journal::{Unjoined, wal_config};
-use super::key_file::KeyFile;
-use super::old_data::{self, keys_set_aside, names_in, unexpected_file};
-use super::{StartError, clock_file, evidence_file, modes, os, seed};
+use super::config::credentials::Credentials;
+use super::disk::journal::{Unjoined, wal_config};
+use super::disk::set_aside::{self, keys_set_aside, names_in, unexpected_file};
+use super::disk::{clock_file, evidence_file, permissions};
+use super::lifecycle::from_backup;
+use super::peer_auth::key_file::KeyFile;
+use super::system::os;
 use crate::address;
 use crate::format::{Format, Program, Secret};
 use crate::fsm::{Fsm, Limits};
@@ -46,13 +49,13 @@ impl Started {
 /// node that asks to join another one.
 pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let unusable = |error| StartError::DataDir(config.data_dir.clone(), explain(error));
-    seed::found_cluster(config)?;
+    from_backup::found_cluster(config)?;
     // No other node has heard of a cluster whose founder was killed before its journal existed.
     let is_half_founded = |it: Identity| it.founder && !it.has_journal;
     let asks_again = || stored_identity(&config.data_dir).is_some_and(is_half_founded);
     if !config.join.is_empty() && asks_again() {
         let _lock = StdDisk::open(&config.data_dir).map_err(unusable)?;
-        old_data::put_aside(&config.data_dir).map_err(unusable)?;
+        set_aside::put_aside(&config.data_dir).map_err(unusable)?;
     }
     // The same is checked again below, with the directory locked. This check comes first, so that a
     // node that is refused doesn't leave a lock file behind.
@@ -63,7 +66,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
     let identity = load_identity(config, &disk)?;
     let keys = load_keys(config, &disk, &identity).map_err(unusable)?;
-    modes::restrict(&config.data_dir);
+    permissions::restrict(&config.data_dir);
     let own = Peer {
         node: identity.node,
         cluster: identity.cluster,
@@ -305,7 +308,9 @@ mod tests {
 
     use super::*;
     use crate::raft::EntryId;
-    use crate::server::{Flags, key_file, rebuild};
+    use crate::server::Flags;
+    use crate::server::lifecycle::rebuild;
+    use crate::server::peer_auth::key_file;
 
     fn config(dir: &Path, args: &[&str]) -> ServerConfig {
         let dir = ["cached", "--id", "a", "--data-dir", dir.to_str().unwrap()];
@@ -316,7 +321,7 @@ mod tests {
     /// With `--rebuild`, this does what the consent of a leader leads to.
     fn start(dir: &Path, args: &[&str]) -> Result<Started, StartError> {
         if args.contains(&"--rebuild") && stored_identity(dir).is_some_and(|it| it.has_journal) {
-            old_data::put_aside(dir).unwrap();
+            set_aside::put_aside(dir).unwrap();
         }
         open(&config(dir, args))
     }

@@ -61,7 +61,7 @@ fn count(address: &str, shared: &Shared) {
 /// for a value of 10 MB and deletes it.
 #[test]
 fn clients_of_a_follower_notice_only_a_pause_when_leaders_are_killed() {
-    raftcache::server::os::raise_descriptor_limit();
+    raftcache::server::system::os::raise_descriptor_limit();
     let mut cluster = Cluster::of(3, &["--request-timeout-ms=60000"]);
     let (address, shared) = (cluster.nodes[2].address.clone(), Shared::default());
     let term = |cluster: &Cluster| cluster.nodes[2].user().status().expect("a status").term;

@@ -11,10 +11,10 @@ use raftcache::group::{KeyRing, NodeKey, Peer};
 use raftcache::protocol::peer::{Hello, Intent, LinkClass, Step};
 use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
-use raftcache::server::access::Access;
-use raftcache::server::admission::log_in;
-use raftcache::server::dial::open;
-use raftcache::server::key_file::KeyFile;
+use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peer_auth::enrol::log_in;
+use raftcache::server::peer_auth::key_file::KeyFile;
+use raftcache::server::peers::dial::open;
 use raftcache::wal::{Identity, StdDisk};
 
 use crate::cluster::{Cluster, Node, PATIENCE, eventually};

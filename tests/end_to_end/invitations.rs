@@ -6,8 +6,8 @@ use std::sync::Barrier;
 use std::{fs, thread};
 
 use raftcache::request::Request;
-use raftcache::server::access::Access;
-use raftcache::server::dial::dial;
+use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peers::dial::dial;
 
 use super::node_key::{PASSWORD, call, closed, hello, start, wait_status, wait_voter};
 use super::text_and_http::{assert_reply, assert_response};

@@ -14,9 +14,9 @@ use raftcache::protocol::peer::{Hello, Intent, LinkClass, NOT_FOR_CLIENTS, Step}
 use raftcache::raft::{ClusterId, NodeId};
 use raftcache::request::security::{PasswordHash, Rule};
 use raftcache::request::{Password, Reply, Request, SecurityChange, Status};
-use raftcache::server::access::Access;
-use raftcache::server::dial::{dial, open};
-use raftcache::server::key_file::KeyFile;
+use raftcache::server::peer_auth::access::Access;
+use raftcache::server::peer_auth::key_file::KeyFile;
+use raftcache::server::peers::dial::{dial, open};
 use spake2::{Ed25519Group, Identity, Spake2};
 use tokio::task::LocalSet;
 
@@ -177,7 +177,7 @@ fn a_stranger_gets_nothing_even_with_the_hash_of_the_password() {
         talk.send(Step::Password(hash.to_vec().into())).await.unwrap();
         assert!(talk.receive().await.err().unwrap().to_string().contains("password is wrong"));
     });
-    raftcache::server::os::raise_descriptor_limit();
+    raftcache::server::system::os::raise_descriptor_limit();
     let _silent: Vec<_> = (0..1000).map(|_| TcpStream::connect(&address).unwrap()).collect();
     cluster.add_joining();
     start(&mut cluster.nodes[1], PASSWORD);

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use raftcache::client::Error;
 use raftcache::encoding::Wire;
 use raftcache::request::{Condition, Consistency, ErrorKind, Expiry, Key, Ttl};
-use raftcache::server::{clock_file, os};
+use raftcache::server::disk::clock_file;
+use raftcache::server::system::os;
 
 use crate::cluster::load::Load;
 use crate::cluster::{Cluster, User, eventually};

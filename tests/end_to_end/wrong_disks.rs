@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use raftcache::server::evidence_file;
+use raftcache::server::disk::evidence_file;
 
 use crate::cluster::{Cluster, Node, contents, eventually};
 

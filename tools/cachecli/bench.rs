@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Error, dialled};
 use raftcache::protocol::{Limits, binary::encode_request};
 use raftcache::request::{Command, ErrorKind, Key, Request};
-use raftcache::server::os;
+use raftcache::server::system::os;
 use raftcache::tls::Session;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raftcache::client::Error;
-use raftcache::server::join::speaks_resp;
+use raftcache::server::lifecycle::join::speaks_resp;
 use tokio::time::timeout;
 
 use crate::args::Options;

@@ -7,8 +7,8 @@ use bytes::{Buf, BufMut, BytesMut};
 use super::PeerError;
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
-use crate::group::clock::{ClockReading, WallReading};
-use crate::group::eviction::MAX_READ_KEYS;
+use crate::group::capacity::eviction::MAX_READ_KEYS;
+use crate::group::time::log_clock::{ClockReading, WallReading};
 use crate::group::{
     Acknowledged, Author, Evidence, Forward, Inquiry, LeaderReply, MemoryReport, PeerMessage,
     Report, Run, SnapshotMessage, StateMessage,

@@ -10,7 +10,7 @@ use super::*;
 use crate::acl::{Claim, Login};
 use crate::encoding::Wire;
 use crate::format::{Format, Program};
-use crate::group::clock::{ClockReading, WallReading};
+use crate::group::time::log_clock::{ClockReading, WallReading};
 use crate::group::{
     Acknowledged, Author, Evidence, Forward, Inquiry, KeyRing, LeaderReply, MemoryReport, NodeKey,
     Peer, Report, Run, SnapshotMessage, StateMessage,

@@ -1,0 +1,58 @@
+//! The users by which a node judges clients until its state has caught up after a start.
+//!
+//! A node starts from its last snapshot, or from nothing. By that state alone, a cluster that was
+//! closed later would look open, and stay so for as long as the node finds no leader.
+
+use std::sync::Arc;
+
+use crate::acl::Users;
+use crate::fsm::{Fsm, Proposal};
+use crate::group::config::Config;
+use crate::raft::{EntryId, Payload, Raft};
+use crate::request::security::{DEFAULT_USER, Rule, SecurityChange};
+
+/// The users that stand in for those of the state.
+pub struct EarlyUsers {
+    pub users: Arc<Users>,
+    /// The last change that they include; `None` if they count until this node is a member.
+    until: Option<EntryId>,
+}
+
+impl EarlyUsers {
+    /// A newcomer knows only the password that it was started with. A member goes by all changes in
+    /// its log, because it can't tell which of them it had applied.
+    pub fn at_start(config: &Config, raft: &Raft, fsm: &Fsm) -> Option<Self> {
+        if config.credentials.is_some() && !raft.membership().contains(raft.id()) {
+            let mut users = Users::default();
+            for (change, id) in config.founding_changes().iter().zip(1..) {
+                users = users.changed(id, change).unwrap_or(users);
+            }
+            return Some(Self { users: Arc::new(users), until: None });
+        }
+        let (mut users, mut until) = (Arc::clone(fsm.users()), None);
+        for entry in raft.unapplied() {
+            if let Payload::Command(command) = &entry.payload
+                && let Some(change) = Proposal::security_change(command)
+                && let Ok(changed) = users.changed(entry.id.index.0, &change)
+            {
+                (users, until) = (Arc::new(changed), Some(entry.id));
+            }
+        }
+        until.is_some().then_some(Self { users, until })
+    }
+
+    /// A newcomer to a closed cluster that knows no password serves no client.
+    pub fn locked() -> Self {
+        let (name, rules) = (DEFAULT_USER.to_owned(), vec![Rule::ResetPasswords]);
+        let users = Users::default().changed(1, &SecurityChange::SetUser { name, rules });
+        Self { users: Arc::new(users.expect("the rule is valid")), until: None }
+    }
+
+    /// Whether the state has caught up.
+    pub fn are_outdated(&self, raft: &Raft) -> bool {
+        match self.until {
+            Some(entry) => raft.applied() >= entry,
+            None => raft.applied_membership().contains(raft.id()),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The cluster's secrets: node keys, and the password that a node was started with.
+//!
+//! This folder decides when a node key changes, and by which users a starting node judges clients.
+//! The server draws, stores and sends the keys. [`crate::acl`] has the rights of users.
+
+pub(super) mod early_users;
+pub(super) mod key_holders;
+pub(super) mod key_ring;
+pub(super) mod key_rotation;
+pub(super) mod passwords;

@@ -1,0 +1,125 @@
+//! The password that a node was started with, and how it relates to the replicated users.
+//!
+//! Only the users count. The node's own password founds a cluster, and is offered to the clients of
+//! an open one once all members have it. In all other cases, a difference causes only a warning.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::format::Format;
+use crate::fsm::Action;
+use crate::group::core::Core;
+use crate::group::messages::PeerMessage;
+use crate::group::time::log_clock::Now;
+use crate::raft::{EntryId, NodeId, Time};
+use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, SecurityChange};
+
+/// The time between two comparisons of the passwords.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// What this node knows about the passwords that the members were started with.
+#[derive(Debug, Default)]
+pub struct Passwords {
+    /// The tags that connected members have sent. Equal passwords have equal tags.
+    pub tags: BTreeMap<NodeId, u64>,
+    next_at: Time,
+    /// The entry by which this node has last offered its password.
+    offered: EntryId,
+    logged_mode: Option<LoginMode>,
+    logged_warning: Option<String>,
+}
+
+impl Passwords {
+    /// Logs changes, tells the members this node's tag, and offers a password that all have.
+    pub fn advance(&mut self, core: &mut Core, now: Now) {
+        if now.time < self.next_at || !core.is_current() {
+            return;
+        }
+        self.next_at = now.time + INTERVAL;
+        self.log_changes(core);
+        let Some((password, tag)) = own_candidate(core) else { return };
+        let members: Vec<_> = core.raft.membership().iter().map(|(node, _)| node).collect();
+        for node in members {
+            if node != core.raft.id() {
+                core.send(node, PeerMessage::PasswordTag(tag));
+            }
+        }
+        if core.leads && self.offered <= core.applied && self.differing(core, tag).is_empty() {
+            let change = SecurityChange::OfferPassword(password);
+            if let Ok((entry, _)) = core.propose(now, Action::Secure { change, by: None }) {
+                self.offered = entry;
+            }
+        }
+    }
+
+    fn log_changes(&mut self, core: &Core) {
+        let (name, mode) = (&core.config.name, core.users().login_mode());
+        match mode {
+            _ if self.logged_mode.replace(mode) == Some(mode) => {}
+            LoginMode::Open => log::info!(
+                "{name}: the cluster is open, so any client can use it without a password; \
+                 `cachecli passwd` closes it"
+            ),
+            LoginMode::Optional => log::info!(
+                "{name}: the cluster still serves clients without its password; `cachecli passwd \
+                 --require` ends that"
+            ),
+            LoginMode::Required => log::info!("{name}: clients have to log in"),
+        }
+        let warning = self.warning(core);
+        if warning != self.logged_warning {
+            warning.iter().for_each(|warning| log::warn!("{name}: {warning}"));
+            self.logged_warning = warning;
+        }
+    }
+
+    /// The names of the members that aren't known to have the password with this tag.
+    fn differing(&self, core: &Core, tag: u64) -> Vec<String> {
+        let tag_of = |node| match node == core.raft.id() {
+            true => own_candidate(core).map(|(_, tag)| tag),
+            false => self.tags.get(&node).copied(),
+        };
+        let members = core.raft.membership().iter().filter(|&(node, _)| tag_of(node) != Some(tag));
+        let mut names: Vec<_> = members.map(|(_, member)| member.name.clone()).collect();
+        names.sort();
+        names
+    }
+
+    /// Says why a password that was given at the start has no effect, if so.
+    pub fn warning(&self, core: &Core) -> Option<String> {
+        let tag = own_candidate(core).map(|(_, tag)| tag).or(self.tags.values().next().copied());
+        if let Some(tag) = tag.filter(|_| awaits_password(core)) {
+            let names = Some(self.differing(core, tag).join(", ")).filter(|it| !it.is_empty())?;
+            return Some(format!(
+                "the cluster stays open, because these members are down or weren't started with \
+                 the same password: {names}"
+            ));
+        }
+        let (name, password) = core.config.credentials.as_ref()?;
+        let user = core.users().find(name.as_bytes());
+        if user.is_some_and(|user| user.passwords.contains(password)) {
+            None
+        } else if core.latest_format() < Format::V2 {
+            Some("the cluster stays open, because a password needs `cachecli upgrade`".to_owned())
+        } else {
+            Some(format!(
+                "this node was started with a password that the cluster's user {name:?} doesn't \
+                 have, and only the cluster's counts: correct CACHED_PASSWORD or --password-file"
+            ))
+        }
+    }
+}
+
+/// Whether the cluster could take its first password.
+fn awaits_password(core: &Core) -> bool {
+    let users = core.users();
+    core.fsm.format() >= Format::V2 && !users.had_password && users.login_mode() == LoginMode::Open
+}
+
+/// This node's password and its tag, if the cluster could take it.
+fn own_candidate(core: &Core) -> Option<(PasswordHash, u64)> {
+    let (name, password) = core.config.credentials.as_ref()?;
+    let salted = [&core.config.cluster?.0.to_le_bytes()[..], &password.0].concat();
+    let candidate = || (*password, PasswordHash::of(&salted).fingerprint());
+    (name == DEFAULT_USER && awaits_password(core)).then(candidate)
+}

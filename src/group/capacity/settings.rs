@@ -1,0 +1,256 @@
+//! Keeps the cluster's memory settings in step with the flags and the machines of its members.
+//!
+//! From format 2 on, the settings are a part of the state, so every leader evicts and refuses by
+//! the same ones. Each member reports its flags and its machine's limit to the leader. The leader
+//! proposes an entry only in these cases:
+//!
+//! - The cluster has no settings yet. It takes over the leader's.
+//! - All members have the same new value for a flag.
+//! - The limit of the smallest machine has changed. A machine that is too small for the present
+//!   data set doesn't count, because adding or shrinking a machine must never evict keys.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::format::Format;
+use crate::fsm::{Action, MemorySettings};
+use crate::group::core::Core;
+use crate::group::messages::{MemoryReport, Peer, PeerMessage};
+use crate::group::time::log_clock::Now;
+use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::request::{MemoryChange, MemoryValues};
+
+/// The time between two reports of a follower, and between two checks of the leader.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// What this node knows about the flags and the machines of the members.
+#[derive(Debug)]
+pub struct Memory {
+    own: MemoryReport,
+    /// This node's flags, with the changes that CONFIG SET has made in format 1.
+    own_values: MemoryValues,
+    /// The reports of connected members. Only a leader has any.
+    reports: BTreeMap<NodeId, MemoryReport>,
+    /// The entry by which this node has last proposed settings.
+    pub proposed: EntryId,
+    /// The term of the last report or check, and the time of the next one in that term.
+    next: (Term, Time),
+}
+
+impl Memory {
+    /// Reads this node's flags. The replicated settings must not have replaced them yet.
+    pub fn new(core: &Core) -> Self {
+        let config = &core.config;
+        let bytes = config.default_memory_bytes.is_none().then_some(config.memory.bytes);
+        let flags = MemoryValues { bytes, eviction: config.memory.eviction };
+        Self {
+            own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes },
+            own_values: flags,
+            reports: BTreeMap::new(),
+            proposed: EntryId::ZERO,
+            next: (Term(0), Time::ZERO),
+        }
+    }
+
+    /// Changes the settings of this node alone, unless the cluster has its own.
+    pub fn change_own(&mut self, core: &mut Core, change: MemoryChange) {
+        if core.fsm.memory_settings().is_some() {
+            return;
+        }
+        self.own_values = self.own_values.changed(change);
+        // A change of the policy alone leaves the default limit in force.
+        core.config.default_memory_bytes.take_if(|_| change.bytes.is_some());
+        core.config.memory.bytes = change.bytes.unwrap_or(core.config.memory.bytes);
+        core.config.memory.eviction = self.own_values.eviction;
+        core.evictions.set_policy(self.own_values.eviction);
+    }
+
+    /// Notes the report of a member. A new one is checked in this turn.
+    pub fn on_report(&mut self, core: &Core, from: NodeId, report: MemoryReport) {
+        if core.leads
+            && core.raft.membership().contains(from)
+            && self.reports.insert(from, report) != Some(report)
+        {
+            self.next.1 = Time::ZERO;
+        }
+    }
+
+    /// Forgets the report of a node that has disconnected. It may come back with other flags.
+    pub fn forget(&mut self, node: NodeId) {
+        self.reports.remove(&node);
+    }
+
+    /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
+    pub fn advance(&mut self, core: &mut Core, now: Now) {
+        let is_due = self.next.0 != core.raft.term() || self.next.1 <= now.time;
+        // The first settings follow the entry of an upgrade at once, so that they are those of the
+        // leader that was asked for it.
+        let format = || if core.leads { core.latest_format() } else { core.fsm.format() };
+        if !is_due || format() < Format::V2 || !core.is_current() || core.fault.is_some() {
+            return;
+        }
+        if !core.leads {
+            self.reports.clear();
+            if let Some(leader) = core.raft.leader() {
+                core.send(leader, PeerMessage::Memory(self.own));
+            }
+        } else if self.proposed > core.applied {
+            return;
+        } else if let Some(settings) = self.new_settings(core) {
+            let Ok((entry, _)) = core.propose(now, Action::UpdateMemory(settings)) else { return };
+            self.proposed = entry;
+        }
+        self.next = (core.raft.term(), now.time + INTERVAL);
+    }
+
+    fn report_of(&self, core: &Core, node: NodeId) -> Option<MemoryReport> {
+        if node == core.raft.id() { Some(self.own) } else { self.reports.get(&node).copied() }
+    }
+
+    /// The settings that the cluster should have, if it has others or none.
+    fn new_settings(&self, core: &Core) -> Option<MemorySettings> {
+        let old = core.fsm.memory_settings();
+        let first = MemorySettings {
+            values: self.own_values,
+            flags: self.own.flags,
+            machine_bytes: self.own.machine_bytes.max(core.config.memory.bytes),
+        };
+        let members = core.raft.membership().iter();
+        let reports: Vec<_> = members.map(|(node, _)| self.report_of(core, node)).collect();
+        let new = by_reports(old.unwrap_or(first), &reports, held_bytes(core));
+        (old != Some(new)).then_some(new)
+    }
+
+    /// Names the members whose flags have no effect, and those whose machines are too small. A
+    /// follower knows only its own report.
+    pub fn warnings(&self, core: &Core) -> Vec<String> {
+        let Some(settings) = core.fsm.memory_settings() else { return Vec::new() };
+        let mut warnings = Vec::new();
+        for (node, member) in core.raft.membership().iter() {
+            let (Some(report), name) = (self.report_of(core, node), &member.name) else { continue };
+            if report.flags != settings.flags {
+                warnings.push(format!(
+                    "the memory flags of {name} ({}) have no effect until all members have them: \
+                     the cluster has last taken over {}",
+                    report.flags, settings.flags
+                ));
+            }
+            if let Some(reason) = explain_too_small(core, name, report.machine_bytes) {
+                warnings.push(reason);
+            } else if let Some(bytes) = settings.values.bytes
+                && report.machine_bytes == settings.machine_bytes
+                && report.machine_bytes < bytes
+            {
+                warnings.push(format!(
+                    "the machine of {name} limits the data set to {} bytes, although maxmemory is \
+                     {bytes}: give it more memory, or raise its --max-memory-bytes",
+                    report.machine_bytes
+                ));
+            }
+        }
+        warnings.sort();
+        warnings
+    }
+}
+
+/// Says why a node can't become a member, if its machine is too small for the data set. A node that
+/// is rebuilt has given up its copy already, so it is let back in.
+pub fn check_newcomer(core: &Core, peer: &Peer) -> Option<String> {
+    let bytes = peer.machine_limit_bytes.filter(|_| !peer.rebuild)?;
+    // Machines of one type differ a little, and a full cache must be able to replace one.
+    let generous_bytes = bytes.saturating_add(bytes / 32);
+    explain_too_small(core, &peer.name, generous_bytes)?;
+    explain_too_small(core, &peer.name, bytes)
+}
+
+/// Says what to do if the limit of a machine is too small for the data set.
+pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<String> {
+    let held_bytes = held_bytes(core);
+    is_too_small(core.fsm.memory_settings()?, machine_bytes, held_bytes).then(|| {
+        format!(
+            "the machine of {name} is too small: its limit is {machine_bytes} bytes, and the \
+             cluster holds {held_bytes}; give it more memory, raise its --max-memory-bytes, or \
+             delete keys"
+        )
+    })
+}
+
+/// The size of the data set once the pending writes are applied.
+fn held_bytes(core: &Core) -> u64 {
+    core.fsm.memory_bytes().saturating_add(core.writes.growth().likely_bytes)
+}
+
+/// Whether a machine's limit would evict or refuse at once. A limit that is in force stays so,
+/// although the data set exceeds it for a moment while keys are evicted.
+fn is_too_small(settings: MemorySettings, machine_bytes: u64, held_bytes: u64) -> bool {
+    machine_bytes < settings.machine_bytes && machine_bytes <= held_bytes
+}
+
+/// Updates the flags and the machine's limit by the reports of all members. A report is `None` if
+/// it isn't known.
+fn by_reports(
+    old: MemorySettings,
+    reports: &[Option<MemoryReport>],
+    held_bytes: u64,
+) -> MemorySettings {
+    // A machine that is too small or unknown keeps the limit from rising, so that it doesn't run
+    // out of memory.
+    let limit_of = |report: &Option<MemoryReport>| match report.map(|it| it.machine_bytes) {
+        Some(bytes) if !is_too_small(old, bytes, held_bytes) => bytes,
+        _ => old.machine_bytes,
+    };
+    let machine_bytes = reports.iter().map(limit_of).min().unwrap_or(old.machine_bytes);
+    let Some(reports) = reports.iter().copied().collect::<Option<Vec<_>>>() else {
+        return MemorySettings { machine_bytes, ..old };
+    };
+    let flags = MemoryValues {
+        bytes: common(reports.iter().map(|it| it.flags.bytes)).unwrap_or(old.flags.bytes),
+        eviction: common(reports.iter().map(|it| it.flags.eviction)).unwrap_or(old.flags.eviction),
+    };
+    MemorySettings { flags, machine_bytes, ..old }
+}
+
+/// The value that all have, if they have the same.
+fn common<T: PartialEq>(mut values: impl Iterator<Item = T>) -> Option<T> {
+    values.next().filter(|first| values.all(|it| it == *first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::EvictionPolicy::{AllKeysLru, NoEviction};
+
+    const FLAGS: MemoryValues = MemoryValues { bytes: None, eviction: NoEviction };
+    const OLD: MemorySettings = MemorySettings { values: FLAGS, flags: FLAGS, machine_bytes: 100 };
+
+    #[test]
+    fn the_smallest_machine_counts_unless_the_cluster_holds_more() {
+        for (machines, held_bytes, expected, why) in [
+            ([Some(100), Some(50), None], 49, 50, "a smaller machine lowers the limit"),
+            ([Some(100), Some(50), Some(100)], 50, 100, "it would evict or refuse"),
+            ([Some(100), Some(50), Some(80)], 60, 80, "the next larger one counts"),
+            ([Some(200), Some(100), Some(200)], 110, 100, "eviction is under way"),
+            ([Some(200), None, Some(200)], 0, 100, "the smallest machine may be down"),
+            ([Some(200), Some(300), Some(200)], 0, 200, "all machines have grown"),
+            ([Some(99), Some(400), Some(400)], 100, 100, "the smallest machine has shrunk"),
+            ([Some(50), Some(50), Some(50)], 60, 100, "all machines are too small"),
+        ] {
+            let report = |machine_bytes| MemoryReport { flags: FLAGS, machine_bytes };
+            let new = by_reports(OLD, &machines.map(|it| it.map(report)), held_bytes);
+            assert_eq!(new, MemorySettings { machine_bytes: expected, ..OLD }, "{why}");
+        }
+    }
+
+    #[test]
+    fn each_flag_is_taken_over_once_all_members_have_it() {
+        let report = |bytes, eviction| {
+            Some(MemoryReport { flags: MemoryValues { bytes, eviction }, machine_bytes: 100 })
+        };
+        let (both, policy) = (report(Some(7), AllKeysLru), report(None, AllKeysLru));
+        let flags = |reports: &[_]| by_reports(OLD, reports, 0).flags;
+        assert_eq!(flags(&[both, both, report(None, NoEviction)]), FLAGS);
+        assert_eq!(flags(&[both, both, None]), FLAGS);
+        assert_eq!(flags(&[both, both, policy]), MemoryValues { eviction: AllKeysLru, ..FLAGS });
+        assert_eq!(flags(&[both; 3]), MemoryValues { bytes: Some(7), eviction: AllKeysLru });
+    }
+}

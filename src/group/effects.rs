@@ -1,0 +1,203 @@
+//! The inputs and the effects of a turn, and what a group tells its router during one.
+
+use std::time::Duration;
+
+use super::auth::key_holders::KeyReport;
+use super::integrity::evidence::Run;
+use super::messages::{Peer, PeerMessage, Probe};
+use super::requests::pending::{PendingRequest, Ticket};
+use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
+use crate::acl::Claim;
+use crate::format::Program;
+use crate::raft::message::{AppendResponse, Message};
+use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
+use crate::request::{MemoryLimit, Reply, Request};
+
+/// An event that a replica has to handle.
+#[derive(Debug)]
+pub enum Input {
+    /// A client has sent a request.
+    Request {
+        /// Identifies the request in its reply. The numbers of one connection increase.
+        ticket: Ticket,
+        /// The request.
+        request: Request,
+        /// The client and its commands.
+        claim: Claim,
+    },
+    /// A connection waits until this node has applied all that is committed by now. The reply has
+    /// the ticket [`Ticket::CATCH_UP`]. It is an error if no leader has confirmed that in time.
+    CatchUp {
+        /// The number of the connection, which becomes the number of the ticket.
+        connection: u64,
+    },
+    /// A connection is closed. Its queued requests are dropped. Those that have started may still
+    /// take effect, and the caller ignores their replies.
+    ConnectionClosed {
+        /// The number of the connection.
+        connection: u64,
+    },
+    /// A message has arrived from another node.
+    Peer {
+        /// The sender. The link has verified it.
+        from: NodeId,
+        /// The message.
+        message: PeerMessage,
+    },
+    /// A node has connected to this one and named its program. Its messages follow.
+    PeerConnected(NodeId, Program),
+    /// The last connection from a node is closed. The node may come back with another program.
+    PeerDisconnected(NodeId),
+    /// A handshake has shown something about the runs of a node.
+    Run(NodeId, RunEvent),
+    /// Messages to this node were lost, because it can't be reached or takes too long.
+    LinkLost(NodeId),
+    /// A write is durable, and so are all writes before it.
+    Durable {
+        /// The number of the write.
+        seq: WriteSeq,
+        /// The size of the journal since the last snapshot.
+        journal_bytes: u64,
+        /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
+        room_bytes: u64,
+    },
+    /// The journal was compacted, or its free space has changed.
+    JournalChanged {
+        /// The size of the journal since the last snapshot.
+        journal_bytes: u64,
+        /// The size of entries for which the disk has space; `u64::MAX` unless it is full.
+        room_bytes: u64,
+    },
+    /// Entries were read from the journal.
+    Fetched {
+        /// The request for them.
+        fetch: Fetch,
+        /// The id of the entry before them, and the entries; `None` if the journal doesn't have
+        /// them any more.
+        read: Option<(EntryId, Vec<Entry>)>,
+    },
+    /// A [`Probe`] has a result.
+    Probed {
+        /// The id of the probe.
+        id: u64,
+        /// The node at the address, or why none was found.
+        found: Result<Peer, String>,
+    },
+    /// This node was started to join a cluster, and now belongs to this one.
+    JoinedCluster(ClusterId),
+    /// A node key was stored, here or on another node.
+    NodeKey(Box<KeyReport>),
+    /// A [`SnapshotJob`] has a result.
+    Snapshot(SnapshotReport),
+    /// The memory limit of this node has changed. It has no effect if the cluster has settings.
+    MemoryLimit(MemoryLimit),
+    /// The kernel has changed its mind on whether the wall clock is synchronised.
+    ClockSynchronised(bool),
+    /// The process is asked to stop. A leader first hands over leadership. It refuses writes only
+    /// if no other node can take over.
+    Stop,
+}
+
+/// What a handshake with another node has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RunEvent {
+    /// This run has connected. The node's further messages come from it alone.
+    Connected(Run),
+    /// This run waits for a verdict. The caller repeats the event while it does.
+    Appeared(Run),
+    /// The node refuses this process, because another run with its identity counts there.
+    Refuses,
+}
+
+/// The inputs that need no turn of their own, because they can't commit an entry or end a request.
+/// The caller may keep them for the next turn, which a leader takes within a heartbeat.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CanWait {
+    /// The leader's own disk has synced a write, and no follower is ahead of the commit index.
+    pub own_disk: bool,
+    /// A follower acknowledges entries that are committed already.
+    pub followers: bool,
+}
+
+impl CanWait {
+    /// Whether this input can wait.
+    pub fn covers(self, input: &Input) -> bool {
+        match input {
+            Input::Durable { room_bytes: u64::MAX, .. } => self.own_disk,
+            Input::Peer { message: PeerMessage::Raft { envelope, .. }, .. } if self.followers => {
+                matches!(envelope.message, Message::AppendResponse(AppendResponse::Accepted { .. }))
+            }
+            _ => false,
+        }
+    }
+}
+
+/// What the caller has to do after a turn. The results of writes, fetches, jobs and probes come
+/// back as inputs.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// Replies to clients.
+    pub replies: Vec<(Ticket, Reply)>,
+    /// Messages to other nodes. Those to the same node are sent in this order. If one can't be
+    /// sent, it is dropped and followed by an [`Input::LinkLost`].
+    pub messages: Vec<(NodeId, PeerMessage)>,
+    /// The addresses of all nodes that this one may have to reach; `None` if they haven't changed.
+    pub peer_addresses: Option<Vec<(NodeId, String)>>,
+    /// The runs whose connections have to be closed, before any more of their messages arrive.
+    pub closed_runs: Vec<(NodeId, Run)>,
+    /// Addresses of nodes to ask for their identity.
+    pub probes: Vec<Probe>,
+    /// A write to the journal. Writes are done in order.
+    pub write: Option<DiskWrite>,
+    /// Entries to be read from the journal.
+    pub fetch: Vec<Fetch>,
+    /// Tasks for the thread that handles snapshot files. They are done in order.
+    pub snapshots: Vec<SnapshotJob>,
+    /// The last entry of a snapshot that is now durable. The journal can drop the entries up to
+    /// there.
+    pub snapshot_taken: Option<EntryId>,
+    /// The journal has to keep the entries after this index, even if a snapshot covers them; `None`
+    /// if there is no such need.
+    pub pinned: Option<Index>,
+    /// When the next turn is due, even without an input.
+    pub wake_at: Option<Time>,
+    /// The inputs that can wait until then.
+    pub can_wait: CanWait,
+    /// Whether the process can end: after [`Input::Stop`], no request is pending any more.
+    pub drained: bool,
+    /// Whether a committed entry has removed this node from its cluster.
+    pub removed: bool,
+    /// How long the slowest entry took from its proposal on this node until it was applied in this
+    /// turn; `None` if there was none. It is for the metrics.
+    pub slowest_commit: Option<Duration>,
+    /// Why this node doesn't serve clients, if so. It is for the operator.
+    pub fault: Option<String>,
+}
+
+/// What a group tells its router, in the order in which it happened.
+#[derive(Debug)]
+pub enum Output {
+    /// A request has ended. The entry is the last one that was applied then.
+    Ended(Ticket, Outcome, EntryId),
+    /// A request had no effect and is for the next leader, because this node has stepped down.
+    Returned(PendingRequest),
+    /// This node doesn't lead any more.
+    SteppedDown,
+    /// The requests in the router's queue can't be executed, and get this error.
+    Unavailable(Reply),
+    /// A removed node was found at this address.
+    FormerMember(NodeId, String),
+    /// A message for another node.
+    Message(NodeId, PeerMessage),
+}
+
+/// The way in which a request has ended.
+#[derive(Debug)]
+pub enum Outcome {
+    /// It has this reply.
+    Reply(Reply),
+    /// It had no effect, but later requests of its stream may have started.
+    Overtaken,
+    /// It may have had an effect.
+    Unknown,
+}

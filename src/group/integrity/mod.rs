@@ -1,0 +1,9 @@
+//! Notices a node that can't be trusted: its state differs, its disk is old, or it is a clone.
+//!
+//! This folder compares what the nodes report. It may take this node out of service, but changes
+//! neither keys nor members.
+
+pub(super) mod clone_check;
+pub(super) mod evidence;
+pub(super) mod rollback_check;
+pub mod state_check;

@@ -1,0 +1,492 @@
+//! State checks: the leader compares the states of all replicas.
+//!
+//! All replicas apply the same entries, so they should have the same state. A bit that flips in
+//! memory, or two versions that execute an entry differently, would make them differ without a
+//! trace. So each node keeps the hash of its state at every [`SAMPLE_EVERY`]th index, and the
+//! leader asks all members for it, one index at a time:
+//!
+//! ```text
+//!  leader                          member
+//!    | -- ask: your hash at 2048? -> |
+//!    | <- answer: 7c1f… ------------ |   once it has applied that index
+//!    | -- verdict: it was 93aa… ---> |   only if a majority has another hash
+//!    | <- request for a snapshot --- |
+//! ```
+//!
+//! **The majority of the voters is right.** A node with another hash, even the leader, stops
+//! serving clients and leading. It still stores entries and votes, because its log is not affected.
+//! It serves again once it has installed a snapshot that is no older than its own state. If no
+//! majority has the same hash, all nodes stop serving, and an operator has to act.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use crate::fsm::hash;
+use crate::group::core::Core;
+use crate::group::messages::{PeerMessage, StateMessage};
+use crate::group::snapshots::jobs::SnapshotMessage;
+use crate::group::time::log_clock::Now;
+use crate::raft::{Index, Membership, NodeId, Time};
+
+/// A node keeps the hash of its state at the multiples of this index.
+pub const SAMPLE_EVERY: u64 = 1024;
+
+/// The number of hashes that a node keeps. If it has forgotten one, it is asked about a later one.
+const SAMPLES: usize = 64;
+
+/// The shortest time between two checks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The leader starts a check at this interval even without a new sample. A restart may have changed
+/// a node's state.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long to wait before a message without effect is sent again.
+const RESEND_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long members that don't answer can delay the verdict of one check. Several checks together
+/// delay it by at most [`IDLE_INTERVAL`].
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Makes the hash of a membership differ from other hashes of the same bytes.
+const MEMBERSHIP_SEED: u64 = 0x6d65_6d62_6572_7368;
+
+/// The hash of a membership, which is a part of the state hash.
+pub fn membership_hash(membership: &Membership) -> u64 {
+    let mut bytes = Vec::new();
+    membership.encode(&mut bytes);
+    hash::bytes(MEMBERSHIP_SEED, &bytes)
+}
+
+/// The result of comparing the voters' hashes at one index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    /// A majority has this hash.
+    Majority(u64),
+    /// All known hashes are equal, but too few are known for a majority.
+    Equal,
+    /// The hashes differ, and no majority can agree any more.
+    NoMajority,
+    /// The hashes differ, and the unknown ones will decide.
+    Pending,
+}
+
+/// Compares the hashes of all voters; `None` is an unknown hash.
+fn compare_hashes(hashes: &[Option<u64>]) -> Comparison {
+    let mut counts = BTreeMap::<u64, usize>::new();
+    for hash in hashes.iter().flatten() {
+        *counts.entry(*hash).or_default() += 1;
+    }
+    let unknown = hashes.iter().filter(|hash| hash.is_none()).count();
+    let majority = hashes.len() / 2 + 1;
+    match counts.iter().max_by_key(|&(_, count)| *count) {
+        Some((&hash, &count)) if count >= majority => Comparison::Majority(hash),
+        _ if counts.len() < 2 => Comparison::Equal,
+        Some((_, &count)) if count + unknown < majority => Comparison::NoMajority,
+        _ => Comparison::Pending,
+    }
+}
+
+/// The leader's check of one index.
+#[derive(Debug, Default)]
+struct StateCheck {
+    index: Index,
+    /// When the first check of this series began. If some voters have forgotten their hashes and no
+    /// majority is known, a check is followed by one of a later index.
+    open_since: Time,
+    /// The leader's own hash.
+    own: u64,
+    begun: Time,
+    sent: Time,
+    answers: BTreeMap<NodeId, Option<u64>>,
+    /// The hash of a majority, once known. It stays valid when members forget their hashes.
+    majority: Option<u64>,
+    /// Whether a verdict let a node serve again. The next check then follows soon, because that
+    /// node's state may have changed since this index.
+    let_node_resume: bool,
+    /// Whether nothing more is expected of this check.
+    is_closed: bool,
+}
+
+impl StateCheck {
+    /// Stores the answer of a member. An answer without a hash doesn't replace an earlier one with
+    /// a hash, because the member may just have forgotten it. But once the majority is known, it
+    /// means that the member is replacing its state.
+    fn note(&mut self, from: NodeId, hash: Option<u64>) {
+        let known = self.answers.entry(from).or_insert(hash);
+        if hash.is_some() || self.majority.is_some() {
+            *known = hash;
+        }
+    }
+
+    fn wake_at(&self) -> Time {
+        match (self.is_closed, self.let_node_resume) {
+            (false, _) => self.sent + RESEND_INTERVAL,
+            (true, true) => self.begun + CHECK_INTERVAL,
+            (true, false) => self.begun + IDLE_INTERVAL,
+        }
+    }
+}
+
+/// Why this node doesn't trust its state.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::group) enum Doubt {
+    /// A majority has another state. This node last requested a snapshot at this time.
+    Wrong(Time),
+    /// The states differ, and no majority agrees.
+    Undecided,
+}
+
+/// What a node knows about its own state, and as the leader about the states of the others.
+#[derive(Debug, Default)]
+pub(in crate::group) struct Agreement {
+    samples: VecDeque<(Index, u64)>,
+    /// The hash of the last applied membership.
+    membership_hash: u64,
+    check: Option<StateCheck>,
+    /// A node that asked for the hash at an index which is not applied here yet.
+    deferred_answer: Option<(NodeId, Index)>,
+    doubt: Option<Doubt>,
+}
+
+impl Agreement {
+    /// Starts with a state that has this membership.
+    pub fn of(membership: &Membership) -> Self {
+        Self { membership_hash: membership_hash(membership), ..Self::default() }
+    }
+
+    /// Notes that an entry with a new membership is applied.
+    pub fn note_membership(&mut self, membership: &Membership) {
+        self.membership_hash = membership_hash(membership);
+    }
+
+    /// Whether this node has no reason to doubt its state.
+    pub fn is_trusted(&self) -> bool {
+        self.doubt.is_none()
+    }
+
+    /// Whether this node's state has to be replaced by a snapshot.
+    pub fn is_wrong(&self) -> bool {
+        matches!(self.doubt, Some(Doubt::Wrong(_)))
+    }
+
+    fn sample_at(&self, index: Index) -> Option<u64> {
+        self.samples.iter().find(|&&(at, _)| at == index).map(|&(_, hash)| hash)
+    }
+
+    /// The newest sample, if its index is higher than this one.
+    fn sample_after(&self, index: Index) -> Option<(Index, u64)> {
+        self.samples.back().copied().filter(|&(newest, _)| newest > index)
+    }
+
+    /// When the check or the request for a snapshot has to continue.
+    pub fn wake_at(&self) -> Option<Time> {
+        let doubt = match self.doubt {
+            Some(Doubt::Wrong(asked)) => Some(asked + RESEND_INTERVAL),
+            _ => None,
+        };
+        self.check.iter().map(StateCheck::wake_at).chain(doubt).min()
+    }
+
+    fn state_hash(&self, core: &Core) -> u64 {
+        core.fsm.state_hash(self.membership_hash)
+    }
+
+    /// After an entry is applied, keeps the hash of the state if the index is a multiple of
+    /// [`SAMPLE_EVERY`], or if a node waits for it.
+    pub fn sample_state(&mut self, core: &mut Core, index: Index) {
+        let is_due = self.deferred_answer.is_some_and(|(_, asked)| asked <= index);
+        if !index.0.is_multiple_of(SAMPLE_EVERY) && !is_due {
+            return;
+        }
+        self.note_sample(index, self.state_hash(core));
+        if let Some((to, asked)) = self.deferred_answer.take_if(|_| is_due) {
+            self.answer_state_check(core, to, asked);
+        }
+    }
+
+    fn note_sample(&mut self, index: Index, hash: u64) {
+        let samples = &mut self.samples;
+        if samples.back().is_some_and(|&(last, _)| last >= index) {
+            return;
+        }
+        if samples.len() >= SAMPLES {
+            samples.pop_front();
+        }
+        samples.push_back((index, hash));
+    }
+
+    pub fn on_message(&mut self, core: &mut Core, now: Now, from: NodeId, message: StateMessage) {
+        match message {
+            StateMessage::Ask { index } if index > core.applied.index && core.fault.is_none() => {
+                self.deferred_answer = Some((from, index));
+            }
+            StateMessage::Ask { index } => self.answer_state_check(core, from, index),
+            StateMessage::Answer { index, hash } => {
+                if let Some(check) = &mut self.check
+                    && check.index == index
+                    && core.raft.membership().contains(from)
+                {
+                    check.note(from, hash);
+                    // More answers may already have arrived in this turn, so it isn't late yet.
+                    self.evaluate_check(core, now.time, false);
+                }
+            }
+            StateMessage::Verdict { index, hash } => {
+                if core.raft.leader() == Some(from) {
+                    self.on_verdict(core, now.time, index, self.hash_at(core, index), hash);
+                }
+            }
+        }
+    }
+
+    /// The hash of the state at an index, if it is still known.
+    fn hash_at(&self, core: &Core, index: Index) -> Option<u64> {
+        let current = (index == core.applied.index).then(|| self.state_hash(core));
+        current.or_else(|| self.sample_at(index))
+    }
+
+    fn answer_state_check(&mut self, core: &mut Core, to: NodeId, index: Index) {
+        // A state that is known to be wrong must not count.
+        let hash = self.hash_at(core, index).filter(|_| !self.is_wrong());
+        if let Some(hash) = hash {
+            // The verdict may arrive after more entries are applied.
+            self.note_sample(index, hash);
+        }
+        core.send(to, PeerMessage::State(StateMessage::Answer { index, hash }));
+    }
+
+    /// Continues the state check if this node leads.
+    pub fn advance(&mut self, core: &mut Core, now: Time) {
+        if !core.leads {
+            self.check = None;
+            return;
+        }
+        match &self.check {
+            Some(check) if check.is_closed => self.start_next_check(core, now),
+            Some(check) if now.since(check.sent) < RESEND_INTERVAL => {}
+            Some(check) => {
+                let is_late = now.since(check.begun) >= ANSWER_TIMEOUT;
+                self.evaluate_check(core, now, is_late);
+                let is_open = |check: &StateCheck| !check.is_closed && check.sent < now;
+                if self.check.as_ref().is_some_and(is_open) {
+                    self.ask_members(core, now);
+                }
+            }
+            None => self.start_next_check(core, now),
+        }
+    }
+
+    /// Starts the next check if it is time: of the newest sample or, after a longer interval, of
+    /// the current state. On an idle cluster, all nodes have applied the same index then.
+    fn start_next_check(&mut self, core: &mut Core, now: Time) {
+        let last = self.check.as_ref();
+        let (asked, rested) =
+            last.map_or((Index(0), IDLE_INTERVAL), |last| (last.index, now.since(last.begun)));
+        let let_node_resume = last.is_some_and(|last| last.let_node_resume);
+        let sample = self.sample_after(asked).filter(|_| !let_node_resume);
+        let has_reason = let_node_resume || sample.is_some();
+        if rested >= IDLE_INTERVAL || (rested >= CHECK_INTERVAL && has_reason) {
+            self.start_check(core, now, sample, now);
+        }
+    }
+
+    /// Starts a check of this sample or, without one, of the current state.
+    fn start_check(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        sample: Option<(Index, u64)>,
+        open_since: Time,
+    ) {
+        let (index, own) = sample.unwrap_or_else(|| (core.applied.index, self.state_hash(core)));
+        self.note_sample(index, own);
+        let new =
+            StateCheck { index, own, open_since, begun: now, sent: now, ..StateCheck::default() };
+        self.check = Some(new);
+        self.ask_members(core, now);
+    }
+
+    /// Asks all members, even those that have answered: a restarted node may answer differently.
+    fn ask_members(&mut self, core: &mut Core, now: Time) {
+        let Some(check) = &mut self.check else { return };
+        check.sent = now;
+        let index = check.index;
+        for node in core.other_members() {
+            core.send(node, PeerMessage::State(StateMessage::Ask { index }));
+        }
+    }
+
+    /// Compares the answers, and sends the verdict if there is one. If there is no majority yet
+    /// because some voters had forgotten their hashes before they were asked, starts a new check.
+    fn evaluate_check(&mut self, core: &mut Core, now: Time, is_late: bool) {
+        let Some(check) = &self.check else { return };
+        let (index, own, id) = (check.index, check.own, core.raft.id());
+        let hash_of = |node: NodeId| match node == id {
+            true => Some(own).filter(|_| !self.is_wrong()),
+            false => check.answers.get(&node).copied().flatten(),
+        };
+        let others = core.other_members();
+        let all_answered = others.iter().all(|node| check.answers.contains_key(node));
+        let hashes: Vec<Option<u64>> = core.raft.membership().voters().map(hash_of).collect();
+        let finding = check.majority.map_or_else(|| compare_hashes(&hashes), Comparison::Majority);
+        let can_answer = |&voter: &NodeId| {
+            let raft = &core.raft;
+            let is_up = raft.heard_lately(voter, now) && raft.is_serving(voter);
+            hash_of(voter).is_none() && is_up && !raft.needs_snapshot(voter)
+        };
+        let awaited: Vec<NodeId> = core.raft.membership().voters().filter(can_answer).collect();
+        let open_since = check.open_since;
+        let can_ask_again =
+            self.doubt.is_none() && now.since(open_since) < IDLE_INTERVAL && !awaited.is_empty();
+        let was_closed = check.is_closed;
+        let (verdict, recipients) = match finding {
+            Comparison::Majority(hash) => {
+                // Nodes that stopped serving although they are right are told as well.
+                let needs_verdict = |node: &NodeId| {
+                    hash_of(*node).is_some_and(|theirs| theirs != hash)
+                        || !core.raft.is_serving(*node)
+                };
+                let mut recipients = others;
+                recipients.push(id);
+                recipients.retain(needs_verdict);
+                (Some(hash), recipients)
+            }
+            Comparison::Equal => (None, Vec::new()),
+            Comparison::Pending if !is_late => return,
+            Comparison::Pending if can_ask_again => {
+                if awaited.iter().any(|voter| check.answers.contains_key(voter)) {
+                    self.start_check(core, now, self.sample_after(index), open_since);
+                }
+                return;
+            }
+            Comparison::NoMajority | Comparison::Pending => (None, [others, vec![id]].concat()),
+        };
+        let lets_resume = recipients.iter().any(|&node| !core.raft.is_serving(node));
+        // A member that can't be reached gets its verdict in a later check.
+        let is_in_touch = |&node: &NodeId| node == id || core.raft.heard_lately(node, now);
+        let is_delivered = recipients.is_empty()
+            || (verdict.is_some()
+                && is_late
+                && (now.since(check.begun) >= IDLE_INTERVAL
+                    || !recipients.iter().any(is_in_touch)));
+        if let Some(check) = &mut self.check {
+            check.majority = verdict;
+            check.let_node_resume |= verdict.is_some() && lets_resume;
+            check.is_closed =
+                is_delivered && (was_closed || is_late || (all_answered && verdict.is_some()));
+        }
+        for node in recipients {
+            if node == id {
+                self.on_verdict(core, now, index, Some(own), verdict);
+            } else {
+                core.send(node, PeerMessage::State(StateMessage::Verdict { index, hash: verdict }));
+            }
+        }
+    }
+
+    /// Handles the verdict: `majority` is the majority's hash at an index, and `own` is this
+    /// node's. A node that doesn't know its own hash can't compare.
+    fn on_verdict(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        index: Index,
+        own: Option<u64>,
+        majority: Option<u64>,
+    ) {
+        let can_compare = core.fault.is_none() || self.doubt.is_some();
+        let stopped_earlier =
+            index > core.applied.index && matches!(self.doubt, Some(Doubt::Undecided));
+        if !can_compare || self.is_wrong() || (own.is_none() && !stopped_earlier) {
+            return;
+        }
+        match majority {
+            Some(hash) if own == Some(hash) => self.resume_serving(core),
+            // The states differ; or this node stopped before that index, and can't compare.
+            Some(_) => {
+                self.distrust_state(
+                    core,
+                    Doubt::Wrong(Time::ZERO),
+                    format!(
+                        "this node's state differs from a majority's at index {index}: a snapshot \
+                         will replace it; use another node until then"
+                    ),
+                );
+                self.request_snapshot(core, now);
+            }
+            None if self.doubt.is_none() => self.distrust_state(
+                core,
+                Doubt::Undecided,
+                format!(
+                    "the nodes' states differ at index {index}, and no majority agrees: start the \
+                     members that are down, or restart one by one, so that each reads its state \
+                     from its disk again"
+                ),
+            ),
+            None => {}
+        }
+    }
+
+    fn distrust_state(&mut self, core: &mut Core, doubt: Doubt, why: String) {
+        core.fail(why);
+        self.doubt = Some(doubt);
+        // From now on, this turn applies and serves nothing more.
+        core.raft.suspend();
+    }
+
+    /// Requests a snapshot from the leader that is no older than this node's state.
+    pub fn request_snapshot(&mut self, core: &mut Core, now: Time) {
+        let Some(Doubt::Wrong(asked)) = &mut self.doubt else { return };
+        if now.since(*asked) < RESEND_INTERVAL {
+            return;
+        }
+        *asked = now;
+        if let Some(leader) = core.raft.leader().filter(|&leader| leader != core.raft.id()) {
+            let request = SnapshotMessage::RequestSnapshot { since: core.applied.index };
+            core.send(leader, PeerMessage::Snapshot(request));
+        }
+    }
+
+    /// Serves clients again, because the state agrees with a majority's.
+    fn resume_serving(&mut self, core: &mut Core) {
+        if self.doubt.take().is_some() {
+            let name = &core.config.name;
+            log::warn!("{name} serves clients again: its state agrees with a majority's");
+            core.fault = None;
+            core.raft.resume();
+        }
+    }
+
+    /// Starts anew after the state was replaced by a snapshot of the leader.
+    pub fn on_state_replaced(&mut self, core: &mut Core) {
+        self.samples.clear();
+        self.note_membership(core.raft.applied_membership());
+        self.resume_serving(core);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_all_voters_decides() {
+        let (a, b, c) = (Some(1), Some(2), Some(3));
+        let cases: [(&[Option<u64>], Comparison); 10] = [
+            (&[a], Comparison::Majority(1)),
+            (&[a, a, None], Comparison::Majority(1)),
+            (&[a, None, None], Comparison::Equal),
+            (&[a, b, None], Comparison::Pending),
+            (&[a, b, b], Comparison::Majority(2)),
+            (&[a, b], Comparison::NoMajority),
+            (&[a, b, c], Comparison::NoMajority),
+            (&[a, a, b, None, None], Comparison::Pending),
+            (&[a, a, b, b, None], Comparison::Pending),
+            (&[a, a, b, b, c], Comparison::NoMajority),
+        ];
+        for (hashes, finding) in cases {
+            assert_eq!(compare_hashes(hashes), finding, "{hashes:?}");
+        }
+    }
+}

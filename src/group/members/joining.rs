@@ -1,0 +1,215 @@
+//! Makes a node a member that a probe has found: as an additional one, or in the place of another.
+//!
+//! Two machines may have got the same name by mistake. So a node takes the place of a member with
+//! its name only if that has been silent for long, or if an operator has asked for it.
+
+use super::removal::{Removal, propose_change, tell_if_removed};
+use crate::format::Format;
+use crate::group::auth::key_holders::Recipient;
+use crate::group::auth::key_rotation::await_newcomer;
+use crate::group::capacity::settings::check_newcomer;
+use crate::group::core::Core;
+use crate::group::effects::Output;
+use crate::group::messages::Peer;
+use crate::group::requests::pending::{Step, refused};
+use crate::mutants::{self, Mutant};
+use crate::raft::{Change, Member, Membership, NodeId, Replacement, Time};
+use crate::request::Reply;
+
+/// A request to make the node at an address a member.
+#[derive(Debug, Clone)]
+pub struct Joining {
+    /// The name that the node must have; empty if any will do.
+    pub name: String,
+    pub address: String,
+    /// The name or address of the member that an operator wants it to replace.
+    pub replaces: Option<String>,
+    /// Whether an administrator adds it.
+    pub is_invited: bool,
+    /// The removal of a member that is in the way.
+    pub removal: Removal,
+}
+
+impl Joining {
+    /// Takes the next step for the node that was found at the address.
+    pub fn advance(&mut self, core: &mut Core, now: Time, peer: &Peer) -> Step {
+        if let Some(step) = self.check_node(core, peer) {
+            return step;
+        }
+        let member = Member {
+            name: peer.name.clone(),
+            peer_address: self.address.clone(),
+            client_address: peer.client_address.clone(),
+            voter: false,
+        };
+        let membership = core.raft.membership();
+        let (old, is_requested) = match &self.replaces {
+            Some(name) => {
+                let named = members_called(membership, name).into_iter();
+                let Some(old) = named.min_by_key(|&node| node == peer.node) else {
+                    return no_member(name);
+                };
+                // Without another member of that name, the request was carried out before.
+                (Some(old).filter(|&old| old != peer.node), true)
+            }
+            None if membership.contains(peer.node) => (None, false),
+            None => (membership.by_name(&peer.name).map(|(old, _)| old), peer.rebuild),
+        };
+        match old {
+            Some(old) => {
+                self.replace(core, now, peer.node, member, Replacement { old, is_requested })
+            }
+            None if membership.contains(peer.node) => {
+                update_addresses(core, now, peer.node, member)
+            }
+            None => self.await_key(core, peer.node, &member).unwrap_or_else(|| {
+                propose_change(core, now, &Change::AddLearner(peer.node, member))
+            }),
+        }
+    }
+
+    /// Refuses or holds back a node that can't be a member.
+    fn check_node(&self, core: &mut Core, peer: &Peer) -> Option<Step> {
+        let Self { name, address, .. } = self;
+        if !name.is_empty() && peer.name != *name {
+            return Some(refused(format!(
+                "the node at {address} is called {:?}, not {name:?}: correct the name or the \
+                 address",
+                peer.name
+            )));
+        }
+        if peer.cluster.is_some() && peer.cluster != core.config.cluster {
+            return Some(refused(format!(
+                "the node at {address} belongs to another cluster; to bring it here, start it \
+                 with an empty data directory and --join"
+            )));
+        }
+        if let Some(reason) = peer.program.explain_too_old(&peer.name, core.latest_format())
+            && !mutants::on(Mutant::OldNodeAdmitted)
+        {
+            return Some(refused(reason));
+        }
+        if core.raft.membership().contains(peer.node) {
+            return None;
+        }
+        // The change in progress may be the removal of this node.
+        if core.raft.is_changing() {
+            return Some(Step::Wait);
+        }
+        // A removed node asks until it learns of its removal. If it became a member again, it would
+        // stop at that entry of the log, perhaps as a voter that the majority needs.
+        if core.raft.has_removed(peer.node) && !mutants::on(Mutant::RemovedNodeAdmitted) {
+            core.outputs.push_back(Output::FormerMember(peer.node, address.clone()));
+            tell_if_removed(core, peer.node);
+        } else if !peer.member {
+            return check_newcomer(core, peer).map(refused);
+        }
+        let way_back = Membership::WAY_BACK;
+        Some(refused(format!("the node at {address} was removed from this cluster; {way_back}")))
+    }
+
+    /// Takes the next step towards recording that `node` replaces a member.
+    fn replace(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        node: NodeId,
+        member: Member,
+        replacement: Replacement,
+    ) -> Step {
+        let (membership, old) = (core.raft.membership(), replacement.old);
+        if membership.replacements().get(&node) == Some(&replacement) {
+            return finish_when_committed(core);
+        }
+        // An earlier replacement may have lost its disk, too. It has to go first.
+        let unfinished = membership.replacements().contains_key(&old).then_some(old);
+        let earlier = membership.replacement_of(old).filter(|&earlier| earlier != node);
+        let earlier = earlier.or(unfinished.filter(|_| self.replaces.is_none()));
+        if !replacement.is_requested
+            && let Some(step) =
+                [old].into_iter().chain(earlier).find_map(|it| await_silence(core, now, it))
+        {
+            return step;
+        }
+        // A removal waits too, because it may retire the only key that a rebuilt node has.
+        if let Some(step) = self.await_key(core, node, &member) {
+            return step;
+        }
+        match earlier {
+            Some(earlier) => self.removal.advance(core, now, earlier),
+            None if core.latest_format() < Format::V2 => self.removal.advance(core, now, old),
+            None => propose_change(core, now, &Change::Replace(node, member, replacement)),
+        }
+    }
+
+    /// Holds back a node that isn't a member until it has stored the node key.
+    fn await_key(&self, core: &mut Core, node: NodeId, member: &Member) -> Option<Step> {
+        if core.raft.membership().contains(node) {
+            return None;
+        }
+        let (address, newcomer) = (self.address.clone(), Some(member.name.clone()));
+        await_newcomer(core, node, Recipient { address, newcomer, is_invited: self.is_invited })
+    }
+}
+
+/// Refuses to replace a member unless it has been silent for long enough.
+fn await_silence(core: &Core, now: Time, node: NodeId) -> Option<Step> {
+    let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
+    if !core.raft.is_settled(now) {
+        Some(Step::Wait)
+    } else if core.raft.heard_lately(node, now) {
+        Some(refused(format!(
+            "a member called \"{name}\" is alive; choose another --id, or replace that member: \
+             start this node with --rebuild, or use `cachecli replace`"
+        )))
+    } else if core.raft.silence_of(node, now) < lost_after && !mutants::on(Mutant::NameTakenAtOnce)
+    {
+        Some(refused(format!(
+            "a member called \"{name}\" doesn't respond, and is replaced once it has been silent \
+             for {} s; to do that at once, start this node with --rebuild, or use `cachecli replace`",
+            lost_after.as_secs()
+        )))
+    } else {
+        None
+    }
+}
+
+fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> Step {
+    let membership = core.raft.membership();
+    let known = membership.get(node).expect("the caller has found the member");
+    let Member { peer_address, client_address, .. } = found;
+    let is_unchanged = known.peer_address == peer_address && known.client_address == client_address;
+    // This node has found itself at a loopback address, which other machines can't use. So the
+    // known address stays.
+    let is_own_loopback = node == core.raft.id()
+        && membership.iter().count() > 1
+        && is_loopback(&peer_address)
+        && !is_loopback(&known.peer_address);
+    if is_unchanged || is_own_loopback {
+        return finish_when_committed(core);
+    }
+    propose_change(core, now, &Change::UpdateAddresses { node, peer_address, client_address })
+}
+
+fn is_loopback(address: &str) -> bool {
+    address.starts_with("127.") || address.starts_with("[::1]")
+}
+
+/// The members with this name or address. A member comes before the one that is to replace it.
+pub fn members_called(membership: &Membership, name: &str) -> Vec<NodeId> {
+    let is_meant =
+        |it: &Member| [&it.name, &it.peer_address, &it.client_address].iter().any(|it| *it == name);
+    let mut nodes: Vec<_> = membership.iter().filter(|it| is_meant(it.1)).map(|it| it.0).collect();
+    nodes.sort_by_key(|node| membership.replacements().contains_key(node));
+    nodes
+}
+
+/// Refuses a request that names no member.
+pub fn no_member(name: &str) -> Step {
+    refused(format!("no member is called {name:?}: `cachecli members` lists them"))
+}
+
+/// Finishes a request whose goal is reached, once the last change is committed.
+pub fn finish_when_committed(core: &Core) -> Step {
+    if core.raft.is_changing() { Step::Wait } else { Step::Finished(Reply::Done) }
+}

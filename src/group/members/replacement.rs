@@ -1,0 +1,94 @@
+//! Replacing a member by another node.
+//!
+//! The new node is added as a learner, and the configuration says whose place it is to take. Every
+//! leader continues from that record, so a change of the leader leaves nothing half done. Once the
+//! new node has caught up:
+//!
+//! - If the old member lives, the new one is promoted first, because the majority may need the old
+//!   one until then.
+//! - If it is dead, it is removed first, because a further voter would enlarge the majority.
+//!
+//! Format 1 can't record this. There the old member is removed at once, and the new node keeps
+//! asking to join until a leader has added it.
+
+use std::collections::BTreeMap;
+
+use super::removal::{Removal, propose_change};
+use crate::group::core::Core;
+use crate::group::requests::pending::Step;
+use crate::mutants::{self, Mutant};
+use crate::raft::{Change, NodeId, Replacement, Time};
+
+/// The leader's progress with one replacement.
+#[derive(Debug, Default)]
+struct Progress {
+    removal: Removal,
+    /// Why the next step couldn't be taken at the last attempt.
+    obstacle: Option<String>,
+}
+
+/// The replacements that this leader works on, by the id of the new member.
+#[derive(Debug, Default)]
+pub struct Replacements(BTreeMap<NodeId, Progress>);
+
+impl Replacements {
+    /// Tries to take the next step of each replacement in the configuration.
+    pub fn advance(&mut self, core: &mut Core, now: Time) {
+        let recorded = core.raft.membership().replacements();
+        if recorded.is_empty() && self.0.is_empty() {
+            return;
+        }
+        self.0.retain(|new, _| core.leads && recorded.contains_key(new));
+        // A new leader doesn't know yet which members live.
+        if !core.raft.is_settled(now) {
+            return;
+        }
+        for (new, replacement) in recorded.clone() {
+            let progress = self.0.entry(new).or_default();
+            let step = take_step(core, now, new, replacement, &mut progress.removal);
+            progress.obstacle = if let Step::Blocked(why) = step { Some(why) } else { None };
+        }
+    }
+
+    /// Says what each replacement waits for.
+    pub fn warnings(&self, core: &Core) -> impl Iterator<Item = String> {
+        let membership = core.raft.membership();
+        self.0.iter().filter_map(|(new, progress)| {
+            let old = core.raft.name_of(membership.replacements().get(new)?.old);
+            let address = membership.get(*new)?.peer_address.escape_debug();
+            Some(match &progress.obstacle {
+                Some(why) => format!("the node at {address} can't replace {old} yet: {why}"),
+                None => format!("the node at {address} replaces {old} once it has caught up"),
+            })
+        })
+    }
+}
+
+fn take_step(
+    core: &mut Core,
+    now: Time,
+    new: NodeId,
+    Replacement { old, is_requested }: Replacement,
+    removal: &mut Removal,
+) -> Step {
+    let is_learner = !core.raft.membership().is_voter(new);
+    let is_heard = core.raft.heard_lately(old, now);
+    if is_learner && is_heard && !is_requested && !mutants::on(Mutant::ReturnedMemberReplaced) {
+        // The old member wasn't lost after all, so two machines have got the same name.
+        let name = core.raft.name_of(old);
+        let step = removal.advance(core, now, new);
+        if matches!(step, Step::Proposed) {
+            log::warn!("{name} responds again, so the new node with its name is removed");
+        }
+        return step;
+    }
+    if !core.raft.keeps_up(new, now) && !mutants::on(Mutant::ReplacedBeforeCatchUp) {
+        return Step::Wait;
+    }
+    let lives = is_heard && core.raft.durable_at(old).is_some();
+    if is_learner && lives != mutants::on(Mutant::ReplacedInWrongOrder) {
+        propose_change(core, now, &Change::Promote(new))
+    } else {
+        removal.advance(core, now, old)
+    }
+}

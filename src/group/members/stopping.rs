@@ -1,0 +1,54 @@
+//! Stopping a node: a leader first hands leadership to another voter.
+//!
+//! The node goes on serving clients meanwhile. It refuses writes only if no other voter can take
+//! over. Once another node leads and all pending requests have their replies, the process can end.
+
+use std::time::Duration;
+
+use crate::group::core::Core;
+use crate::group::effects::Output;
+use crate::group::requests::pending::NO_LEADER;
+use crate::raft::Time;
+use crate::request::{ErrorKind, Reply};
+
+/// How long a former leader waits to hear from the new one before it stops.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How far a node is that was asked to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stopping {
+    /// If the node leads, it hands leadership to another voter.
+    HandingOver,
+    /// The node has handed over leadership, at this time.
+    HandedOver(Time),
+    /// The node leads, and no other voter can take over. It refuses writes.
+    NoSuccessor,
+}
+
+impl Stopping {
+    /// Starts to hand over leadership if this node leads.
+    pub fn advance(&mut self, core: &mut Core, now: Time) {
+        if !core.leads || *self == Self::NoSuccessor || core.raft.is_transferring() {
+            return;
+        }
+        let successor = core.raft.successor(now);
+        if !successor.is_some_and(|node| core.raft.transfer_leadership(now, node)) {
+            *self = Self::NoSuccessor;
+            let error = Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
+            core.outputs.push_back(Output::Unavailable(error));
+        }
+    }
+
+    /// Whether another node leads, or none can.
+    pub fn is_done(self, core: &Core, now: Time) -> bool {
+        match self {
+            Self::HandingOver => !core.leads,
+            // Until the new leader is known here, the other nodes may still forward requests to
+            // this node, which refuses them so that they are sent again.
+            Self::HandedOver(at) => {
+                !core.leads && (core.raft.leader().is_some() || now.since(at) > SUCCESSOR_TIMEOUT)
+            }
+            Self::NoSuccessor => true,
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Nodes of different versions, and raising the [cluster format](crate::format).
+//!
+//! Each node names its program when it connects. That is remembered only while the connection
+//! lasts, because the node may come back with an older one. It is not a part of the membership,
+//! which is in the state hash: old and new nodes would disagree about it.
+//!
+//! - The leader proposes the entry that raises the format only when an operator asks for it, and
+//!   only if every member, learners included, responds, stores entries, and reads the new format.
+//!   Each of them has to store the node key first.
+//! - Once that entry is in its log, the leader admits no node that can't read the format.
+//! - Once a node has applied the entry, it accepts the commands of the new format.
+//! - A member can still go back to an older program after the leader's check and before it has
+//!   stored the entry. Nodes that have applied the entry exchange no messages with it, so it counts
+//!   as down.
+//! - While the entry isn't applied, a node doesn't try to lead such a member, but follows it. So if
+//!   a majority has gone back, it elects an old leader, which replaces the entry.
+
+use std::time::Duration;
+
+use crate::format::{Format, Program};
+use crate::group::auth::key_rotation::await_members;
+use crate::group::core::Core;
+use crate::group::messages::PeerMessage;
+use crate::group::requests::pending::{Route, Step, refused};
+use crate::mutants::{self, Mutant};
+use crate::raft::{Index, Message, NodeId, Time};
+use crate::request::{Reply, Request, Upgrade};
+
+/// How long an upgrade waits for a member's disk, before its proposal and again after it.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The progress of a request to upgrade.
+#[derive(Debug, Clone, Default)]
+pub(in crate::group) struct UpgradeProgress {
+    /// The entry that all members are to store next, and until when the leader waits for that.
+    awaited: Option<(Index, Time)>,
+    /// The upgrade, once its entry is the awaited one.
+    proposed: Option<Upgrade>,
+}
+
+/// The program of a node; `None` if it isn't connected to this one.
+fn program_of(core: &Core, node: NodeId) -> Option<&Program> {
+    if node == core.raft.id() { Some(&core.config.program) } else { core.programs.get(&node) }
+}
+
+/// Notes the program of a node that has connected, or `None` if it has disconnected.
+pub fn note_program(core: &mut Core, node: NodeId, program: Option<Program>) {
+    let format = core.latest_format();
+    let was_too_old = cannot_read(core, node, format);
+    match program {
+        Some(program) => core.programs.insert(node, program),
+        None => core.programs.remove(&node),
+    };
+    if was_too_old {
+        // Messages to it were dropped.
+        core.raft.link_lost(node);
+    } else if let Some(warning) = explain_too_old(core, node, format) {
+        log::warn!("{warning}");
+    }
+}
+
+/// Whether a node is connected with a program that doesn't read this format.
+pub fn cannot_read(core: &Core, node: NodeId, format: Format) -> bool {
+    core.programs.get(&node).is_some_and(|program| program.reads < format)
+}
+
+/// Whether a message may be sent, given the program of its receiver. An old node would answer
+/// heartbeats although it refuses the entries, so a leader that commits nothing would stay.
+pub fn may_send(core: &Core, to: NodeId, message: &PeerMessage) -> bool {
+    use Message::{Append, Heartbeat, PreVote, RequestVote};
+    let claims_leadership = matches!(message, PeerMessage::Raft { envelope, .. }
+        if matches!(envelope.message, PreVote(_) | RequestVote(_) | Heartbeat(_) | Append(_)));
+    let needed = match message {
+        PeerMessage::Report(_) => Format::V2,
+        _ if claims_leadership => core.latest_format(),
+        _ => core.fsm.format(),
+    };
+    !cannot_read(core, to, needed)
+}
+
+/// Names a connected node if its program doesn't read a format.
+pub fn explain_too_old(core: &Core, node: NodeId, format: Format) -> Option<String> {
+    program_of(core, node)?.explain_too_old(&core.raft.name_of(node), format)
+}
+
+/// Holds back or refuses a request that another node might not understand. `None` if the
+/// request can take its usual route.
+pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
+    match request {
+        // In format 1, each node has its own memory settings.
+        Request::Configure(change) if core.latest_format() < Format::V2 && core.is_current() => {
+            let refusal = || Route::Refused(explain_format(core, Format::V2));
+            Some(change.election_timeout.map_or(Route::Local, |_| refusal()))
+        }
+        Request::Configure(_) if core.fsm.memory_settings().is_none() => Some(Route::Queue),
+        _ if core.fsm.format() < Format::NEWEST && request.format() > core.fsm.format() => {
+            let needed = request.format();
+            // A node that has just started or joined may not have applied the cluster's format yet.
+            if needed <= core.latest_format() || !core.is_current() {
+                return Some(Route::Queue);
+            }
+            Some(Route::Refused(explain_format(core, needed)))
+        }
+        // Version 0.1 would close the connection on which this request is forwarded.
+        Request::Upgrade { .. } => match core.raft.leader()? {
+            leader if program_of(core, leader).is_none() => Some(Route::Queue),
+            leader => explain_too_old(core, leader, Format::V2).map(Route::Refused),
+        },
+        _ => None,
+    }
+}
+
+fn explain_format(core: &Core, needed: Format) -> String {
+    format!(
+        "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all \
+         nodes run {}",
+        core.fsm.format(),
+        needed.readers()
+    )
+}
+
+/// Takes the next step towards the highest format that any member reads.
+pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradeProgress) -> Step {
+    let from = core.fsm.format();
+    // The members and the format have to be committed, and the members need time to respond to
+    // a new leader.
+    if core.raft.is_changing() || core.latest_format() > from || !core.raft.is_settled(now) {
+        return Step::Wait;
+    }
+    let members = || core.raft.membership().iter().map(|(node, _)| node);
+    // Before the proposal, this shows that all disks work. Afterwards, it lets all members mark
+    // their identities before the operator is told.
+    let (index, until) = *progress.awaited.get_or_insert((core.raft.commit(), now + STORE_TIMEOUT));
+    if now < until && members().any(|node| core.raft.durable_at(node) < Some(index)) {
+        return Step::Wait;
+    }
+    let programs = members().filter_map(|node| program_of(core, node));
+    let to = programs.map(|program| program.reads).fold(from, Format::max);
+    let upgrade = progress.proposed.unwrap_or(Upgrade { from, to });
+    if upgrade.to <= from {
+        return Step::Finished(Reply::Upgrade(upgrade));
+    }
+    let mut obstacles: Vec<_> =
+        members().filter_map(|node| obstacle(core, now, node, to, index)).collect();
+    if !obstacles.is_empty() && !mutants::on(Mutant::NewRecordTooEarly) {
+        obstacles.sort();
+        return refused(obstacles.join("; "));
+    }
+    if check {
+        return Step::Finished(Reply::Upgrade(upgrade));
+    }
+    if let Some(step) = await_members(core) {
+        return step;
+    }
+    match core.raft.propose_format(to) {
+        Ok(entry) => {
+            progress.awaited = Some((entry.index, now + STORE_TIMEOUT));
+            progress.proposed = Some(upgrade);
+            Step::Proposed
+        }
+        Err(error) => Step::Blocked(format!("{error}: retry later")),
+    }
+}
+
+/// Says why a member keeps the cluster from being raised to a format, if it does. It must have
+/// stored the log up to `index`.
+fn obstacle(core: &Core, now: Time, node: NodeId, format: Format, index: Index) -> Option<String> {
+    let name = core.raft.name_of(node);
+    if program_of(core, node).is_none() || !core.raft.heard_lately(node, now) {
+        Some(format!("{name} doesn't respond: start it, or remove it with `cachecli leave`"))
+    } else if let Some(reason) = explain_too_old(core, node, format) {
+        Some(reason)
+    } else if core.raft.is_full(node) {
+        // It needs space to mark its identity.
+        Some(format!("{name} has a full disk: free space"))
+    } else if core.raft.durable_at(node) < Some(index) {
+        Some(format!("{name} lags behind: wait until it has caught up, or check its disk"))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,242 @@
+//! Applies committed entries.
+//!
+//! The work per turn is limited, so that the node answers heartbeats and clients in time. A
+//! long entry takes several turns, also when the journal is replayed after a start. Until it is
+//! finished, Raft doesn't count it as applied, no read is served and no snapshot begins. Elections,
+//! replication and the journal go on.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::pending::Reclaim;
+use super::streams::Streams;
+use crate::fsm::{Action, Origin, Proposal};
+use crate::group::core::Core;
+use crate::group::integrity::state_check::Agreement;
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::raft::{Entry, EntryId, Index, Payload, Time};
+use crate::request::{Command, ElectionTimeout, Expected, Reply};
+
+/// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
+/// much as may arrive in a turn. Otherwise a follower whose disk is faster than its processor would
+/// hold more and more entries in memory.
+const CATCH_UP_FACTOR: usize = 8;
+
+/// The largest number of turns whose proposal time is kept until their entries are applied.
+const MAX_PROPOSAL_TIMES: usize = 1024;
+
+/// Applies entries, and measures how long they took since their proposal.
+#[derive(Debug, Default)]
+pub struct Applier {
+    /// The entry that is applied in part, so that it is decoded only once.
+    unfinished: Option<Proposal>,
+    /// For each turn with proposals that are not applied yet, the last entry and the time.
+    proposal_times: VecDeque<(Index, Time)>,
+}
+
+impl Applier {
+    /// Applies committed entries, up to the limit of a turn. Returns whether there are more.
+    pub fn apply(
+        &mut self,
+        core: &mut Core,
+        streams: &mut Streams,
+        agreement: &mut Agreement,
+        now: Now,
+        reclaim: Reclaim<'_>,
+    ) -> bool {
+        self.record_proposal_time(core, now.time);
+        let usual_bytes = core.config.applied_bytes_per_turn;
+        let max_bytes =
+            (core.raft.memory_bytes() / 32).clamp(usual_bytes, CATCH_UP_FACTOR * usual_bytes);
+        // A snapshot may have replaced the state in the middle of an entry.
+        self.unfinished.take_if(|_| !core.fsm.is_applying());
+        // A turn that finishes a long entry begins no other. Otherwise, under a steady load of long
+        // entries, no turn would end between two of them, and reads and snapshots would starve.
+        let resumes = self.unfinished.is_some();
+        let (mut work_bytes, mut prefetched) = (0, 0);
+        while work_bytes < max_bytes && core.raft.has_committed() {
+            if prefetched == 0 {
+                prefetched = prefetch_committed(core);
+            }
+            prefetched -= 1;
+            // Each entry gets the whole limit, so that a short one is never split.
+            let Some(reply) = self.apply_next(core, streams, now, max_bytes, reclaim) else {
+                break;
+            };
+            let entry = core.raft.next_committed().expect("the entry was just applied");
+            work_bytes += entry.size() + core.fsm.last_work_bytes();
+            core.applied = entry.id;
+            core.early_users.take_if(|early| early.are_outdated(&core.raft));
+            core.counts.expired += core.fsm.last_expired_count() as u64;
+            core.evictions.on_applied(entry.id, &reply);
+            if let Payload::Membership(membership) = &entry.payload {
+                agreement.note_membership(membership);
+            }
+            agreement.sample_state(core, entry.id.index);
+            streams.on_applied(core, reply);
+            if resumes {
+                break;
+            }
+        }
+        // After a restart, the log may contain a later stamp than this leader's estimate.
+        let is_behind = |estimate: u64| estimate < core.fsm.log_time_ms();
+        if core.leads && core.clock.estimate_ms(now).is_some_and(is_behind) {
+            core.clock.follow(now, core.fsm.log_time_ms());
+        }
+        core.out.slowest_commit = self.take_slowest_commit(core, now.time);
+        core.raft.has_committed() && core.fault.is_none()
+    }
+
+    /// Begins or continues the next committed entry. Returns its reply if it is finished.
+    fn apply_next(
+        &mut self,
+        core: &mut Core,
+        streams: &mut Streams,
+        now: Now,
+        max_bytes: usize,
+        reclaim: Reclaim<'_>,
+    ) -> Option<Reply> {
+        let &Entry { id, ref payload } = core.raft.peek_committed().next()?;
+        let command = match payload {
+            Payload::Command(command) => command.clone(),
+            Payload::Format { format, secret } => {
+                log::info!("{}: the cluster has {format}", core.config.name);
+                core.fsm.apply_format(id.index.0, *format, *secret);
+                return Some(Reply::Done);
+            }
+            Payload::Noop | Payload::Membership(_) => {
+                core.fsm.apply_non_command(id.index.0);
+                return Some(Reply::Done);
+            }
+        };
+        let proposal =
+            self.unfinished.take().or_else(|| begin(core, streams, now, id, command, reclaim))?;
+        let first = core.fsm.finished_commands().unwrap_or_default();
+        // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
+        // are rarely in the processor's caches, so even the usual limit would make a long turn.
+        let max_bytes = match &proposal.action {
+            Action::Run { batch, .. } if batch.many().is_some() => {
+                core.config.applied_bytes_per_turn / 4
+            }
+            _ => max_bytes,
+        };
+        let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
+        if let Action::Run { batch, .. } = &proposal.action
+            && matches!(reply, None | Some(Reply::Answers(_)))
+        {
+            note_use(core, now.time, &batch.commands, first);
+        }
+        if let (Action::Secure { change, by }, Some(Reply::Answers(_))) = (&proposal.action, &reply)
+        {
+            let author = by.as_ref().map_or("a node".to_owned(), |by| format!("the user {by:?}"));
+            log::info!("{}: at index {}, {author} {change}", core.config.name, id.index.0);
+        }
+        if let Action::SetWallOffset(offset_ms) = proposal.action {
+            let (name, seconds) = (&core.config.name, offset_ms / 1000);
+            log::info!(
+                "{name}: at index {}, the wall clocks are {seconds} s ahead of log time",
+                id.index
+            );
+        }
+        if let Action::Configure(change) = proposal.action
+            && let Some(millis) = change.election_timeout.map(ElectionTimeout::millis)
+        {
+            let name = &core.config.name;
+            log::info!("{name}: at index {}, the election timeout is {millis} ms", id.index);
+        }
+        if let Action::UpdateMemory(_) | Action::Configure(_) = proposal.action
+            && let Some(limit) = core.fsm.memory_settings().map(|settings| settings.limit())
+        {
+            let (name, bytes, policy) = (&core.config.name, limit.bytes, limit.eviction.name());
+            log::info!(
+                "{name}: at index {}, the memory limit is {bytes} bytes, with {policy}",
+                id.index
+            );
+        }
+        if reply.is_none() {
+            self.unfinished = Some(proposal);
+        }
+        reply
+    }
+
+    /// Notes when the newest entries of the log were proposed.
+    fn record_proposal_time(&mut self, core: &Core, now: Time) {
+        let last = core.raft.last().index;
+        if !core.leads {
+            self.proposal_times.clear();
+        } else if self.proposal_times.back().is_none_or(|&(known, _)| known < last)
+            && last > core.applied.index
+            && self.proposal_times.len() < MAX_PROPOSAL_TIMES
+        {
+            self.proposal_times.push_back((last, now));
+        }
+    }
+
+    /// Returns how long the slowest entry took, of those that were proposed here and have been
+    /// applied since the last call.
+    fn take_slowest_commit(&mut self, core: &Core, now: Time) -> Option<Duration> {
+        let mut oldest = None;
+        while let Some((_, at)) =
+            self.proposal_times.pop_front_if(|&mut (last, _)| last <= core.applied.index)
+        {
+            oldest.get_or_insert(now.since(at));
+        }
+        oldest
+    }
+}
+
+/// Decodes an entry, and serves the reads that its stream sent before it. If it can't be decoded,
+/// this node stops serving.
+fn begin(
+    core: &mut Core,
+    streams: &mut Streams,
+    now: Now,
+    id: EntryId,
+    command: Bytes,
+    reclaim: Reclaim<'_>,
+) -> Option<Proposal> {
+    let explain =
+        |error| format!("can't decode entry {id} ({error}): run one version on all nodes");
+    let is_own = |it: &Origin| (it.node, it.run) == (core.raft.id().0, core.config.run.0);
+    let own = Origin::of(&command).filter(is_own);
+    let mut proposal = Proposal::decode(command).map_err(|error| core.fail(explain(error))).ok()?;
+    if mutants::on(Mutant::ExpiryByLocalClock) {
+        proposal.stamp_ms = now.wall_ms;
+    }
+    streams.serve_reads_before(core, now, id, proposal.stamp_ms);
+    if let Some(reclaimed) = own.and_then(|origin| reclaim(origin.number)) {
+        streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
+    }
+    Some(proposal)
+}
+
+/// Tells the eviction about the commands that have just been applied. They begin with command
+/// `first`, and if that is a `Many`, at offset `at` of its list.
+fn note_use(core: &mut Core, now: Time, commands: &[Command], (first, mut at): (usize, usize)) {
+    let (last, last_at) = core.fsm.finished_commands().unwrap_or((commands.len(), 0));
+    core.evictions.note_use(&commands[first..last], &core.fsm, now);
+    for (place, command) in (first..last + 1).zip(&commands[first..]) {
+        while let Command::Many(many) = command
+            && (place < last || at < last_at)
+            && let Some(command) = Command::next_of(many, &mut at)
+        {
+            core.evictions.note_use(&[command], &core.fsm, now);
+        }
+        at = 0;
+    }
+}
+
+/// Looks up the keys of the next entries together, which is faster than one by one. Returns the
+/// number of these entries, at least 1.
+fn prefetch_committed(core: &Core) -> usize {
+    let commands = core.raft.peek_committed().map_while(|entry| match &entry.payload {
+        Payload::Command(command) => Proposal::first_key(command),
+        _ => None,
+    });
+    let expected = Expected::new(commands);
+    core.fsm.prefetch(&expected);
+    expected.count().max(1)
+}

@@ -1,0 +1,14 @@
+//! The way of a request through the group: from `submit`, through its stream, to `apply`.
+//!
+//! This folder proposes the writes of clients, serves their reads, and applies committed entries to
+//! the state machine. It hands outcomes to the router, and knows no connection.
+
+pub(super) mod apply;
+pub(super) mod await_durable;
+pub(super) mod large_entry;
+pub(super) mod lease_reads;
+pub(crate) mod pending;
+pub(super) mod reads;
+pub(super) mod streams;
+pub(super) mod submit;
+pub(super) mod writes;

@@ -1,0 +1,302 @@
+//! Streams: the writes and reads that wait in the group, and their order.
+//!
+//! A stream is the sequence of one connection's requests. They take effect in that order. A read
+//! waits for the write before it. A write doesn't wait for the reads before it: they are served
+//! just before it is applied, at the latest.
+
+use hashbrown::HashMap;
+
+use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
+use super::reads::{Read, Reads};
+use super::writes::PendingWrite;
+use crate::acl::Claim;
+use crate::fsm::Growth;
+use crate::group::core::Core;
+use crate::group::effects::Outcome;
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, ReadId, Time};
+use crate::request::{Batch, Consistency, ErrorKind, Reply};
+
+/// A turn serves reads until they have this many commands. Thousands of reads may have waited for
+/// the same read index.
+const READ_COMMANDS_PER_TURN: usize = 8192;
+
+/// A turn serves reads until their replies reach this size. Without this limit, a thousand scans
+/// could take gigabytes at once.
+pub const READ_REPLY_BYTES_PER_TURN: usize = 16 << 20;
+
+/// What the group has to remember about a stream to keep its requests in order.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Stream {
+    /// The last write of the stream, or the last entry that the leader had applied when it
+    /// replied to a forwarded request. Later reads wait for this entry.
+    pub last_write: EntryId,
+    /// Equal to `last_write` if the outcome of that write will stay unknown, but pending reads
+    /// still wait for it.
+    abandoned_write: EntryId,
+    /// Number of reads that wait on this node.
+    pub pending_reads: u32,
+    /// Whether the last of these reads needs a read index. Then a stale read behind it needs one as
+    /// well, so that it doesn't overtake.
+    needs_read_index: bool,
+}
+
+impl Stream {
+    /// Whether a new read would wait for nothing. Then this state can be dropped.
+    pub fn is_idle(&self, applied: EntryId) -> bool {
+        self.pending_reads == 0 && self.last_write <= applied
+    }
+}
+
+/// All streams, with their waiting reads.
+#[derive(Debug, Default)]
+pub struct Streams {
+    pub reads: Reads,
+    /// The last read whose read index is confirmed and applied.
+    pub confirmed: Option<ReadId>,
+    /// The streams by their numbers. A stream that is missing here is idle or closed.
+    pub active: HashMap<u64, Stream, foldhash::fast::FixedState>,
+}
+
+impl Streams {
+    /// The stream of a request, which becomes active.
+    pub fn open(&mut self, ticket: Ticket) -> &mut Stream {
+        self.active.entry(ticket.connection).or_default()
+    }
+
+    /// Number of waiting reads in the stream of a request.
+    pub fn pending_reads(&self, ticket: Ticket) -> u32 {
+        self.active.get(&ticket.connection).map_or(0, |stream| stream.pending_reads)
+    }
+
+    /// Queues a read until the last write of its stream is applied and, if the read is
+    /// linearizable, until its read index is applied.
+    pub fn start_read(
+        &mut self,
+        core: &mut Core,
+        ticket: Ticket,
+        batch: Batch,
+        claim: Claim,
+        level: Consistency,
+        deadline: Time,
+    ) {
+        let stream = self.open(ticket);
+        stream.pending_reads += 1;
+        // A stale read must not overtake a linearizable one, so it gets a read index as well.
+        stream.needs_read_index = level == Consistency::Linearizable
+            || (stream.needs_read_index && stream.pending_reads > 1);
+        let uses_read_index = stream.needs_read_index && !mutants::on(Mutant::ReadsAskNobody);
+        let after = stream.last_write;
+        let read_id = uses_read_index.then(|| core.raft.read());
+        let bytes = batch.size_bytes();
+        let read = Read { ticket, batch, claim, read_id, after, stamp_ms: 0, deadline, bytes };
+        if uses_read_index {
+            self.reads.wait_for_read_index(read);
+        } else {
+            self.reads.wait_for_log(read);
+        }
+    }
+
+    /// Serves the reads that a stream sent before one of its writes, just before that write is
+    /// applied. They don't need a read index: the write was proposed after they had arrived, and
+    /// its commit proves that this node still led then. They are executed as of the write's stamp,
+    /// which is not before their arrival.
+    pub fn serve_reads_before(&mut self, core: &mut Core, now: Now, entry: EntryId, stamp_ms: u64) {
+        let Some(write) = core.writes.get(entry) else { return };
+        let ticket = write.ticket;
+        let reads = self.pending_reads(ticket);
+        if reads > 0 {
+            for read in self.reads.take_before(ticket, reads) {
+                self.execute_read(core, now, &read, stamp_ms);
+            }
+        }
+    }
+
+    /// Takes over a forwarded write just before its entry is applied, as if this node had proposed
+    /// it. The reads before it are served as in [`Self::serve_reads_before`].
+    pub fn reclaim(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        entry: EntryId,
+        stamp_ms: u64,
+        Reclaimed { write, reads }: Reclaimed,
+    ) {
+        for PendingRequest { ticket, request, claim, .. } in reads {
+            let batch = reads_of(&request).expect("the router passes only reads");
+            let reply = query(core, now, batch, &claim, stamp_ms);
+            core.reply(ticket, reply);
+        }
+        let PendingRequest { ticket, deadline, .. } = write;
+        let stream = self.open(ticket);
+        stream.last_write = stream.last_write.max(entry);
+        let growth = Growth::default();
+        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes: 0 });
+    }
+
+    /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there
+    /// are more. While an entry is applied in part, all reads wait.
+    pub fn serve_ready(&mut self, core: &mut Core, now: Now) -> bool {
+        if core.fsm.is_applying() {
+            return false;
+        }
+        if let Some(upto) = core.raft.released_reads() {
+            self.reads.confirm(upto);
+            self.confirmed = Some(upto);
+        }
+        // Stale reads that arrived in this turn wait for an entry that may be applied already.
+        self.reads.note_applied(core.applied);
+        // Reads that waited for log time can be served if it has come, or if their keys changed so
+        // that none of them is due.
+        let fsm = &core.fsm;
+        self.reads.release_by_log_time(core.applied, |read| {
+            fsm.log_time_ms() >= read.stamp_ms || !fsm.has_deadline_by(&read.batch, read.stamp_ms)
+        });
+        let (mut commands, mut reply_bytes) = (0, 0);
+        while commands < READ_COMMANDS_PER_TURN
+            && reply_bytes < READ_REPLY_BYTES_PER_TURN
+            && let Some(read) = self.reads.next_ready()
+        {
+            commands += 1 + read.batch.work();
+            reply_bytes += self.serve_or_park(core, now, read);
+        }
+        self.reads.is_any_ready()
+    }
+
+    /// Serves a read whose read index is applied, unless it has to wait for an entry or for log
+    /// time. Returns the size of the reply.
+    fn serve_or_park(&mut self, core: &mut Core, now: Now, mut read: Read) -> usize {
+        if read.after > core.applied {
+            self.reads.wait_for_log(read);
+            return 0;
+        }
+        // If the read has waited for log time before, it keeps that time.
+        let at_ms = match read.stamp_ms {
+            0 => read_time_ms(core, now, &read),
+            stamp_ms => stamp_ms,
+        };
+        // Stale reads don't wait for log time. They go by this node's estimate.
+        let is_any_due = core.fsm.next_deadline_ms().is_some_and(|due| due <= at_ms);
+        let waits = self.reads.waits_behind_another(read.ticket)
+            || (is_any_due && core.fsm.has_deadline_by(&read.batch, at_ms));
+        if read.read_id.is_some() && waits {
+            read.stamp_ms = at_ms;
+            self.reads.wait_for_log(read);
+            return 0;
+        }
+        self.execute_read(core, now, &read, at_ms)
+    }
+
+    fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
+        let reply = query(core, now, &read.batch, &read.claim, at_ms);
+        let reply_bytes = reply.size_bytes();
+        self.end_read(core, read.ticket, Outcome::Reply(reply));
+        reply_bytes
+    }
+
+    /// Ends the writes whose outcome is known now that an entry is applied, with this reply.
+    pub fn on_applied(&mut self, core: &mut Core, reply: Reply) {
+        let settled = core.writes.take_settled(core.applied);
+        for ticket in settled.replaced {
+            // Later reads of the stream don't wait for this write any more, so they may be served
+            // before a retry of it.
+            match self.pending_reads(ticket) {
+                0 => core.refuse(ticket, ErrorKind::NoLeader, NO_LEADER),
+                _ => core.end_request(ticket, Outcome::Overtaken),
+            }
+            self.update(core, ticket, |_| ());
+        }
+        if let Some(ticket) = settled.done {
+            core.reply(ticket, reply);
+            self.update(core, ticket, |_| ());
+        }
+        self.reads.note_applied(core.applied);
+    }
+
+    /// Ends the writes whose entries a snapshot has replaced, and the reads sent before them.
+    pub fn on_restored(&mut self, core: &mut Core) {
+        let skipped = core.writes.take_skipped(core.applied);
+        // These reads were sent before a write that the snapshot may contain. They would see it.
+        for Read { ticket, .. } in self.reads.take_before_writes(&skipped) {
+            self.end_read(core, ticket, Outcome::Overtaken);
+        }
+        self.abandon(core, skipped);
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub fn expire(&mut self, core: &mut Core, now: Time) {
+        let applying = core.fsm.is_applying().then(|| core.raft.peek_committed().next()).flatten();
+        let expired = core.writes.take_expired(now, applying.map(|entry| entry.id));
+        self.abandon(core, expired);
+        for Read { ticket, .. } in self.reads.take_expired(now) {
+            self.end_read(core, ticket, Outcome::Overtaken);
+        }
+    }
+
+    /// Ends all requests. The reads get this error.
+    pub fn end_all(&mut self, core: &mut Core, error: &Reply) {
+        let all = core.writes.take_all();
+        self.abandon(core, all);
+        for Read { ticket, .. } in self.reads.take(|_| true) {
+            self.end_read(core, ticket, Outcome::Reply(error.clone()));
+        }
+    }
+
+    /// Ends writes with an unknown outcome. Later reads of their streams don't wait for them,
+    /// unless earlier reads still do.
+    fn abandon(&mut self, core: &mut Core, writes: Vec<(EntryId, Ticket)>) {
+        for (entry, ticket) in writes {
+            core.end_request(ticket, Outcome::Unknown);
+            self.update(core, ticket, |stream| {
+                if stream.last_write == entry {
+                    stream.abandoned_write = entry;
+                }
+            });
+        }
+    }
+
+    fn end_read(&mut self, core: &mut Core, ticket: Ticket, outcome: Outcome) {
+        core.end_request(ticket, outcome);
+        self.forget_read(core, ticket);
+    }
+
+    /// Notes that a read of a stream waits here no longer.
+    pub fn forget_read(&mut self, core: &Core, ticket: Ticket) {
+        self.update(core, ticket, |it| it.pending_reads = it.pending_reads.saturating_sub(1));
+    }
+
+    /// Changes the stream of a request that has ended, and forgets the stream if it is idle then.
+    fn update(&mut self, core: &Core, ticket: Ticket, change: impl FnOnce(&mut Stream)) {
+        let Some(stream) = self.active.get_mut(&ticket.connection) else { return };
+        change(stream);
+        let is_abandoned = stream.pending_reads == 0 && stream.last_write == stream.abandoned_write;
+        if is_abandoned || stream.is_idle(core.applied) {
+            self.active.remove(&ticket.connection);
+        }
+    }
+}
+
+/// Executes a read as of a log time, if its client has the rights.
+fn query(core: &mut Core, now: Now, batch: &Batch, claim: &Claim, at_ms: u64) -> Reply {
+    if let Err(denial) = claim.check_batch(core.users(), batch) {
+        return denial.into();
+    }
+    core.evictions.note_use(&batch.commands, &core.fsm, now.time);
+    if !core.leads {
+        core.evictions.keep_for_leader(&batch.commands, &core.fsm);
+    }
+    core.fsm.query(batch, at_ms)
+}
+
+/// The log time as of which a read is executed. It is the leader's, so that no two nodes
+/// disagree on whether a key has expired.
+fn read_time_ms(core: &Core, now: Now, read: &Read) -> u64 {
+    match read.read_id {
+        Some(_) if !core.leads => core.clock.leader_log_time.1,
+        // After a restart, this node has no estimate until it hears from a leader. By the
+        // stamps in its log, keys would still be there that expired while it was down.
+        None if core.clock.estimate_ms(now).is_none() => core.clock_reading(now).wall_ms,
+        _ => core.log_time_ms(now),
+    }
+}

@@ -1,0 +1,312 @@
+//! What the router can do with a request: have it checked, ask for its route, and submit it.
+
+use super::pending::{PendingRequest, Route, Ticket, is_retryable, reads_of};
+use super::reads::Read;
+use super::streams::Streams;
+use super::writes::PendingWrite;
+use crate::acl::{Calls, Users};
+use crate::format::Format;
+use crate::fsm::{Action, Origin};
+use crate::group::auth::key_rotation;
+use crate::group::capacity::admission::{explain, reserve_space};
+use crate::group::effects::Output;
+use crate::group::group::Group;
+use crate::group::members::upgrade;
+use crate::group::messages::PeerMessage;
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::request::{
+    Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
+    max_answer_bytes,
+};
+
+impl Group {
+    /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
+    /// the moment. The number and the bytes of the requests in the router count for the limits.
+    /// A join request may start a probe already here.
+    pub(crate) fn admit(
+        &mut self,
+        request: &Request,
+        (count, bytes): (usize, usize),
+    ) -> Result<(), (ErrorKind, String)> {
+        if let Some(fault) = &self.core.fault {
+            return Err((ErrorKind::NotServing, fault.clone()));
+        }
+        if self.refuses_writes() && !is_retryable(request) {
+            let reason = "this node is stopping, not applied: use another node";
+            return Err((ErrorKind::NoLeader, reason.to_owned()));
+        }
+        let is_full = count + self.pending_requests() >= self.core.config.max_pending_requests
+            || bytes + self.streams.reads.bytes() >= self.core.config.max_pending_bytes;
+        if is_full || self.tasks.is_too_many(request) {
+            let reason = "too many pending requests, not applied: retry later";
+            return Err((ErrorKind::Busy, reason.to_owned()));
+        }
+        match request {
+            Request::Run { batch, .. } => {
+                self.core.fsm.check(batch).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Secure(change) => {
+                Users::check_size(change).map_err(|reason| (ErrorKind::Invalid, reason))
+            }
+            Request::Leave { name } | Request::Replace { old: name, .. } if name.is_empty() => {
+                Err((ErrorKind::Invalid, "the name of the member to remove is missing".to_owned()))
+            }
+            Request::Found { .. } => {
+                let reason = "this node doesn't wait to found a cluster: name one that does";
+                Err((ErrorKind::Refused, reason.to_owned()))
+            }
+            // Without a leader, a join request may come from a member whose address has changed.
+            // This node then connects to the new address at once, because electing a leader may
+            // take that member's vote.
+            Request::Join { peer_address, .. } if self.core.raft.leader().is_none() => {
+                self.core.probe(peer_address.clone(), None);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Says where a request can be executed: a read on the node that received it, all others on the
+    /// leader. `is_at_leader` says that an earlier request of its stream was forwarded and has no
+    /// reply yet. `leader` is the leader that the router can reach.
+    pub(crate) fn route(
+        &self,
+        pending: &PendingRequest,
+        is_at_leader: bool,
+        leader: Option<NodeId>,
+    ) -> Route {
+        let raft = &self.core.raft;
+        if let Some(route) = upgrade::route_by_format(&self.core, &pending.request) {
+            return route;
+        }
+        if let Request::Backup(_) = pending.request {
+            return Route::Local;
+        }
+        if let Request::Usage(_) = pending.request {
+            return if self.core.fsm.is_applying() { Route::Queue } else { Route::Local };
+        }
+        if let Request::Run { batch, consistency, .. } = &pending.request {
+            // A follower with a full disk falls behind the leader.
+            let can_read = self.core.leads || raft.has_room() || *consistency == Consistency::Stale;
+            if can_read && !is_at_leader && !batch.is_write() {
+                return Route::Local;
+            }
+        }
+        match leader {
+            // During a leadership transfer, requests wait for the next leader.
+            _ if raft.is_transferring() => Route::Queue,
+            // A new leader may not have applied the last change of rights yet.
+            Some(leader) if leader == raft.id() => {
+                let is_new = self.core.applied.term < raft.term();
+                if is_new && self.core.latest_format() >= Format::V2 {
+                    Route::Queue
+                } else if let Request::Secure(SecurityChange::RequireTls(true)) = pending.request
+                    && pending.claim.check(self.core.users(), &pending.request).is_ok()
+                {
+                    key_rotation::route_require_tls(&self.core)
+                } else {
+                    Route::Local
+                }
+            }
+            // In format 1, the request would travel without its login.
+            _ if self.core.early_users.is_some() && self.core.fsm.format() < Format::V2 => {
+                Route::Queue
+            }
+            Some(_) if self.can_take_back_reads(pending.ticket) => Route::Leader,
+            _ => Route::Queue,
+        }
+    }
+
+    /// Whether a stream's pending reads can be forwarded ahead of its next request. They have to be
+    /// the newest reads on this node. No write may be pending, because a former leader can still
+    /// have one here that was sent after the reads.
+    fn can_take_back_reads(&self, ticket: Ticket) -> bool {
+        let (writes, reads) = (&self.core.writes, &self.streams.reads);
+        let count = self.streams.pending_reads(ticket) as usize;
+        count == 0 || (writes.is_empty() && reads.are_last(ticket.connection, count))
+    }
+
+    /// Removes the pending reads before a request whose route is [`Route::Leader`].
+    pub(crate) fn take_back_reads(&mut self, ticket: Ticket) -> Vec<PendingRequest> {
+        let stream = self.streams.active.get_mut(&ticket.connection);
+        let count = stream.map_or(0, |stream| std::mem::take(&mut stream.pending_reads));
+        self.streams.reads.take_last(count as usize).into_iter().map(Read::into_request).collect()
+    }
+
+    /// Removes the waiting reads of this node's open connections, in order.
+    pub(crate) fn take_back_all_reads(&mut self) -> Vec<PendingRequest> {
+        // A former leader can still have a write that was sent after the reads.
+        if !self.core.writes.is_empty() {
+            return Vec::new();
+        }
+        let Streams { reads, active, .. } = &mut self.streams;
+        let is_open =
+            |connection| connection < Ticket::CATCH_UP && active.contains_key(&connection);
+        let mut reads = reads.take(|read| is_open(read.ticket.connection));
+        reads.sort_by_key(|read| read.ticket);
+        reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
+        reads.into_iter().map(Read::into_request).collect()
+    }
+
+    /// Makes this node learn of the leader's first commit at once, not with the next heartbeat.
+    pub(crate) fn ask_for_commit_index(&mut self) {
+        self.core.raft.read();
+    }
+
+    /// Notes that a request has seen this entry on the leader. Later reads of its stream wait for
+    /// the entry.
+    pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
+        if entry > self.core.applied {
+            let stream = self.streams.open(ticket);
+            stream.last_write = stream.last_write.max(entry);
+        }
+    }
+
+    /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether that takes
+    /// more turns, in each of which this has to be called.
+    pub(crate) fn prepare_entry(&mut self, request: &Request) -> bool {
+        let Request::Run { batch, .. } = request else { return false };
+        batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
+    }
+
+    /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
+    /// The entry of a write names its `origin`.
+    pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {
+        let PendingRequest { ticket, deadline, .. } = pending;
+        let propose =
+            |group: &mut Self, action| group.propose_write(now, ticket, origin, action, deadline);
+        let user = pending.claim.login.user;
+        // A read is judged when it is served.
+        let is_read = reads_of(&pending.request).is_some();
+        if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
+            return self.core.reply(ticket, denial.into());
+        }
+        match pending.request {
+            Request::Run { batch, consistency, .. } if is_read => {
+                self.streams.start_read(
+                    &mut self.core,
+                    ticket,
+                    batch,
+                    pending.claim,
+                    consistency,
+                    deadline,
+                );
+            }
+            Request::Run { session: Some(stamp), .. }
+                if !self.core.users().is_initial()
+                    && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
+            {
+                let reason = "the session is unknown, has expired, or is another user's";
+                self.core.refuse(ticket, ErrorKind::SessionExpired, reason);
+            }
+            Request::Run { batch, session, .. } => {
+                // From format 2 on, the state machine checks this against the limit of RESP. The
+                // other protocols keep the limit of format 1.
+                let is_checked_later =
+                    self.core.fsm.format() >= Format::V2 && pending.claim.calls != Calls::Implied;
+                if !is_checked_later
+                    && !session.is_some_and(|stamp| self.core.fsm.is_retry(stamp))
+                    && let Err(error) =
+                        self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
+                {
+                    return self.core.reply(ticket, error);
+                }
+                propose(self, Action::Run { batch, session });
+            }
+            Request::Usage(key) => {
+                let reply = self.usage(now, &key);
+                self.core.reply(ticket, reply);
+            }
+            Request::Backup(step) => {
+                self.snapshots.backups.submit(&mut self.core, now, step, pending)
+            }
+            Request::OpenSession => propose(self, Action::OpenSession(user)),
+            Request::Secure(change) => {
+                let user = self.core.users().get(user);
+                let by = user
+                    .filter(|_| pending.claim.calls != Calls::Exempt)
+                    .map(|user| user.name.clone());
+                propose(self, Action::Secure { change, by });
+            }
+            Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
+                self.memory.change_own(&mut self.core, change.memory);
+                self.core.reply(ticket, Reply::Done);
+            }
+            Request::Configure(change) => propose(self, Action::Configure(change)),
+            _ => self.tasks.start(&self.core, now.time, pending),
+        }
+    }
+
+    /// Appends a write to the log. The client gets its reply when the entry is applied.
+    fn propose_write(
+        &mut self,
+        now: Now,
+        ticket: Ticket,
+        origin: Option<Origin>,
+        action: Action,
+        deadline: Time,
+    ) {
+        let Self { core, streams, .. } = self;
+        // Writes in the log may still enlarge the values that this one copies.
+        let writes = &core.writes;
+        let unapplied_bytes = writes.growth().max_bytes.max(writes.entry_bytes() as u64);
+        let growth = core.fsm.growth(&action, unapplied_bytes);
+        let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
+        let reserved = reserve_space(core, now, growth);
+        let proposed =
+            reserved.and_then(|()| core.propose_from(now, origin, action).map_err(explain));
+        let (entry, entry_bytes) = match proposed {
+            Ok(proposed) => proposed,
+            Err((kind, reason)) => return core.refuse(ticket, kind, reason),
+        };
+        streams.open(ticket).last_write = entry;
+        if replies_early {
+            let answer = Answer::Stored { version: entry.index.0 };
+            return core.reply(ticket, Reply::Answers(vec![answer]));
+        }
+        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
+    }
+
+    /// Ends the requests whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Time) {
+        self.streams.expire(&mut self.core, now);
+        self.tasks.expire(&mut self.core, now);
+        self.snapshots.backups.expire(&mut self.core, now);
+    }
+
+    /// Removes the oldest output.
+    pub(crate) fn next_output(&mut self) -> Option<Output> {
+        self.core.outputs.pop_front()
+    }
+
+    /// Whether this node executes the requests that were forwarded to the leader of this term. A
+    /// node that refuses writes also refuses reads, because they may follow such a write.
+    pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
+        let is_right_term =
+            self.core.raft.term() == term || mutants::on(Mutant::ForwardTermIgnored);
+        let leads = self.core.leads && is_right_term && !self.refuses_writes();
+        (leads || mutants::on(Mutant::ForwardedOn)) && self.core.fault.is_none()
+    }
+
+    /// Whether the messages of a node are ignored, because its program is too old.
+    pub(crate) fn ignores(&self, node: NodeId) -> bool {
+        upgrade::cannot_read(&self.core, node, self.core.fsm.format())
+    }
+
+    /// Whether a message may be sent, given the program of its receiver.
+    pub(crate) fn may_send(&self, to: NodeId, message: &PeerMessage) -> bool {
+        upgrade::may_send(&self.core, to, message)
+    }
+}
+
+/// Whether the reply to a write is known before it is applied.
+fn is_unconditional_set(action: &Action) -> bool {
+    let Action::Run { batch: Batch { guards, commands }, session: None } = action else {
+        return false;
+    };
+    let is_unconditional =
+        |command: &Command| matches!(command, Command::Set { condition: Condition::Always, .. });
+    guards.is_empty() && commands.len() == 1 && commands.iter().all(is_unconditional)
+}

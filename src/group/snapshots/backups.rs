@@ -1,0 +1,197 @@
+//! The backups that clients copy from this node.
+//!
+//! A backup is one of the node's snapshot files. It begins like a linearizable read, so the node
+//! has applied every acknowledged write by then. If its newest snapshot is older, it takes another.
+//! The client then reads the file at its own pace, so a slow client costs disk space but no memory.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::jobs::{SnapshotInfo, SnapshotJob};
+use super::take::OwnSnapshots;
+use crate::group::core::Core;
+use crate::group::requests::pending::{NO_LEADER, PendingRequest};
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::raft::{Index, ReadId, Time};
+use crate::request::{BackupChunk, BackupStep, ErrorKind, Reply, Request};
+
+/// The maximum number of backups at once. Each may keep a deleted snapshot file on the disk.
+const MAX_BACKUPS: usize = 4;
+
+/// A backup ends if neither its client nor its snapshot advances for this long.
+const IDLE_LIMIT: Duration = Duration::from_secs(600);
+
+const NOT_BEGUN: &str =
+    "this connection has no backup, or it stood still for ten minutes: begin again";
+const DISK_FULL: &str = "this node's disk has no room for a snapshot: back up from another node";
+
+#[derive(Debug, Clone, Copy)]
+enum Stage {
+    /// The node waits until it has applied all that was committed when the backup began.
+    CatchingUp(ReadId),
+    /// The backup needs a snapshot that covers this index.
+    Preparing(Index),
+    /// The client copies this snapshot.
+    Copying(SnapshotInfo),
+    /// The snapshot could not be taken. The client's next step gets this error.
+    Failed(ErrorKind, &'static str),
+}
+
+#[derive(Debug)]
+struct Backup {
+    stage: Stage,
+    /// The step that has no reply yet.
+    pending: Option<PendingRequest>,
+    advanced_at: Time,
+}
+
+/// The backups, by the connections of their clients.
+#[derive(Debug, Default)]
+pub struct Backups(BTreeMap<u64, Backup>);
+
+impl Backups {
+    /// The deadline of each step that has no reply yet.
+    pub fn deadlines(&self) -> impl Iterator<Item = Time> {
+        self.0.values().filter_map(|backup| Some(backup.pending.as_ref()?.deadline))
+    }
+
+    /// Starts a step of a client.
+    pub fn submit(&mut self, core: &mut Core, now: Now, step: BackupStep, pending: PendingRequest) {
+        let (ticket, connection) = (pending.ticket, pending.ticket.connection);
+        if self.0.get(&connection).is_some_and(|backup| backup.pending.is_some()) {
+            let reason = "wait for the reply to each step of a backup";
+            return core.refuse(ticket, ErrorKind::Invalid, reason);
+        }
+        if step == BackupStep::Begin {
+            return self.begin(core, now.time, pending);
+        }
+        let Some(backup) = self.0.get_mut(&connection) else {
+            return core.refuse(ticket, ErrorKind::Refused, NOT_BEGUN);
+        };
+        match (backup.stage, step) {
+            (Stage::Failed(kind, reason), _) => core.refuse(ticket, kind, reason),
+            (Stage::Copying(SnapshotInfo { last, .. }), BackupStep::Read(offset)) => {
+                backup.pending = Some(pending);
+                core.out.snapshots.push(SnapshotJob::ReadBackup { connection, last, offset });
+            }
+            (_, BackupStep::Read(_)) => core.reply(ticket, Reply::Backup(Box::default())),
+            (Stage::Copying(SnapshotInfo { last, size_bytes }), _) => {
+                log::info!("{}: backed up {size_bytes} bytes at {last}", core.config.name);
+                core.counts.last_backup_ms = now.wall_ms;
+                core.reply(ticket, Reply::Done);
+                self.end(core, connection);
+            }
+            _ => core.refuse(ticket, ErrorKind::Refused, "the backup hasn't been read yet"),
+        }
+    }
+
+    fn begin(&mut self, core: &mut Core, now: Time, pending: PendingRequest) {
+        let ticket = pending.ticket;
+        self.end(core, ticket.connection);
+        if self.0.len() >= MAX_BACKUPS {
+            let reason = format!("this node serves {MAX_BACKUPS} backups already: retry later");
+            core.refuse(ticket, ErrorKind::Busy, &reason);
+        } else if !core.raft.has_room() {
+            core.refuse(ticket, ErrorKind::DiskFull, DISK_FULL);
+        } else {
+            let (stage, pending) = (Stage::CatchingUp(core.raft.read()), Some(pending));
+            self.0.insert(ticket.connection, Backup { stage, pending, advanced_at: now });
+        }
+    }
+
+    /// Ends the backup of a connection, if it has one.
+    pub fn end(&mut self, core: &mut Core, connection: u64) {
+        if self.0.remove(&connection).is_some() {
+            core.out.snapshots.push(SnapshotJob::CloseBackup(connection));
+        }
+    }
+
+    /// Moves each backup on, and asks for the snapshot that they need. The node has applied the
+    /// read indexes up to `confirmed`.
+    pub fn advance(&mut self, core: &mut Core, own: &mut OwnSnapshots, confirmed: Option<ReadId>) {
+        let failure = own.failure.take();
+        own.backup_since = Index(0);
+        for backup in self.0.values_mut() {
+            if let Stage::CatchingUp(read) = backup.stage
+                && (Some(read) <= confirmed || mutants::on(Mutant::BackupWithoutReadIndex))
+                && let Some(PendingRequest { ticket, request, claim, .. }) = backup.pending.take()
+            {
+                // Like a read, a backup is judged by the rights in the state that it copies.
+                let (stage, reply) = match claim.check(core.users(), &request) {
+                    Ok(()) => (Stage::Preparing(core.applied.index), Reply::Done),
+                    Err(denial) => (Stage::Failed(ErrorKind::Refused, NOT_BEGUN), denial.into()),
+                };
+                backup.stage = stage;
+                core.reply(ticket, reply);
+            }
+            let Stage::Preparing(since) = backup.stage else { continue };
+            match (own.newest.filter(|newest| newest.last.index >= since), failure) {
+                (Some(newest), _) => backup.stage = Stage::Copying(newest),
+                (_, Some(ErrorKind::DiskFull)) => {
+                    backup.stage = Stage::Failed(ErrorKind::DiskFull, DISK_FULL);
+                }
+                (_, Some(kind)) => {
+                    let reason = "too much data changed during the snapshot: retry later";
+                    backup.stage = Stage::Failed(kind, reason);
+                }
+                _ => own.backup_since = own.backup_since.max(since),
+            }
+        }
+    }
+
+    /// Passes a chunk on to its client. Without one, the file couldn't be read.
+    pub fn on_read(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        connection: u64,
+        offset: u64,
+        bytes: Option<Bytes>,
+    ) {
+        let Some(backup) = self.0.get_mut(&connection) else { return };
+        let Stage::Copying(SnapshotInfo { size_bytes, .. }) = backup.stage else { return };
+        backup.advanced_at = now;
+        let is_asked =
+            |it: &mut PendingRequest| it.request == Request::Backup(BackupStep::Read(offset));
+        let Some(PendingRequest { ticket, .. }) = backup.pending.take_if(is_asked) else { return };
+        match bytes {
+            Some(bytes) => {
+                core.reply(ticket, Reply::Backup(Box::new(BackupChunk { size_bytes, bytes })));
+            }
+            None => {
+                let reason =
+                    "the snapshot was replaced or can't be read: retry, or ask another node";
+                core.refuse(ticket, ErrorKind::Busy, reason);
+            }
+        }
+    }
+
+    /// Notes that the node has written a piece of a snapshot, which backups may wait for.
+    pub fn on_piece_written(&mut self, now: Time) {
+        let waiting = self.0.values_mut().filter(|it| matches!(it.stage, Stage::Preparing(_)));
+        waiting.for_each(|backup| backup.advanced_at = now);
+    }
+
+    /// Answers the steps that are late, and ends the backups that stand still.
+    pub fn expire(&mut self, core: &mut Core, now: Time) {
+        let mut ended = Vec::new();
+        for (&connection, backup) in &mut self.0 {
+            match (backup.pending.take_if(|it| it.deadline <= now), backup.stage) {
+                (Some(late), Stage::CatchingUp(_)) => {
+                    core.refuse(late.ticket, ErrorKind::NoLeader, NO_LEADER);
+                    ended.push(connection);
+                }
+                // The disk is busy, so the client asks again.
+                (Some(late), _) => core.reply(late.ticket, Reply::Backup(Box::default())),
+                _ => {}
+            }
+            if backup.pending.is_none() && now.since(backup.advanced_at) >= IDLE_LIMIT {
+                ended.push(connection);
+            }
+        }
+        ended.into_iter().for_each(|connection| self.end(core, connection));
+    }
+}

@@ -1,0 +1,9 @@
+//! Taking snapshots, sending them to followers, and handing them to clients as backups.
+//!
+//! This folder decides, and touches no file: it returns `jobs` for [`crate::storage`]. It replaces
+//! the state machine when a received snapshot is installed.
+
+pub(super) mod backups;
+pub(super) mod jobs;
+pub(super) mod take;
+pub(super) mod transfer;

@@ -1,0 +1,166 @@
+//! Taking snapshots of this node's own state.
+//!
+//! When the journal has grown enough, the state machine starts to hand out its keys in pieces, some
+//! per turn, while the node goes on applying entries. Only a few pieces wait for the disk at a
+//! time, so a slow disk delays the snapshot and nothing else. The file gets its final name once the
+//! journal is durable up to the snapshot's last entry.
+
+use std::time::Duration;
+
+use super::jobs::{SnapshotInfo, SnapshotJob};
+use crate::fsm::SnapshotProgress;
+use crate::group::core::Core;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, Index, Membership, SnapshotMeta, Time};
+use crate::request::ErrorKind;
+
+/// How long to wait after a failed snapshot before the next one starts.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// A snapshot of this node's own state that is not finished.
+#[derive(Debug, Clone, Copy)]
+struct OwnSnapshot {
+    last: EntryId,
+    begun: Time,
+    pieces_under_way: usize,
+    /// Whether the state machine has handed out all pieces.
+    is_complete: bool,
+    /// Whether the job to give the file its final name was submitted.
+    is_finishing: bool,
+}
+
+/// The snapshots on this node's disk, and when the next one is due.
+#[derive(Debug, Default)]
+pub struct OwnSnapshots {
+    /// The newest snapshot file on this node.
+    pub newest: Option<SnapshotInfo>,
+    /// The size of the journal since the last snapshot.
+    pub journal_bytes: u64,
+    current: Option<OwnSnapshot>,
+    rest_until: Time,
+    /// Whether the journal has yet to report its size without the entries that the last own
+    /// snapshot covers. Until then, the size is too large and would start another snapshot.
+    pub awaits_compaction: bool,
+    /// A follower with a wrong state needs a snapshot that is not older than this.
+    pub needed_since: Index,
+    /// A backup needs a snapshot that is not older than this.
+    pub backup_since: Index,
+    /// Why the last snapshot has failed, until the backups have seen it.
+    pub failure: Option<ErrorKind>,
+}
+
+impl OwnSnapshots {
+    /// Starts a snapshot if a backup or a follower with a wrong state needs one, or if the journal
+    /// since the last one is larger than the setting and than the last snapshot. So the work stays
+    /// in proportion to the writes.
+    ///
+    /// The size of the last snapshot counts only up to half of the data set's limit. When a node
+    /// starts, it holds the journal in memory besides the data set. If both were as large as
+    /// possible, it could run out of memory at each start.
+    pub fn start(&mut self, core: &mut Core, now: Time) {
+        let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes);
+        let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
+        let last_bytes = last_bytes.min(max_bytes);
+        let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
+        let is_needed = newest < self.backup_since
+            || (newest < self.needed_since && self.needed_since <= core.applied.index);
+        let is_due =
+            is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
+        let is_busy = self.current.is_some() || self.awaits_compaction || core.fsm.is_applying();
+        let last = core.raft.applied();
+        if !is_due || is_busy || newest >= last.index || now < self.rest_until {
+            return;
+        }
+        let membership = match core.raft.applied_membership() {
+            _ if mutants::on(Mutant::SnapshotWithoutMembership) => Membership::default(),
+            _ if mutants::on(Mutant::SnapshotWithLaterMembership) => core.raft.membership().clone(),
+            membership => membership.clone(),
+        };
+        let meta = SnapshotMeta { last, membership };
+        let head = Box::new(core.fsm.begin_snapshot());
+        log::info!("{} takes a snapshot at {last}", core.config.name);
+        core.out.snapshots.push(SnapshotJob::Begin { meta, head });
+        let (pieces_under_way, is_complete, is_finishing) = (0, false, false);
+        self.current =
+            Some(OwnSnapshot { last, begun: now, pieces_under_way, is_complete, is_finishing });
+    }
+
+    /// Hands out the next pieces. Returns whether there is more for the next turn.
+    pub fn advance(&mut self, core: &mut Core, now: Time) -> bool {
+        let Some(own) = &mut self.current else { return false };
+        if own.is_complete {
+            let durable = core.raft.durable_index();
+            if !own.is_finishing && durable >= own.last.index {
+                own.is_finishing = true;
+                core.out.snapshots.push(SnapshotJob::Finish(durable));
+            }
+            return false;
+        }
+        let max_under_way = core.config.snapshot_pieces_under_way;
+        while own.pieces_under_way < max_under_way {
+            match core.fsm.next_snapshot_piece(core.config.snapshot_piece_keys) {
+                SnapshotProgress::Piece(piece) => {
+                    own.pieces_under_way += 1;
+                    core.out.snapshots.push(SnapshotJob::Piece(piece));
+                    // Writes may have filled more pieces. They are taken in the same turn.
+                    // Otherwise they could pile up until this snapshot is given up, and each later
+                    // one as well.
+                    if !core.fsm.is_snapshot_piece_ready() {
+                        return own.pieces_under_way < max_under_way;
+                    }
+                }
+                SnapshotProgress::Complete => {
+                    own.is_complete = true;
+                    return true;
+                }
+                SnapshotProgress::Abandoned => {
+                    log::warn!(
+                        "{} gives up a snapshot, because too much data changed meanwhile: it tries \
+                         again in {} s",
+                        core.config.name,
+                        RETRY_DELAY.as_secs()
+                    );
+                    core.out.snapshots.push(SnapshotJob::Abandon);
+                    (self.current, self.failure) = (None, Some(ErrorKind::Busy));
+                    self.rest_until = now + RETRY_DELAY;
+                    return false;
+                }
+            }
+        }
+        false
+    }
+
+    pub fn abandon(&mut self, core: &mut Core) {
+        if self.current.take().is_some() {
+            core.fsm.abandon_snapshot();
+            core.out.snapshots.push(SnapshotJob::Abandon);
+        }
+    }
+
+    pub fn on_piece_written(&mut self) {
+        if let Some(own) = &mut self.current {
+            own.pieces_under_way = own.pieces_under_way.saturating_sub(1);
+        }
+    }
+
+    pub fn on_written(&mut self, core: &mut Core, now: Time, last: EntryId, size_bytes: u64) {
+        let Some(own) = self.current.take_if(|own| own.last == last) else {
+            // This snapshot was given up, maybe because the state is wrong.
+            return;
+        };
+        core.counts.snapshots_written += 1;
+        core.counts.last_snapshot_took = now.since(own.begun);
+        // A snapshot that was received in the meantime may be newer.
+        if self.newest.is_none_or(|newest| newest.last.index < last.index) {
+            self.newest = Some(SnapshotInfo { last, size_bytes });
+            core.out.snapshot_taken = Some(last);
+            self.awaits_compaction = true;
+        }
+    }
+
+    pub fn on_not_written(&mut self, core: &mut Core, now: Time) {
+        core.fsm.abandon_snapshot();
+        (self.current, self.failure) = (None, Some(ErrorKind::DiskFull));
+        self.rest_until = now + RETRY_DELAY;
+    }
+}

@@ -1,0 +1,424 @@
+//! Snapshots: taking them, sending them to followers, and receiving them.
+//!
+//! This module decides what to do. The files themselves are written and read elsewhere: each task
+//! is a [`SnapshotJob`], and its result comes back as a [`SnapshotReport`].
+//!
+//! - *Taking* a snapshot of this node's own state is in `take`.
+//! - *Sending:* the leader offers its newest snapshot to a follower that needs entries which the
+//!   journal no longer has. The follower requests one chunk after the other, each from where the
+//!   last one ended. So a lost link costs one chunk, and a slow follower sets the pace.
+//! - *Receiving:* once the file is complete and durable, its state is built on another thread. Then
+//!   Raft decides whether it is newer than what this node has. If so, it replaces the old state in
+//!   one step.
+//! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
+//!   twice as long each time. Otherwise the leader would fill that disk again and again.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::backups::Backups;
+use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+use super::take::OwnSnapshots;
+use crate::fsm::Fsm;
+use crate::group::core::Core;
+use crate::group::messages::PeerMessage;
+use crate::group::time::log_clock::Now;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, Index, NodeId, Term, Time};
+
+/// How long to wait for the other node before a message is sent again.
+const RESEND_DELAY: Duration = Duration::from_secs(1);
+
+/// The longest such time. It grows if the chunks take longer, as on a slow link. Otherwise each
+/// chunk would be requested again before it arrives, and nearly all traffic would be repetitions.
+const MAX_RESEND_DELAY: Duration = Duration::from_secs(4);
+
+/// A transfer is given up if the other node is silent for this long.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long offers are refused after the first snapshot that didn't fit on the disk.
+const FIRST_REFUSAL: Duration = Duration::from_secs(2);
+
+/// A snapshot that this leader sends to a follower. It doesn't change as long as its file can be
+/// read, even if messages get lost. If each newer snapshot replaced it, a follower might never get
+/// a complete one.
+#[derive(Debug, Clone, Copy)]
+struct Sending {
+    what: SnapshotInfo,
+    /// How far the file was sent. The first chunk doesn't count, unless it is the whole file.
+    sent_bytes: u64,
+    /// Whether the follower has the snapshot. Then the journal still keeps the entries behind it,
+    /// until the follower has caught up with the entries in memory.
+    has_arrived: bool,
+    /// Whether the follower has requested the snapshot to replace a wrong state. Its log doesn't
+    /// need one.
+    is_repair: bool,
+    heard_at: Time,
+    offered_at: Time,
+}
+
+impl Sending {
+    /// Creates a transfer. The snapshot is offered in this turn.
+    fn new(what: SnapshotInfo, is_repair: bool, now: Time) -> Self {
+        let (sent_bytes, has_arrived, offered_at) = (0, false, Time::ZERO);
+        Self { what, sent_bytes, has_arrived, is_repair, heard_at: now, offered_at }
+    }
+}
+
+/// A snapshot that this node receives.
+#[derive(Debug, Clone, Copy)]
+struct Receiving {
+    from: NodeId,
+    /// The term in which the sender leads.
+    term: Term,
+    last: EntryId,
+    received_bytes: u64,
+    heard_at: Time,
+    asked_at: Time,
+    /// When this node first requested the next chunk, and how long it waits before it does so
+    /// again.
+    first_asked: Time,
+    resend_delay: Duration,
+}
+
+/// The last snapshot that didn't fit on the disk, and the time in which offers are refused.
+#[derive(Debug, Clone, Copy)]
+struct Refusal {
+    what: SnapshotInfo,
+    since: Time,
+    length: Duration,
+}
+
+/// What a node knows about snapshots, its own and those in transfer.
+#[derive(Debug, Default)]
+pub struct Snapshots {
+    pub own: OwnSnapshots,
+    pub backups: Backups,
+    sending: BTreeMap<NodeId, Sending>,
+    receiving: Option<Receiving>,
+    refusal: Option<Refusal>,
+    /// The state of a received snapshot, until Raft asks for it.
+    received_state: Option<Box<Fsm>>,
+}
+
+impl Snapshots {
+    /// When a message has to be sent again, or a step of a backup is late.
+    pub fn wake_at(&self) -> Option<Time> {
+        let sending = self.sending.values().map(|sending| sending.offered_at + RESEND_DELAY);
+        let receiving = self.receiving.map(|receiving| receiving.asked_at + receiving.resend_delay);
+        sending.chain(receiving).chain(self.backups.deadlines()).min()
+    }
+
+    /// The journal has to keep the entries after this index, for followers that get a snapshot.
+    pub fn pinned(&self) -> Option<Index> {
+        self.sending.values().map(|sending| sending.what.last.index).min()
+    }
+
+    /// Says that this node needs a snapshot which doesn't fit on its disk, if so.
+    pub fn warning(&self) -> Option<String> {
+        let Refusal { what, length, .. } = self.refusal?;
+        Some(format!(
+            "the leader's snapshot of {} bytes doesn't fit on the disk, so this node can't catch \
+             up: free space; it waits {} s before it tries again",
+            what.size_bytes,
+            length.as_secs()
+        ))
+    }
+
+    /// Does the work that is due for all snapshots. Returns whether there is more for the next
+    /// turn.
+    pub fn advance(&mut self, core: &mut Core, now: Now) -> bool {
+        // Another leader may still have had the entries.
+        self.refusal.take_if(|refusal| refusal.what.last.index < core.applied.index);
+        self.own.start(core, now.time);
+        let more = self.own.advance(core, now.time);
+        self.advance_sending(core, now.time);
+        self.advance_receiving(core, now.time);
+        more
+    }
+
+    /// Starts to send the newest snapshot to followers that need entries which the journal no
+    /// longer has.
+    pub fn send_snapshots(&mut self, core: &mut Core, now: Time, nodes: &[NodeId]) {
+        for &node in nodes {
+            match self.own.newest {
+                Some(what) => {
+                    self.sending.insert(node, Sending::new(what, false, now));
+                }
+                None => core.raft.snapshot_ended(node),
+            }
+        }
+    }
+
+    /// Sends a snapshot to a follower whose state is wrong. If the newest one is too old, a new one
+    /// is taken first.
+    fn send_repair(&mut self, core: &mut Core, now: Time, from: NodeId, since: Index) {
+        if !core.leads || core.fault.is_some() || !core.raft.membership().contains(from) {
+            return;
+        }
+        match self.own.newest {
+            Some(what) if what.last.index >= since => {
+                let new = Sending::new(what, true, now);
+                let sending = self.sending.entry(from).or_insert(new);
+                match sending.what.last.index >= since {
+                    true => sending.is_repair = true,
+                    false => *sending = new,
+                }
+            }
+            _ => self.own.needed_since = since,
+        }
+    }
+
+    fn advance_sending(&mut self, core: &mut Core, now: Time) {
+        let mut ended = Vec::new();
+        for (&node, sending) in &mut self.sending {
+            let has_snapshot = !sending.is_repair && !core.raft.needs_snapshot(node);
+            if has_snapshot {
+                sending.offered_at = now;
+                if !std::mem::replace(&mut sending.has_arrived, true) {
+                    core.out.snapshots.push(SnapshotJob::Close(node));
+                }
+                if core.raft.heard_lately(node, now) {
+                    sending.heard_at = now;
+                }
+            }
+            // The journal keeps the entries behind the snapshot until the follower needs none of
+            // them.
+            let is_done = has_snapshot && !core.raft.needs_journal(node);
+            if is_done || now.since(sending.heard_at) >= TRANSFER_TIMEOUT {
+                ended.push(node);
+            } else if !has_snapshot && now.since(sending.offered_at) >= RESEND_DELAY {
+                sending.offered_at = now;
+                let SnapshotInfo { last, size_bytes } = sending.what;
+                let offer = SnapshotMessage::Offer { last, size_bytes };
+                core.send(node, PeerMessage::Snapshot(offer));
+            }
+        }
+        ended.into_iter().for_each(|node| self.end_sending(core, node));
+    }
+
+    fn end_sending(&mut self, core: &mut Core, node: NodeId) {
+        self.sending.remove(&node);
+        core.out.snapshots.push(SnapshotJob::Close(node));
+        core.raft.snapshot_ended(node);
+    }
+
+    /// Ends all transfers. If this node's state `is_wrong`, it goes on receiving a snapshot.
+    pub fn give_up_transfers(&mut self, core: &mut Core, is_wrong: bool) {
+        let nodes: Vec<NodeId> = self.sending.keys().copied().collect();
+        nodes.into_iter().for_each(|node| self.end_sending(core, node));
+        self.receiving.take_if(|_| !is_wrong);
+    }
+
+    pub fn advance_receiving(&mut self, core: &mut Core, now: Time) {
+        let Some(receiving) = &mut self.receiving else { return };
+        if now.since(receiving.heard_at) >= TRANSFER_TIMEOUT {
+            let sender = receiving.from;
+            self.receiving = None;
+            log::warn!(
+                "{} gives up receiving a snapshot, because {} sent nothing for {} s: it waits for \
+                 another offer",
+                core.config.name,
+                core.raft.name_of(sender),
+                TRANSFER_TIMEOUT.as_secs()
+            );
+        } else if now.since(receiving.asked_at) >= receiving.resend_delay {
+            receiving.resend_delay = (2 * receiving.resend_delay).min(MAX_RESEND_DELAY);
+            self.request_chunk(core, now);
+        }
+    }
+
+    fn request_chunk(&mut self, core: &mut Core, now: Time) {
+        let Some(receiving) = &mut self.receiving else { return };
+        receiving.asked_at = now;
+        let (last, offset) = (receiving.last, receiving.received_bytes);
+        let request = SnapshotMessage::RequestChunk { last, offset };
+        core.send(receiving.from, PeerMessage::Snapshot(request));
+    }
+
+    /// Handles a message about a snapshot. `is_wrong` says that this node's state must be replaced.
+    pub fn on_message(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        from: NodeId,
+        message: SnapshotMessage,
+        is_wrong: bool,
+    ) {
+        match message {
+            SnapshotMessage::Offer { last, size_bytes } => {
+                let refuses = self.refusal.is_some_and(|it| now.time < it.since + it.length)
+                    && !mutants::on(Mutant::SnapshotNeverRefused);
+                if needs_offered(core, now.time, from, last, is_wrong) && !refuses {
+                    self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
+                }
+            }
+            SnapshotMessage::RequestSnapshot { since } => {
+                self.send_repair(core, now.time, from, since)
+            }
+            SnapshotMessage::RequestChunk { last, offset } => {
+                self.on_chunk_requested(core, now.time, from, last, offset)
+            }
+            SnapshotMessage::Chunk { last, offset, bytes } => {
+                if let Some(receiving) = &mut self.receiving
+                    && (receiving.from, receiving.last) == (from, last)
+                {
+                    receiving.heard_at = now.time;
+                    core.out.snapshots.push(SnapshotJob::StoreChunk { last, offset, bytes });
+                }
+            }
+        }
+    }
+
+    fn on_chunk_requested(
+        &mut self,
+        core: &mut Core,
+        now: Time,
+        from: NodeId,
+        last: EntryId,
+        offset: u64,
+    ) {
+        let newest = self.own.newest;
+        let Some(sending) = self.sending.get_mut(&from) else { return };
+        if sending.has_arrived && !sending.is_repair {
+            return;
+        }
+        sending.heard_at = now;
+        let is_same = sending.what.last == last;
+        let newer = newest.filter(|&newest| newest != sending.what);
+        if let Some(newer) = newer.filter(|_| is_same && offset == 0 && sending.sent_bytes > 0) {
+            // The follower starts again at the first byte, so it can as well get the newest
+            // snapshot. The last one may be damaged, so that no state can be built from it.
+            *sending = Sending::new(newer, sending.is_repair, now);
+            core.out.snapshots.push(SnapshotJob::Close(from));
+        } else if is_same {
+            sending.offered_at = now;
+            core.out.snapshots.push(SnapshotJob::Read { to: from, last, offset });
+        } else {
+            // The follower doesn't know yet which snapshot it gets now.
+            sending.offered_at = Time::ZERO;
+        }
+    }
+
+    /// Starts or continues to receive an offered snapshot.
+    fn receive(&mut self, core: &mut Core, now: Time, from: NodeId, offered: SnapshotInfo) {
+        let SnapshotInfo { last, size_bytes } = offered;
+        let is_same = |known: &Receiving| (known.from, known.last) == (from, last);
+        let known = self.receiving.filter(is_same);
+        let receiving = self.receiving.insert(known.unwrap_or(Receiving {
+            from,
+            term: Term(0),
+            last,
+            received_bytes: 0,
+            heard_at: now,
+            asked_at: now,
+            first_asked: now,
+            resend_delay: RESEND_DELAY,
+        }));
+        (receiving.heard_at, receiving.term) = (now, core.raft.term());
+        if known.is_some() && now.since(receiving.asked_at) < receiving.resend_delay {
+            // A requested chunk is still on its way, which can take long on a slow link. So the
+            // repeated offer only shows that the leader is there.
+            return;
+        }
+        receiving.asked_at = now;
+        let resume = known.is_some();
+        core.out.snapshots.push(SnapshotJob::Receive { last, size_bytes, resume });
+    }
+
+    /// Handles the result of a job.
+    pub fn on_report(&mut self, core: &mut Core, now: Now, report: SnapshotReport) {
+        match report {
+            SnapshotReport::PieceWritten => {
+                self.own.on_piece_written();
+                self.backups.on_piece_written(now.time);
+            }
+            SnapshotReport::Written { last, size_bytes } => {
+                self.own.on_written(core, now.time, last, size_bytes);
+            }
+            SnapshotReport::NotWritten => self.own.on_not_written(core, now.time),
+            SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
+                if let Some(sending) = self.sending.get_mut(&to)
+                    && sending.what.last == last
+                    && (offset > 0 || bytes.len() as u64 == sending.what.size_bytes)
+                {
+                    sending.sent_bytes = sending.sent_bytes.max(offset + bytes.len() as u64);
+                }
+                let chunk = SnapshotMessage::Chunk { last, offset, bytes };
+                core.send(to, PeerMessage::Snapshot(chunk));
+            }
+            SnapshotReport::Read { to, last, bytes: None, .. } => {
+                // The file was replaced by a newer snapshot, which is offered in this turn.
+                if let Some(sending) = self.sending.get_mut(&to)
+                    && let Some(newest) = self.own.newest.filter(|&it| it != sending.what)
+                    && sending.what.last == last
+                {
+                    *sending = Sending::new(newest, sending.is_repair, now.time);
+                }
+            }
+            SnapshotReport::BackupRead { connection, offset, bytes } => {
+                self.backups.on_read(core, now.time, connection, offset, bytes);
+            }
+            SnapshotReport::Received { last, bytes } => {
+                if let Some(receiving) = &mut self.receiving
+                    && receiving.last == last
+                {
+                    receiving.received_bytes = bytes;
+                    let took = now.time.since(receiving.first_asked);
+                    receiving.resend_delay = (2 * took).clamp(RESEND_DELAY, MAX_RESEND_DELAY);
+                    receiving.first_asked = now.time;
+                    self.request_chunk(core, now.time);
+                }
+            }
+            SnapshotReport::Complete { meta, size_bytes, fsm } => {
+                let last = meta.last;
+                self.refusal = None;
+                let receiving = self.receiving.take_if(|it| it.last == last);
+                let term = receiving.map(|receiving| receiving.term);
+                if term.is_some_and(|term| core.raft.snapshot_received(now.time, term, meta)) {
+                    self.own.newest = Some(SnapshotInfo { last, size_bytes });
+                    self.received_state = Some(fsm);
+                } else {
+                    core.out.snapshots.push(SnapshotJob::Drop(fsm));
+                }
+            }
+            SnapshotReport::NotReceived(last) => {
+                self.receiving.take_if(|receiving| receiving.last == last);
+            }
+            SnapshotReport::NoSpace(what) => self.refuse_offers(core, now.time, what),
+        }
+    }
+
+    fn refuse_offers(&mut self, core: &Core, now: Time, what: SnapshotInfo) {
+        if self.receiving.take_if(|receiving| receiving.last == what.last).is_none() {
+            return;
+        }
+        let length = self.refusal.map_or(FIRST_REFUSAL, |last| 2 * last.length);
+        let length = length.min(core.config.longest_snapshot_refusal);
+        self.refusal = Some(Refusal { what, since: now, length });
+        log::error!("{}: {}", core.config.name, self.warning().unwrap_or_default());
+    }
+
+    /// Replaces the state by that of a received snapshot, because Raft asks for it.
+    pub fn restore(&mut self, core: &mut Core, last: EntryId) {
+        let fsm = self.received_state.take().expect("a snapshot comes with its state");
+        assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
+        self.own.abandon(core);
+        core.counts.snapshots_installed += 1;
+        log::info!("{} has installed the snapshot at {last}", core.config.name);
+        let old = std::mem::replace(&mut core.fsm, *fsm);
+        core.out.snapshots.push(SnapshotJob::Drop(Box::new(old)));
+        core.applied = last;
+        core.evictions.on_skipped(last);
+    }
+}
+
+/// Tells Raft about an offered snapshot. Returns whether this node needs it.
+fn needs_offered(core: &mut Core, now: Time, from: NodeId, last: EntryId, is_wrong: bool) -> bool {
+    if core.raft.leader() != Some(from) || !last.index.is_sane() {
+        return false;
+    }
+    let repairs_state = is_wrong && last.index >= core.applied.index;
+    let is_later = core.raft.snapshot_offered(now, last);
+    repairs_state || is_later || mutants::on(Mutant::OlderSnapshotInstalled)
+}

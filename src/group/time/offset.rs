@@ -1,0 +1,114 @@
+//! Keeps the cluster's offset right: the wall clock minus log time.
+//!
+//! Log time never jumps, so after a start with wrong clocks it can be days away from the true time.
+//! That does no harm to a TTL, but clients also name absolute deadlines. The offset translates
+//! those. Each voter tells the leader what its own wall clock makes of it, and the leader proposes
+//! a new offset if a majority agrees that the old one is far off.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::log_clock::{AGREEMENT_MS, Now, WallReading};
+use crate::format::Format;
+use crate::fsm::Action;
+use crate::group::core::Core;
+use crate::group::messages::PeerMessage;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, NodeId, Time};
+
+/// The time between two readings of a node.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A reading counts for this long.
+const LIFETIME: Duration = Duration::from_secs(3);
+
+/// A smaller error of the offset is left to the slow correction of log time.
+const TOLERATED_MS: u64 = 60_000;
+
+/// Doubted clocks count once a majority of all clocks has agreed for this long.
+const PROBATION: Duration = Duration::from_secs(600);
+
+/// The wall clocks of the members, as far as this node knows them.
+#[derive(Debug, Default)]
+pub struct WallClocks {
+    /// Whether the kernel says that this machine's clock isn't synchronised.
+    pub is_unsynchronised: bool,
+    readings: BTreeMap<NodeId, (Time, WallReading)>,
+    /// The offset that a majority of all clocks agrees on, and since when.
+    agreement: Option<(i64, Time)>,
+    /// The entry by which this node has last proposed an offset.
+    proposed: EntryId,
+    next_at: Time,
+}
+
+impl WallClocks {
+    /// Notes the reading of a member.
+    pub fn on_reading(&mut self, core: &Core, now: Time, from: NodeId, reading: WallReading) {
+        if core.raft.membership().is_voter(from) {
+            self.readings.insert(from, (now, reading));
+        }
+    }
+
+    /// Sends this node's reading to all voters. As the leader, corrects the offset.
+    pub fn advance(&mut self, core: &mut Core, now: Now) {
+        if now.time < self.next_at || core.fsm.format() < Format::V2 || !core.is_current() {
+            return;
+        }
+        self.next_at = now.time + INTERVAL;
+        let Some(own) = self.own_reading(core, now) else { return };
+        // Machines without a battery start in 1970.
+        let is_possible = now.wall_ms >= core.config.built_ms;
+        let voters: Vec<NodeId> = core.raft.membership().voters().collect();
+        // Each voter follows the agreement, so that the probation outlasts a change of the leader.
+        for &node in voters.iter().filter(|_| is_possible) {
+            match node == core.raft.id() {
+                true => self.on_reading(core, now.time, node, own),
+                false => core.send(node, PeerMessage::WallClock(own)),
+            }
+        }
+        self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
+        let agreed = self.agreed_offset_ms(now.time, voters.len() / 2 + 1);
+        // A leader whose own clock is far off would otherwise pull log time away from the others.
+        let error_ms = agreed.map_or(0, |it| own.offset_ms.saturating_sub(it));
+        core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
+        core.clock.wall_error_ms =
+            if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
+        let is_far_off = |it: &i64| it.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS;
+        if let Some(offset_ms) = agreed.filter(is_far_off)
+            && self.proposed <= core.applied
+            && !mutants::on(Mutant::OffsetNeverChanges)
+            && let Ok((entry, _)) = core.propose(now, Action::SetWallOffset(offset_ms))
+        {
+            self.proposed = entry;
+        }
+    }
+
+    /// `None` until this node has an estimate of log time.
+    fn own_reading(&self, core: &Core, now: Now) -> Option<WallReading> {
+        core.clock.estimate_ms(now)?;
+        let offset_ms = now.wall_ms.checked_signed_diff(core.log_time_ms(now))?;
+        let went_back = core.config.clock_note.is_some_and(|note| now.wall_ms < note.wall_ms);
+        Some(WallReading { offset_ms, is_doubted: went_back || self.is_unsynchronised })
+    }
+
+    fn agreed_offset_ms(&mut self, now: Time, majority: usize) -> Option<i64> {
+        let readings = || self.readings.values().map(|(_, reading)| reading);
+        let of_all = agreed(readings(), majority);
+        let since = |offset_ms: i64| match self.agreement {
+            Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
+            _ => now,
+        };
+        self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
+        let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
+        let trusts_all = has_proved || mutants::on(Mutant::DoubtedClocksCount);
+        if trusts_all { of_all } else { agreed(readings().filter(|it| !it.is_doubted), majority) }
+    }
+}
+
+/// The median of a majority of readings that lie close together, if there is one.
+fn agreed<'a>(readings: impl Iterator<Item = &'a WallReading>, majority: usize) -> Option<i64> {
+    let mut offsets: Vec<i64> = readings.map(|reading| reading.offset_ms).collect();
+    offsets.sort_unstable();
+    let is_close = |it: &&[i64]| it[0].abs_diff(it[majority - 1]) <= AGREEMENT_MS;
+    offsets.windows(majority).find(is_close).map(|close| close[majority / 2])
+}

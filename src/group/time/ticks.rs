@@ -1,0 +1,143 @@
+//! Keeps log time going: the clock readings that nodes exchange, and the ticks that expire keys.
+//!
+//! Keys expire by the stamps of applied entries (see [`log_clock`](super::log_clock)). If a key is
+//! due and no command carries a later stamp, the leader proposes a *tick*: an entry that only
+//! carries a stamp.
+
+use std::time::Duration;
+
+use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
+use crate::format::Format;
+use crate::fsm::Action;
+use crate::group::capacity::admission::{is_any_due, is_short_of_memory};
+use crate::group::core::Core;
+use crate::group::messages::PeerMessage;
+use crate::group::requests::reads::Reads;
+use crate::mutants::{self, Mutant};
+use crate::raft::message::VoteResponse;
+use crate::raft::{Envelope, Message, NodeId, Time};
+
+/// The shortest time between two rounds of ticks that only delete expired keys.
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The same while too many disks are full. Each tick takes some of the space that is reserved for
+/// the log's own entries.
+const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
+
+/// The largest number of ticks at a time. Each removes 64 keys, so a million keys take 2.5 seconds.
+/// There are no ticks while clients' writes are under way, because each of those removes keys, too.
+const MAX_TICKS_AT_ONCE: usize = 64;
+
+/// How long a new leader waits for a third guess of log time.
+const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Begins to continue log time as a new leader.
+pub fn start_leading(core: &mut Core, now: Now) {
+    core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
+    core.clock.last_stamp_ms = 0;
+}
+
+/// Continues or corrects log time. The leader calls this in every turn.
+pub fn lead(core: &mut Core, now: Now) {
+    let Some(until) = core.clock.undecided_until else {
+        return core.clock.adjust_to_wall_clock(now, core.fsm.wall_offset_ms());
+    };
+    let of_term = core.clock.readings.values().filter(|&&(term, ..)| term == core.raft.term());
+    let aged = of_term.map(|&(_, at, ClockReading { estimate_ms, wall_ms })| {
+        // A guess that has waited for a third one is older than that.
+        let age_ms = now.time.since(at).as_millis() as u64;
+        ClockReading { estimate_ms, wall_ms: wall_ms.saturating_add(age_ms) }
+    });
+    let readings: Vec<ClockReading> = aged.chain([core.clock_reading(now)]).collect();
+    // Of two guesses that differ, either can be the wrong one.
+    let is_disputed = matches!(readings[..], [a, b]
+        if a.estimate_ms.or(b.estimate_ms).is_none() && a.wall_ms.abs_diff(b.wall_ms) > AGREEMENT_MS);
+    let has_third = core.raft.membership().voters().count() > 2;
+    // Only in format 2 do writes wait until the leader has applied an entry of its term.
+    let can_wait = core.latest_format() >= Format::V2 && !mutants::on(Mutant::NoThirdGuess);
+    if !(is_disputed && has_third && can_wait && now.time < until) {
+        core.clock.undecided_until = None;
+        core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
+    }
+}
+
+/// Handles the clock reading that came with a message of the current term.
+pub fn on_clock_reading(core: &mut Core, now: Now, from: NodeId, reading: ClockReading) {
+    let (term, membership) = (core.raft.term(), core.raft.membership());
+    if core.raft.leader() != Some(from) {
+        core.clock.readings.insert(from, (term, now.time, reading));
+        core.clock.readings.retain(|&node, _| membership.is_voter(node));
+    } else if let Some(log_ms) = reading.estimate_ms {
+        core.clock.follow(now, log_ms);
+        core.clock.leader_log_time = core.clock.leader_log_time.max((term, log_ms));
+    }
+}
+
+/// Sends a message of Raft, with the clock reading that its receiver needs.
+pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
+    let is_undecided = core.clock.undecided_until.is_some();
+    let clock = match envelope.message {
+        // The follower would serve the read as of an old time. It asks again.
+        Message::ReadIndexResponse(_) if is_undecided => return,
+        Message::Heartbeat(_) | Message::ReadIndexResponse(_) if !is_undecided => {
+            let estimate_ms = Some(core.log_time_ms(now));
+            Some(ClockReading { estimate_ms, wall_ms: now.wall_ms })
+        }
+        Message::VoteResponse(VoteResponse { granted: true }) => Some(core.clock_reading(now)),
+        // A leader that has named no log time yet waits for this reading.
+        Message::HeartbeatResponse(_) if core.clock.leader_log_time.0 < envelope.term => {
+            Some(core.clock_reading(now))
+        }
+        _ => None,
+    };
+    core.send(envelope.to, PeerMessage::Raft { envelope, clock });
+}
+
+/// Proposes a tick if a key is due, or a read waits for log time, and no entry in the log has a
+/// stamp that is late enough.
+pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
+    if !core.leads || core.clock.undecided_until.is_some() {
+        return;
+    }
+    let log_time = core.log_time_ms(now);
+    let newest_stamp = unapplied_stamp_ms(core);
+    let awaited = reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
+    let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
+    let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
+    // Writes may wait for the memory of the expired keys.
+    let can_expire =
+        has_waited || (is_short_of_memory(core) && core.raft.majority_has_room(now.time));
+    if awaited.is_some() || (is_key_due && can_expire) {
+        // While the applied entries leave expired keys behind, the number of ticks doubles.
+        let has_backlog = is_key_due && is_any_due(core) && core.raft.majority_has_room(now.time);
+        let count = if has_backlog { 2 * core.clock.tick_count } else { 1 };
+        (core.clock.ticked_at, core.clock.tick_count) =
+            (now.time, count.clamp(1, MAX_TICKS_AT_ONCE));
+        for _ in 0..core.clock.tick_count {
+            core.propose(now, Action::Tick).ok();
+        }
+    }
+}
+
+fn tick_interval(core: &Core, now: Now) -> Duration {
+    if core.raft.majority_has_room(now.time) { TICK_INTERVAL } else { TICK_INTERVAL_IF_FULL }
+}
+
+/// The latest stamp in the log that is not applied yet; 0 if there is none.
+fn unapplied_stamp_ms(core: &Core) -> u64 {
+    let has_unapplied = core.raft.last().index > core.raft.applied().index;
+    if has_unapplied { core.clock.last_stamp_ms } else { 0 }
+}
+
+/// The log time at which the next key expires; `None` if an entry in the log already has a
+/// stamp that late, or no key has a deadline.
+fn next_tick_ms(core: &Core) -> Option<u64> {
+    let newest_stamp = unapplied_stamp_ms(core);
+    core.fsm.next_deadline_ms().filter(|&due| due > newest_stamp)
+}
+
+/// The time at which this leader has to propose the next tick.
+pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
+    let due_at = core.clock.time_of(now, next_tick_ms(core).filter(|_| core.leads)?)?;
+    Some(due_at.max(core.clock.ticked_at + tick_interval(core, now)))
+}

@@ -1,0 +1,34 @@
+//! The paths that public modules had in released versions. Programs that use them still compile.
+//!
+//! Our own code uses today's paths. A public item that moves gets a line here.
+
+pub mod group {
+    pub use crate::group::capacity::{eviction, key_usage as usage};
+    pub use crate::group::integrity::state_check as agreement;
+    pub use crate::group::time::log_clock as clock;
+}
+
+pub mod server {
+    pub use crate::server::commands::{key_reset, password_reset, restore};
+    pub use crate::server::config::credentials;
+    pub use crate::server::disk::{
+        clock_file, discard, evidence_file, journal, permissions as modes, set_aside as old_data,
+    };
+    pub use crate::server::event_loop::{disk_reports as reports, inbox, own_requests, turn_timer};
+    pub use crate::server::lifecycle::{
+        founding, from_backup as seed, invitation, join, old_members, rebuild,
+        rebuild_approval as consent,
+    };
+    pub use crate::server::peer_auth::{
+        accept as reception, access, enrol as admission, handshake as conversation, key_file,
+        key_rotation as courier,
+    };
+    pub use crate::server::peers::{dial, incoming, outgoing as links};
+    pub use crate::server::system::{allocator, listen, logging, memory, os};
+
+    #[doc(hidden)]
+    pub mod clients {
+        pub use crate::server::config::ClientFlags;
+        pub use crate::server::front_ends::ports::ClientPorts;
+    }
+}

@@ -1,0 +1,131 @@
+//! `cached reset-password`: the way back into a cluster whose password is lost.
+//!
+//! The command leaves a note in the directory of a stopped member. At its next start, the member
+//! proposes the change in the note as an ordinary entry, and deletes the note once that is applied.
+//! If the state were changed on one disk alone, its hash would differ from that of the other nodes.
+//!
+//! ```text
+//! note | CRC-32 of the change u32 | change |
+//! ```
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use clap::Parser;
+
+use crate::encoding::{Reader, Wire};
+use crate::format::Format;
+use crate::raft::ClusterId;
+use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
+use crate::server::config::credentials::{CredentialFlags, Credentials};
+use crate::server::event_loop::own_requests::OwnRequests;
+use crate::wal::{Identity, StdDisk};
+
+/// The name of the command, and of its note.
+pub const NAME: &str = "reset-password";
+
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// Gives a user all rights and a new password, once this member is started again.
+///
+/// Stop one member, and run this on its data directory. The new password comes from
+/// --password-file or CACHED_PASSWORD. Without them, it is asked for.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cached reset-password")]
+pub struct ResetPassword {
+    /// The data directory of the stopped member.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    data_dir: PathBuf,
+
+    #[command(flatten)]
+    credentials: CredentialFlags,
+}
+
+impl ResetPassword {
+    /// Leaves the note. Returns what the operator has to do next, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        let dir = self.data_dir.display();
+        let (_lock, _, owner) = lock_member(&self.data_dir)?;
+        let credentials = match Credentials::load(&self.credentials)? {
+            Some(credentials) => credentials,
+            None => {
+                let typed = rpassword::prompt_password("New password: ")
+                    .map_err(|_| "give the new password in CACHED_PASSWORD or --password-file")?;
+                Credentials::new(self.credentials.user, Password(typed.into()))?
+            }
+        };
+        let change = credentials.to_change().encoded();
+        let note = [&crc32fast::hash(&change).to_le_bytes(), &change[..]].concat();
+        write_private(&self.data_dir, NAME, &owner, &note)
+            .map_err(|error| format!("cannot write to {dir}: {error}"))?;
+        let user = credentials.user;
+        Ok(format!("Start this member. The user {user:?} then gets all rights and this password."))
+    }
+}
+
+/// Locks the directory of a stopped member in format 2. The metadata names the owner of its files.
+pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, fs::Metadata), String> {
+    let dir = path.display();
+    let owner = fs::metadata(path.join(Identity::NAME))
+        .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
+    let disk = StdDisk::open(path)
+        .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
+    let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
+    match identity.filter(|it| it.format >= Format::V2).and_then(|it| it.cluster) {
+        Some(cluster) => Ok((disk, cluster, owner)),
+        None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
+    }
+}
+
+/// Writes a file durably, so that only the owner of the node's files can read it.
+pub(super) fn write_private(
+    dir: &Path,
+    name: &str,
+    owner: &fs::Metadata,
+    bytes: &[u8],
+) -> io::Result<()> {
+    let temporary = dir.join(format!("{name}.tmp"));
+    let _ = fs::remove_file(&temporary);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    // Root may run this for a node that runs as another user.
+    fchown(&file, Some(owner.uid()), None)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(temporary, dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
+fn read_note(path: &Path) -> io::Result<SecurityChange> {
+    let note = fs::read(path)?;
+    let is_intact = |(crc, rest): &(&[u8; 4], &[u8])| **crc == crc32fast::hash(rest).to_le_bytes();
+    let (_, change) =
+        note.split_first_chunk().filter(is_intact).ok_or(io::ErrorKind::InvalidData)?;
+    SecurityChange::decode(&mut Reader::new(change.to_vec().into())).map_err(io::Error::other)
+}
+
+/// Proposes the note in a data directory, if there is one, until it is applied.
+pub async fn propose_note(dir: PathBuf, requests: Rc<OwnRequests>) {
+    let path = dir.join(NAME);
+    let change = match read_note(&path) {
+        Ok(change) => change,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+        Err(error) => return log::error!("cannot read {path:?} ({error}): repeat `cached {NAME}`"),
+    };
+    log::warn!("proposing the change that `cached {NAME}` has left in {path:?}");
+    loop {
+        match requests.call(Request::Secure(change.clone())).await {
+            Reply::Error(ErrorKind::Invalid, why) => break log::error!("{NAME} has failed: {why}"),
+            Reply::Error(..) => tokio::time::sleep(RETRY_AFTER).await,
+            _ => break,
+        }
+    }
+    tokio::task::spawn_blocking(move || {
+        if let Err(error) = fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()) {
+            log::error!("delete {path:?}, or the next start resets the password again: {error}");
+        }
+    });
+}

@@ -1,0 +1,192 @@
+//! `cached restore` and `cached recover`: a new cluster from a backup, or from what is left of one.
+//!
+//! Both only write the seed, a file with the data. The next start founds the cluster from it; see
+//! [`from_backup`](crate::server::lifecycle::from_backup). Until that start, deleting the file
+//! takes the command back.
+//!
+#![doc = include_str!("../../docs/disasters.md")]
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+
+use crate::raft::{EntryId, Membership, Payload};
+use crate::server::disk::set_aside::unexpected_file;
+use crate::server::lifecycle::old_members;
+use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
+use crate::wal::{self, Disk, Identity, StdDisk, Wal};
+
+/// Prepares a new cluster with the data of a backup.
+///
+/// Then start a node with this data directory, and let the others join it with empty ones. Keys
+/// whose deadline has passed since the backup are gone.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cached restore")]
+pub struct Restore {
+    /// A file of `cachecli backup`, or - for standard input.
+    file: PathBuf,
+
+    /// An empty directory for the first node of the new cluster.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    data_dir: PathBuf,
+
+    /// Lets the new cluster run beside the old one, for example for tests. Without this, the node
+    /// serves only once no member of the old cluster answers.
+    #[arg(long)]
+    copy: bool,
+
+    /// Leaves out the users of the backup. The new cluster then gets the password that its first
+    /// node is started with, or none.
+    #[arg(long)]
+    without_users: bool,
+}
+
+impl Restore {
+    /// Writes the seed. Returns what the operator has to do next, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        let (file, dir) = (self.file.display(), self.data_dir.display());
+        let (source, name): (Box<dyn Read + Send>, _) = if self.file == Path::new("-") {
+            (Box::new(io::stdin()), "standard input".to_owned())
+        } else {
+            let source =
+                File::open(&self.file).map_err(|it| format!("cannot read {file}: {it}"))?;
+            (Box::new(BufReader::new(source)), file.to_string())
+        };
+        let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
+        let disk = lock(&self.data_dir)?;
+        let mut names = disk.list().map_err(|error| format!("cannot read {dir}: {error}"))?;
+        names.retain(|name| name != UNFINISHED_SEED);
+        if let Some(found) = unexpected_file(&names) {
+            return Err(format!("{dir} contains {found:?}: name an empty directory"));
+        }
+        let planted = backup::plant(&disk, &mut reader, self.copy, !self.without_users);
+        let keys = planted.map_err(|error| backup::explain(&error))?.keys();
+        hand_over(&self.data_dir, SEED)?;
+        Ok(format!("{dir} has the {keys} keys of the backup. {}", next_steps(&self.data_dir)))
+    }
+}
+
+/// Prepares a new cluster from what is left of one whose majority is lost for good.
+///
+/// Writes that only the lost nodes had are lost, although they were acknowledged. Stop one member
+/// that is left, and run this on it. If others still run, the command names the one that knows most.
+#[derive(Debug, Parser)]
+#[command(bin_name = "cached recover")]
+pub struct Recover {
+    /// Confirms that the other members will never run again with their data.
+    #[arg(long, required = true)]
+    unsafe_new_cluster: bool,
+
+    /// The data directory of a stopped member. Of several, the one with the latest entry is taken.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    data_dir: Vec<PathBuf>,
+}
+
+/// The locked directory of a stopped member.
+struct Remains<'a> {
+    dir: &'a Path,
+    disk: StdDisk,
+    name: String,
+    journal: wal::Config,
+    last: EntryId,
+    /// The last members in its log.
+    members: Membership,
+}
+
+impl Recover {
+    /// Writes the seed. Returns what the operator has to do next, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        let all = self.data_dir.iter().map(|dir| inspect(dir)).collect::<Result<Vec<_>, _>>()?;
+        // Of equal ones, this takes the first.
+        let best = all.iter().rev().max_by_key(|it| it.last).expect("the flag has a default");
+        let (cluster, dir) = (best.journal.cluster, best.dir.display());
+        if let Some(other) = all.iter().find(|it| it.journal.cluster != cluster) {
+            let other = other.dir.display();
+            return Err(format!("{dir} and {other} belong to different clusters: leave one out"));
+        }
+        check_none_answers(best, &all)?;
+        let planted = backup::plant_journal(&best.disk, best.journal.clone());
+        let keys = planted.map_err(|error| backup::explain(&error))?.keys();
+        hand_over(best.dir, SEED)?;
+        let (name, index) = (&best.name, best.last.index);
+        Ok(format!(
+            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}. {}",
+            next_steps(best.dir)
+        ))
+    }
+}
+
+fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
+    let no_member = || format!("{} holds no member's data: check --data-dir", dir.display());
+    if !dir.join(Identity::NAME).exists() {
+        return Err(no_member());
+    }
+    let explain = |error| match error {
+        wal::WalError::Damaged { file, offset, what, .. } => format!(
+            "{file} is damaged at byte {offset} ({what}): recover another member, or restore a backup"
+        ),
+        other => other.to_string(),
+    };
+    let disk = lock(dir)?;
+    let identity = Identity::load(&disk).map_err(explain)?.filter(|it| it.has_journal);
+    let Some(Identity { node, cluster: Some(cluster), name, .. }) = identity else {
+        return Err(no_member());
+    };
+    let journal = wal::Config::new(node, cluster);
+    let (wal, recovered) = Wal::open(disk.clone(), journal.clone()).map_err(explain)?;
+    let in_log = recovered.entries.into_iter().rev().find_map(|entry| match entry.payload {
+        Payload::Membership(members) => Some(members),
+        _ => None,
+    });
+    let members =
+        in_log.or(recovered.snapshot.map(|meta| meta.membership)).ok_or_else(no_member)?;
+    Ok(Remains { dir, disk, name, journal, last: wal.last(), members })
+}
+
+fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String> {
+    let survivors = old_members::find(best.journal.cluster, &best.members);
+    let survivors = survivors.map_err(|error| error.to_string())?;
+    let Some(first) = survivors.first() else { return Ok(()) };
+    let voters = || best.members.iter().filter(|(_, member)| member.voter);
+    let left = voters().filter(|&(node, member)| {
+        stopped.iter().any(|it| it.journal.node == node)
+            || survivors.iter().any(|it| it.member == *member)
+    });
+    let latest = if first.last > best.last { &first.member.name } else { &best.name };
+    let advice = match 2 * left.count() > voters().count() {
+        true => {
+            "With the stopped ones they are a majority, so starting those loses nothing. \
+                 Only if that is impossible, stop them"
+        }
+        false => "Stop them",
+    };
+    Err(format!(
+        "members of this cluster still answer: {}. {advice}, and recover {latest:?}, which has \
+         the latest entry",
+        old_members::list(&survivors)
+    ))
+}
+
+fn lock(dir: &Path) -> Result<StdDisk, String> {
+    let disk = StdDisk::open(dir).map_err(|it| format!("cannot use {}: {it}", dir.display()))?;
+    hand_over(dir, StdDisk::LOCK).map(|()| disk)
+}
+
+/// Gives a file to the owner of its directory, if root runs this for a node of another user.
+fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
+    let (path, is_root) = (dir.join(name), crate::server::system::os::user_and_group().0 == 0);
+    let change = |owner: std::fs::Metadata| lchown(&path, Some(owner.uid()), Some(owner.gid()));
+    let changed = if is_root { dir.metadata().and_then(change) } else { Ok(()) };
+    changed.map_err(|error| format!("cannot set the owner of {}: {error}", path.display()))
+}
+
+fn next_steps(dir: &Path) -> String {
+    format!(
+        "Start a node with --data-dir {}; it founds the new cluster. Then start the other nodes \
+         with empty directories, and with its address in --join.",
+        dir.display()
+    )
+}

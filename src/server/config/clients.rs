@@ -1,0 +1,75 @@
+//! The flags about the connections of clients.
+
+use std::time::Duration;
+
+use clap::{Args, value_parser};
+
+use crate::frontend::ClientLimits;
+use crate::protocol::plain_lines::PlainLines;
+
+/// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
+/// is the limit.
+const MAX_CHOSEN_THREADS: usize = 8;
+
+/// The flags for the connections of clients.
+#[derive(Debug, Clone, Args)]
+pub struct ClientFlags {
+    /// Maximum number of connected clients. A further one gets an error.
+    #[arg(long, env = "CACHED_MAX_CONNECTIONS", default_value_t = 10_000, value_name = "COUNT",
+          value_parser = value_parser!(u32).range(1..))]
+    max_connections: u32,
+
+    /// Seconds after which a connection without requests is closed. 0 means never.
+    #[arg(long, env = "CACHED_IDLE_TIMEOUT_S", default_value_t = 0, value_name = "SECONDS")]
+    idle_timeout_s: u32,
+
+    /// Seconds of silence after which the system checks that a client's machine is still
+    /// there. 0 means never.
+    #[arg(long, env = "CACHED_TCP_KEEPALIVE_S", default_value_t = 300, value_name = "SECONDS",
+          value_parser = value_parser!(u16).range(..=32_767))]
+    tcp_keepalive_s: u16,
+
+    /// The protocol of a connection that sends only plain lines that both the text protocol
+    /// and Redis know, such as `SET k v EX 60`. To `text`, the value is `v EX 60`.
+    #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL", default_value = "text",
+          value_parser = ["text", "redis"])]
+    plain_lines: String,
+
+    /// Number of threads that read requests and write replies. With 1, the thread that orders
+    /// requests does that too. Default: two less than the cores, from 1 to 8.
+    #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
+          value_parser = value_parser!(u8).range(1..=64))]
+    io_threads: Option<u8>,
+}
+
+/// The default of `--io-threads`. It leaves a core each to the ordering thread and to the disk.
+fn io_threads_for(cores: usize) -> usize {
+    cores.saturating_sub(2).clamp(1, MAX_CHOSEN_THREADS)
+}
+
+impl ClientFlags {
+    /// The limits that these flags ask for.
+    pub fn limits(&self) -> ClientLimits {
+        let cores = || std::thread::available_parallelism().map_or(1, usize::from);
+        ClientLimits {
+            io_threads: self.io_threads.map_or_else(|| io_threads_for(cores()), usize::from),
+            connections: self.max_connections as usize,
+            idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
+            keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
+            plain_lines: if self.plain_lines == "redis" {
+                PlainLines::Redis
+            } else {
+                PlainLines::Text
+            },
+            ..ClientLimits::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_number_of_io_threads_follows_the_cores() {
+        assert_eq!([1, 2, 3, 4, 8, 64].map(super::io_threads_for), [1, 1, 1, 2, 6, 8]);
+    }
+}

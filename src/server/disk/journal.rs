@@ -1,0 +1,194 @@
+//! The journal of this node, and the threads that work on its files.
+//!
+//! A node that is started to join a cluster has an identity, but no journal yet. The first member
+//! that connects and addresses the node by this identity tells it the cluster. The node saves that
+//! durably (see [`storage::adopt`]) before it accepts any message of the member.
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::{Builder, JoinHandle};
+
+use prometheus_client::metrics::histogram::Histogram;
+
+use super::workers::{DiskThread, run_snapshot_jobs};
+use crate::group::SnapshotJob;
+use crate::raft::ClusterId;
+use crate::server::event_loop::disk_reports::Reports;
+use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
+use crate::wal::{self, Identity, StdDisk, Wal, WalError};
+
+/// A data directory whose node hasn't joined a cluster yet.
+pub struct Unjoined {
+    /// The data directory.
+    pub disk: StdDisk,
+    /// The identity of the node.
+    pub identity: Identity,
+    /// The size of a journal segment.
+    pub segment_bytes: u64,
+}
+
+/// The settings for the journal of a node in `cluster`.
+pub fn wal_config(identity: &Identity, cluster: ClusterId, segment_bytes: u64) -> wal::Config {
+    wal::Config { segment_bytes, ..wal::Config::new(identity.node, cluster) }
+}
+
+/// The disk thread and the snapshot thread, or what is needed to start them.
+pub struct Journal {
+    /// The queues to the threads, until they are closed. Sending fails only if a thread has ended,
+    /// and then it has reported the reason.
+    queues: RefCell<Option<(Sender<JournalJob>, Sender<SnapshotJob>)>>,
+    /// The other ends of the queues, until the threads start.
+    unstarted: RefCell<Option<(DiskThread, Receiver<SnapshotJob>)>>,
+    threads: RefCell<Vec<JoinHandle<()>>>,
+    is_closing: Arc<AtomicBool>,
+    reports: Reports,
+    unjoined: RefCell<Option<Unjoined>>,
+}
+
+impl Journal {
+    /// Prepares the threads, without starting them. They will send their reports to `reports`, and
+    /// record in `sync_duration` how long each batch took.
+    pub fn new(unjoined: Option<Unjoined>, reports: Reports, sync_duration: Histogram) -> Self {
+        let ((jobs, queue), (snapshot_jobs, snapshot_queue)) = (channel(), channel());
+        let disk = DiskThread { queue, reports: reports.clone(), sync_duration };
+        Self {
+            queues: RefCell::new(Some((jobs, snapshot_jobs))),
+            unstarted: RefCell::new(Some((disk, snapshot_queue))),
+            threads: RefCell::default(),
+            is_closing: Arc::default(),
+            reports,
+            unjoined: RefCell::new(unjoined),
+        }
+    }
+
+    /// Starts the threads. This may happen only once.
+    pub fn start(&self, wal: Wal<StdDisk>) -> io::Result<()> {
+        let (disk, queue) = self.unstarted.take().expect("the journal is started once");
+        let worker = SnapshotWorker::new(wal.disk().clone(), wal.cluster());
+        let (is_closing, reports) = (Arc::clone(&self.is_closing), self.reports.clone());
+        let snapshots = move || run_snapshot_jobs(worker, &queue, &is_closing, &reports);
+        self.threads.replace(vec![
+            Builder::new().name("snapshots".into()).spawn(snapshots)?,
+            Builder::new().name("disk".into()).spawn(|| disk.run(JournalWorker::new(wal)))?,
+        ]);
+        Ok(())
+    }
+
+    /// Binds this node to `cluster` for good and starts the threads. Returns whether it has.
+    pub fn adopt(&self, cluster: ClusterId) -> bool {
+        let adopt = |Unjoined { disk, mut identity, segment_bytes }| {
+            let config = wal_config(&identity, cluster, segment_bytes);
+            Ok((storage::adopt(&disk, &mut identity, cluster, config)?, ()))
+        };
+        self.begin(adopt).is_some()
+    }
+
+    /// Lets `create` make the first journal of this node, and starts the threads. Returns `None` if
+    /// the node has a cluster already, or if this fails. After a failure, the threads' reports say
+    /// why, and the process ends.
+    pub fn begin<T>(
+        &self,
+        create: impl FnOnce(Unjoined) -> Result<(Wal<StdDisk>, T), WalError>,
+    ) -> Option<T> {
+        let start = |(wal, result)| {
+            let (what, file) = ("start a thread", "journal".to_owned());
+            self.start(wal).map(|()| result).map_err(|source| WalError::Io { what, file, source })
+        };
+        let report = |error| self.reports.send(Err(error));
+        create(self.unjoined.take()?).and_then(start).map_err(report).ok()
+    }
+
+    /// Queues a job for the journal. Without a cluster, it waits until there is one.
+    pub fn submit(&self, job: JournalJob) {
+        if let Some((jobs, _)) = &*self.queues.borrow() {
+            let _ = jobs.send(job);
+        }
+    }
+
+    /// Queues a job for snapshot files. Without a cluster, there are none.
+    pub fn submit_snapshot(&self, job: SnapshotJob) {
+        if let Some((_, jobs)) = &*self.queues.borrow() {
+            let _ = jobs.send(job);
+        }
+    }
+
+    /// Ends the threads. The disk thread finishes its queued jobs and syncs its mark. The snapshot
+    /// thread finishes only its current job: the next start removes an unfinished file.
+    pub fn close(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+        self.queues.take();
+        for thread in self.threads.take() {
+            let name = thread.thread().name().unwrap_or_default().to_owned();
+            if thread.join().is_err() {
+                log::error!("the {name} thread has panicked; the node stops");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::Durations;
+    use crate::fsm::{Fsm, Limits};
+    use crate::group::Input;
+    use crate::raft::{
+        DiskWrite, Entry, EntryId, HardState, Index, Membership, NodeId, Payload, SnapshotMeta,
+        Term, WriteSeq,
+    };
+    use crate::wal::{Disk, snapshot_file};
+
+    fn start() -> (tempfile::TempDir, StdDisk, Journal, Reports) {
+        let temp = tempfile::tempdir().unwrap();
+        let disk = StdDisk::open(temp.path()).unwrap();
+        let sizes = wal::Config::new(NodeId(1), ClusterId(1));
+        let config = wal::Config { create: true, segment_bytes: 1 << 20, ..sizes };
+        let heard = Reports::default();
+        let journal = Journal::new(None, heard.clone(), Durations::default().sync);
+        journal.start(Wal::open(disk.clone(), config).unwrap().0).unwrap();
+        (temp, disk, journal, heard)
+    }
+
+    #[test]
+    fn a_thread_that_panics_is_reported() {
+        let (_temp, _, journal, heard) = start();
+        // An entry with a gap before it makes the journal panic.
+        let entries = vec![Entry { id: EntryId::new(1, 5), payload: Payload::Noop }];
+        let hard_state = HardState { term: Term(1), ..HardState::default() };
+        journal.submit(JournalJob::Write(DiskWrite {
+            seq: WriteSeq(1),
+            hard_state,
+            base: None,
+            entries,
+        }));
+        journal.close();
+        assert!(heard.take().iter().any(Result::is_err));
+    }
+
+    #[test]
+    fn closing_does_not_wait_for_the_rest_of_a_snapshot() {
+        let (_temp, _, journal, _) = start();
+        journal.close();
+        assert!(journal.is_closing.load(Ordering::Relaxed));
+        let (_temp, disk, journal, heard) = start();
+        let mut fsm = Fsm::new(Limits::default());
+        let head = Box::new(fsm.begin_snapshot());
+        let last = EntryId::new(1, 7);
+        let meta = SnapshotMeta { last, membership: Membership::default() };
+        journal.submit_snapshot(SnapshotJob::Begin { meta, head });
+        journal.submit_snapshot(SnapshotJob::Read { to: NodeId(2), last, offset: 0 });
+        // The thread has begun the snapshot and waits for the next job.
+        while !heard.take().iter().any(|report| matches!(report, Ok(Input::Snapshot(_)))) {
+            std::thread::yield_now();
+        }
+        journal.is_closing.store(true, Ordering::Relaxed);
+        journal.submit_snapshot(SnapshotJob::Finish(Index(7)));
+        journal.close();
+        let names: Vec<_> =
+            disk.list().unwrap().into_iter().filter(|name| name.starts_with("snap")).collect();
+        assert_eq!(names, [format!("{}-own.tmp", snapshot_file::name(last))]);
+    }
+}

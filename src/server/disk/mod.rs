@@ -1,0 +1,12 @@
+//! The data directory: the threads for the journal and for snapshots, and the small files.
+//!
+//! This folder may block on files, and touches no socket. Its threads report to the event loop
+//! through a queue. The contents of the journal and of snapshots are left to [`crate::storage`].
+
+pub mod clock_file;
+pub mod discard;
+pub mod evidence_file;
+pub mod journal;
+pub mod permissions;
+pub mod set_aside;
+mod workers;

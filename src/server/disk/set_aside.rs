@@ -1,0 +1,132 @@
+//! Sets the files of a data directory aside, and tells a used directory from an unused one.
+
+use std::fs::{DirEntry, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::permissions;
+use crate::server::peer_auth::key_file::{self, KeyFile};
+use crate::storage::backup::SEED;
+use crate::wal::{Identity, StdDisk};
+
+/// Files that are set aside within the data directory go to a folder whose name begins like this.
+const OLD: &str = "old-";
+
+/// The name of the file that marks a rebuilt directory; see
+/// [`rebuild`](crate::server::lifecycle::rebuild).
+pub const REBUILT: &str = "rebuilt";
+
+/// The name of the file that marks an unused cluster whose files are to be set aside. It holds the
+/// client address of the node that has [invited](crate::server::lifecycle::invitation) this one.
+pub const LEAVING: &str = "leaving";
+
+/// The name that [`LEAVING`] has from then on, until the node is a member.
+pub const INVITED: &str = "invited";
+
+/// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
+/// others away.
+pub fn may_remain(name: &str) -> bool {
+    matches!(name, StdDisk::LOCK | SEED | REBUILT | LEAVING | INVITED | "lost+found")
+        || name.starts_with(OLD)
+}
+
+/// Returns a file that keeps a node from using a directory without an identity. Temporary files
+/// don't count, because an interrupted start may have left them.
+pub fn unexpected_file(names: &[String]) -> Option<&String> {
+    let unexpected = names.iter().filter(|name| !may_remain(name) && !name.ends_with(".tmp"));
+    // A journal is the clearest example in an error about a missing identity, and `identity-2` the
+    // most confusing one.
+    let rank = |name: &str| (name.starts_with(Identity::NAME), !name.starts_with("journal"));
+    unexpected.min_by_key(|name| (rank(name), *name))
+}
+
+/// Returns the names of all files in a directory, or none if it doesn't exist.
+pub fn names_in(dir: &Path) -> io::Result<Vec<String>> {
+    let entries = match std::fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        other => other?,
+    };
+    let name = |entry: io::Result<DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
+    entries.map(name).collect()
+}
+
+/// Renames a directory that this process has locked to `DIR.old-N`, or moves its files to
+/// `DIR/old-N`.
+pub fn put_aside(dir: &Path) -> io::Result<()> {
+    // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
+    // points to a disk with enough space.
+    let old = match dir.is_symlink() {
+        true => move_aside(dir),
+        false => rename_aside(dir).or_else(|_| move_aside(dir)),
+    }?;
+    announce(&old);
+    Ok(())
+}
+
+/// Makes old data private, and tells the operator where it is.
+pub fn announce(old: &Path) {
+    permissions::restrict(old);
+    log::warn!(
+        "the old data directory is now {}; delete it when the node works again",
+        old.display()
+    );
+}
+
+fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
+    let name = dir
+        .file_name()
+        .ok_or_else(|| io::Error::other("the directory has no name that could be changed"))?;
+    let old = first_free(|n| {
+        let mut name = name.to_owned();
+        name.push(format!(".{OLD}{n}"));
+        dir.with_file_name(name)
+    })?;
+    std::fs::rename(dir, &old)?;
+    Ok(old)
+}
+
+/// Moves the key file and the identity last. If this is interrupted, the next start finds the
+/// directory damaged, doesn't take it for a new one, and can still ask the members.
+pub fn move_aside(dir: &Path) -> io::Result<PathBuf> {
+    let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
+    std::fs::create_dir(&old)?;
+    let mut names = names_in(dir)?;
+    names.retain(|name| !may_remain(name));
+    names.sort_by_key(|name| {
+        (name == Identity::NAME, name.starts_with(Identity::NAME), name == key_file::NAME)
+    });
+    for name in names {
+        std::fs::rename(dir.join(&name), old.join(&name))?;
+    }
+    // Otherwise a power failure could lose both the old and the new name of a file.
+    File::open(&old)?.sync_all()?;
+    Ok(old)
+}
+
+fn first_free(numbered: impl Fn(u32) -> PathBuf) -> io::Result<PathBuf> {
+    let free = (1..).map(numbered).find(|path| !path.exists());
+    free.ok_or_else(|| io::Error::other("all names for the old directory are taken"))
+}
+
+/// The number of old copies within a directory.
+pub fn count_within(dir: &Path) -> io::Result<usize> {
+    Ok(names_in(dir)?.iter().filter(|name| name.starts_with(OLD)).count())
+}
+
+/// Finds the newest key file that was set aside, also by an earlier start that was interrupted.
+pub fn keys_set_aside(dir: &Path) -> Option<KeyFile> {
+    let beside = format!("{}.{OLD}", dir.file_name().unwrap_or_default().display());
+    let mut old = Vec::new();
+    for (place, prefix) in [(dir.to_owned(), OLD), (dir.join(".."), &beside)] {
+        let names = names_in(&place).unwrap_or_default().into_iter();
+        old.extend(names.filter(|name| name.starts_with(prefix)).map(|name| place.join(name)));
+    }
+    // In a shared directory such as /tmp, another user could have planted a key.
+    let owner = dir.join(Identity::NAME).metadata().ok()?.uid();
+    let dated = old.into_iter().filter_map(|old| {
+        let file = old.join(key_file::NAME).metadata().ok().filter(|it| it.uid() == owner)?;
+        Some((file.modified().ok()?, old))
+    });
+    KeyFile::load(&dated.max()?.1).ok()?.filter(|file| file.ring.is_demanded)
+}

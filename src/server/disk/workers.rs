@@ -1,0 +1,121 @@
+//! The work of the disk thread and of the snapshot thread.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use prometheus_client::metrics::histogram::Histogram;
+
+use crate::group::{Input, SnapshotJob};
+use crate::server::event_loop::disk_reports::Reports;
+use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
+use crate::wal::{StdDisk, WalError};
+
+/// The disk thread. It takes all jobs that are queued, makes their writes durable with one fsync,
+/// and reports them. The next batch gathers while an fsync runs. On a slow disk, the thread may
+/// also [wait a little](Gathering) for further entries.
+pub(super) struct DiskThread {
+    pub queue: Receiver<JournalJob>,
+    pub reports: Reports,
+    pub sync_duration: Histogram,
+}
+
+/// Reports a panic of the thread. Without this, the event loop would continue without a disk.
+impl Drop for DiskThread {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.reports.send(Err(WalError::Stopped));
+        }
+    }
+}
+
+impl DiskThread {
+    pub fn run(self, mut journal: JournalWorker<StdDisk>) {
+        // The error is reported before the journal's files are closed, which can take long on a
+        // failing disk.
+        if let Err(error) = self.work(&mut journal) {
+            self.reports.send(Err(error));
+        }
+    }
+
+    /// Works until the queue is closed and empty, or until the disk fails.
+    fn work(&self, journal: &mut JournalWorker<StdDisk>) -> Result<(), WalError> {
+        let report = &mut |input| self.report(input);
+        journal.report_space(report);
+        let (mut rested, mut gathering) = (Instant::now(), Gathering::default());
+        loop {
+            let waited = if journal.is_full() { rested.elapsed() } else { Duration::ZERO };
+            let idle_timeout = journal.idle_timeout().unwrap_or(Duration::MAX);
+            match self.queue.recv_timeout(idle_timeout.saturating_sub(waited)) {
+                Ok(job) => {
+                    journal.accept_job(job, report)?;
+                    self.accept_queued(journal)?;
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    journal.do_idle_work()?;
+                    // After a pause, the earlier clients are no longer expected.
+                    (rested, gathering) = (Instant::now(), Gathering::default());
+                }
+                Err(RecvTimeoutError::Disconnected) => return journal.close(),
+            }
+            while self.sync(journal, &mut gathering)? {}
+        }
+    }
+
+    /// Gathers a batch and flushes it. Returns whether further jobs were accepted afterwards, which
+    /// need another call.
+    fn sync(
+        &self,
+        journal: &mut JournalWorker<StdDisk>,
+        gathering: &mut Gathering,
+    ) -> Result<bool, WalError> {
+        let report = &mut |input| self.report(input);
+        let begun = Instant::now();
+        while let Some(wait) = gathering.remaining_wait(journal.queued_entries(), begun.elapsed())
+            && let Ok(job) = self.queue.recv_timeout(wait)
+        {
+            journal.accept_job(job, report)?;
+            self.accept_queued(journal)?;
+        }
+        let (has_writes, entries) = (journal.has_writes(), journal.queued_entries());
+        let begun = Instant::now();
+        journal.flush(report)?;
+        // If the disk is full, the writes wait and nothing was synced.
+        if !has_writes || journal.has_writes() {
+            return Ok(false);
+        }
+        let took = begun.elapsed();
+        self.sync_duration.observe(took.as_secs_f64());
+        let has_jobs = self.accept_queued(journal)?;
+        gathering.note_sync(took, entries, journal.queued_entries());
+        Ok(has_jobs)
+    }
+
+    /// Accepts all queued jobs. Returns whether there were any.
+    fn accept_queued(&self, journal: &mut JournalWorker<StdDisk>) -> Result<bool, WalError> {
+        let report = &mut |input| self.report(input);
+        self.queue
+            .try_iter()
+            .try_fold(false, |_, job| journal.accept_job(job, report).map(|()| true))
+    }
+
+    fn report(&self, input: Input) {
+        self.reports.send(Ok(input));
+    }
+}
+
+/// The snapshot thread. It reads and writes snapshot files, so that neither the event loop nor the
+/// journal has to wait for them. Once `is_closing` is set, it begins no further job.
+pub(super) fn run_snapshot_jobs(
+    mut worker: SnapshotWorker<StdDisk>,
+    queue: &Receiver<SnapshotJob>,
+    is_closing: &AtomicBool,
+    reports: &Reports,
+) {
+    let send = |report| reports.send(report);
+    for job in queue.iter().take_while(|_| !is_closing.load(Ordering::Relaxed)) {
+        if let Err(error) = worker.run_job(job, &mut |report| send(Ok(Input::Snapshot(report)))) {
+            return send(Err(error));
+        }
+    }
+}

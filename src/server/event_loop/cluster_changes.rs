@@ -1,0 +1,80 @@
+//! The event loop's part when this node founds a cluster, is removed from one, or starts over.
+
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use super::EventLoop;
+use crate::group::Input;
+use crate::raft::Membership;
+use crate::request::Request;
+use crate::server::StartError;
+use crate::server::disk::set_aside;
+use crate::server::lifecycle::change_cluster::mark_leaving;
+use crate::server::lifecycle::founding::decision::Holdings;
+use crate::server::lifecycle::founding::holdings;
+use crate::server::lifecycle::rebuild;
+use crate::server::system::logging;
+
+impl EventLoop {
+    /// Takes the requests to found a cluster, which only a node without one serves.
+    pub(super) fn take_founding_requests(&mut self) {
+        let users = self.peers.access.users();
+        self.inputs.retain_mut(|input| {
+            // The requests of clients without the right stay, so that the replica refuses them.
+            if let Input::Request { ticket, request, claim } = input
+                && claim.check(&users, request).is_ok()
+                && let Request::Found { without } = request
+            {
+                self.founder.force(*ticket, std::mem::take(without));
+                return false;
+            }
+            true
+        });
+    }
+
+    /// Stops a removed node, or lets it start over if it has asked for a rebuild.
+    pub(super) fn stop_if_removed(&mut self, removed: bool) {
+        if removed && self.asks_for_rebuild {
+            self.peers.founding.starts_over.set(true);
+        } else if removed && !std::mem::replace(&mut self.removed, true) {
+            log::warn!(
+                "{}: this node was removed from its cluster and stops; its data directory can be \
+                 deleted; {}",
+                self.config.name,
+                Membership::WAY_BACK
+            );
+            if self.stop_by.is_none() {
+                self.stop();
+            }
+        }
+    }
+
+    /// Sets the data directory of a stopped node aside, and replaces the process by a new one with
+    /// the same arguments. That keeps the process id, and leaves no state of the old cluster.
+    pub(super) fn start_over(&self) -> StartError {
+        let dir = &self.config.data_dir;
+        let moved = match holdings(self.router.borrow().group()) {
+            _ if self.asks_for_rebuild => {
+                set_aside::put_aside(dir).and_then(|()| rebuild::mark(&self.config))
+            }
+            // A write or an entry has arrived while the node was stopping.
+            Holdings::Data => Ok(()),
+            _ => match &*self.peers.invitations.accepted.borrow() {
+                Some(address) => mark_leaving(dir, address),
+                None => set_aside::put_aside(dir),
+            },
+        };
+        if let Err(error) = moved {
+            return StartError::DataDir(dir.clone(), error);
+        }
+        logging::finish(String::new());
+        let mut arguments = std::env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        let error = match std::env::current_exe() {
+            Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+            Err(error) => error,
+        };
+        io::Error::other(format!("cannot start over ({error}): start this node again")).into()
+    }
+}

@@ -1,0 +1,377 @@
+//! The event loop: it owns the replica, starts all tasks, and runs the turns.
+//!
+//! This folder may use all others of the server. They reach it only through its queues: [`inbox`],
+//! [`disk_reports`] and [`own_requests`]. It must not block while the node serves.
+//!
+//! ```text
+//!  front end ----------requests-------------+
+//!  other nodes --------messages--> inbox -->+--> turn --> replies, messages to other nodes
+//!  disk threads -------reports------------->+        \--> jobs for the disk threads
+//!  timer ---------------------------------->+
+//! ```
+//!
+//! The event loop works in *turns*. A turn takes all inputs that have arrived, reads the clock
+//! once, passes the inputs to the replica, and carries out the [`Effects`] that the replica
+//! returns: it queues jobs for the disk threads, sends messages to other nodes, and hands replies
+//! to the front end.
+//!
+//! Before a turn, the front end reads all sockets that are ready. So all requests that had arrived
+//! by then share one append to the log and one write to the disk.
+//!
+//! # The way of a request
+//!
+//! With one front end:
+//!
+//! 1. Tokio watches one descriptor for all sockets of clients. When it becomes readable, the event
+//!    loop lets the front end run.
+//! 2. `frontend/connection.rs` reads from the socket. In `frontend/pipeline.rs`, the codec of the
+//!    client's protocol decodes a [`Request`](crate::request::Request).
+//! 3. If this node leads, its lease is valid, and no earlier request of the client is pending, it
+//!    answers a read at once. Any other request goes into the front end's queue of inputs, with a
+//!    ticket: the numbers of the connection and of the request.
+//! 4. The next turn gives the request to the replica. A follower forwards it to the leader. The
+//!    leader appends a write to its log, and sends it to the disk thread and to the followers.
+//! 5. The disk thread and the followers report that they have fsynced the entry. Once a majority
+//!    has, a later turn applies the entry and returns the reply with the ticket.
+//! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
+//!    socket, still within that turn.
+
+mod cluster_changes;
+pub mod disk_reports;
+pub mod inbox;
+pub mod own_requests;
+pub mod turn_timer;
+
+use std::cell::RefCell;
+use std::future::ready;
+use std::net::TcpListener as StdListener;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::TcpListener;
+use tokio::task::{spawn_local, yield_now};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::commands::password_reset;
+use super::config::PeerLimits;
+use super::disk::clock_file;
+use super::disk::evidence_file::EvidenceFile;
+use super::disk::journal::Journal;
+use super::front_ends::FrontEnds;
+use super::front_ends::ports::ClientPorts;
+use super::lifecycle::founding::Founder;
+use super::lifecycle::join::{Joiner, MembershipStatus};
+use super::lifecycle::{change_cluster, rebuild};
+use super::peer_auth::access::Access;
+use super::peer_auth::key_rotation;
+use super::peers::Peers;
+use super::peers::incoming;
+use super::start::Started;
+use super::system::{memory, os};
+use super::{ServerConfig, StartError, start};
+use crate::frontend::{Output, Shared};
+use crate::group::{Effects, Input};
+use crate::raft::Index;
+use crate::router::Router;
+use crate::storage::JournalJob;
+use disk_reports::Reports;
+use inbox::Inbox;
+use own_requests::OwnRequests;
+use turn_timer::TurnTimer;
+
+/// Maximum time that a stopping node waits until all requests are answered. This is also the
+/// maximum time between two turns.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time that a stopping node waits until the other nodes have received its last messages.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// If the last turn began this long ago, the sockets are read again before a timeout is judged.
+const CATCH_UP_AFTER: Duration = Duration::from_millis(10);
+
+/// Makes sure that the alarm rings by `at`. It may ring earlier, which costs one turn. Setting it
+/// costs two system calls, and most turns only move their deadline to a later time. So the alarm is
+/// not moved to a later time before it has rung.
+fn set_alarm(alarm: &mut Pin<Box<Sleep>>, at: Instant) {
+    if alarm.is_elapsed() || at < alarm.deadline() {
+        alarm.as_mut().reset(at);
+    }
+}
+
+pub(super) struct EventLoop {
+    config: ServerConfig,
+    founder: Rc<Founder>,
+    router: Rc<RefCell<Router>>,
+    inbox: Rc<Inbox>,
+    peers: Rc<Peers>,
+    journal: Rc<Journal>,
+    evidence_file: Arc<EvidenceFile>,
+    reports: Reports,
+    front_ends: FrontEnds,
+    /// The count of connections, and the metrics.
+    shared: Arc<Shared>,
+    /// The inputs of clients. It is empty between two turns.
+    inputs: Vec<Input>,
+    /// The queue to the front ends, which receive it at the end of each turn.
+    outputs: Vec<Output>,
+    /// The hash of the users that the front ends have.
+    users_hash: u64,
+    own_requests: Rc<OwnRequests>,
+    /// Whether the node runs only until a leader agrees to its rebuild.
+    asks_for_rebuild: bool,
+    removed: bool,
+    /// The journal keeps the entries after this index, as it was last told.
+    pinned: Option<Index>,
+    turn_timer: TurnTimer,
+    /// When a stopping node ends, even if requests are unanswered. `None` until it is asked to
+    /// stop.
+    stop_by: Option<Instant>,
+}
+
+impl EventLoop {
+    /// Starts the disk threads and all tasks.
+    pub(super) fn start(
+        config: &ServerConfig,
+        started: Started,
+        asks_for_rebuild: bool,
+        clients: ClientPorts,
+        nodes: Vec<StdListener>,
+    ) -> Result<Self, StartError> {
+        let reports = Reports::default();
+        let frontends = clients.open(config)?;
+        let shared = Arc::clone(frontends[0].shared());
+        let sync_duration = shared.durations.sync.clone();
+        let journal = Rc::new(Journal::new(started.unjoined, reports.clone(), sync_duration));
+        if let Some(wal) = started.journal {
+            journal.start(wal)?;
+        }
+        let router = Rc::new(RefCell::new(Router::new(started.group)));
+        let (inbox, shared_router) = (Rc::new(Inbox::default()), Rc::clone(&router));
+        spawn_local(clock_file::run(started.disk.clone(), Rc::clone(&router), Rc::clone(&inbox)));
+        let evidence_file = EvidenceFile::new(&config.data_dir, started.disk.clone());
+        spawn_local(Arc::clone(&evidence_file).run(Rc::clone(&router)));
+        let remembered = started.keys.addresses.clone();
+        let access = Rc::new(Access::new(config, started.disk, started.keys, Rc::clone(&inbox)));
+        let mut peers = Peers::new(
+            started.own,
+            config.peer_advertise.clone(),
+            PeerLimits::default(),
+            Rc::clone(&inbox),
+            Rc::clone(&journal),
+            Rc::clone(&access),
+            move |node| {
+                Some(shared_router.borrow().group().raft().membership().get(node)?.name.clone())
+            },
+        );
+        let judge = Rc::clone(&router);
+        peers.run_verdict =
+            Box::new(move |node, run| judge.borrow().group().run_verdict(node, run));
+        let judge = Rc::clone(&router);
+        peers.invitations.is_unused = Box::new(move || start::is_unused(judge.borrow().group()));
+        peers.invitations.may_move = config.founds_alone();
+        let peers = Rc::new(peers);
+        spawn_local(change_cluster::forget_invitation(config.data_dir.clone(), Rc::clone(&peers)));
+        for listener in nodes {
+            spawn_local(incoming::accept(TcpListener::from_std(listener)?, Rc::clone(&peers)));
+        }
+        let (clients, nodes) = (config.listen.join(", "), config.peer_listen.join(", "));
+        log::info!("{}: serving on {clients}, other nodes on {nodes}", config.name);
+        let [peer, client] = [&config.peer_advertise, &config.advertise].map(Clone::clone);
+        let shared_router = Rc::clone(&router);
+        if asks_for_rebuild {
+            let (named, known) = (config.join.clone(), remembered.clone());
+            spawn_local(rebuild::ask_while_running(named, known, Rc::clone(&peers)));
+        }
+        let joiner = Joiner {
+            join_addresses: config.join.clone(),
+            own: peers.own(),
+            remembered,
+            access: Rc::clone(&access),
+            peer_address: config.peer_advertise.clone(),
+            status: Box::new(move || {
+                MembershipStatus::of(shared_router.borrow().group().raft(), &peer, &client)
+            }),
+            logged: RefCell::default(),
+        };
+        let own_requests = Rc::clone(&access.requests);
+        spawn_local(password_reset::propose_note(
+            config.data_dir.clone(),
+            Rc::clone(&own_requests),
+        ));
+        let founder =
+            Founder::start(config, joiner, peers.clone(), journal.clone(), router.clone());
+        spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
+        spawn_local(memory::return_unused(Rc::clone(&router)));
+        Ok(Self {
+            config: config.clone(),
+            founder,
+            router,
+            inbox,
+            peers,
+            journal,
+            evidence_file,
+            reports,
+            front_ends: FrontEnds::start(frontends)?,
+            shared,
+            inputs: Vec::new(),
+            outputs: Vec::new(),
+            users_hash: 0,
+            own_requests,
+            asks_for_rebuild,
+            removed: false,
+            pinned: None,
+            turn_timer: TurnTimer::start(),
+            stop_by: None,
+        })
+    }
+
+    pub(super) async fn run(mut self) -> Result<(), StartError> {
+        // This is a task of its own, so that not every turn has to check for signals.
+        let mut stop = spawn_local(os::stop_signal());
+        let mut alarm = Box::pin(sleep(STOP_TIMEOUT));
+        self.turn_timer.begin();
+        loop {
+            let effects = self.turn()?;
+            // A connection closes only after its client has received all replies.
+            let is_done = effects.drained && self.shared.connection_count() == 0;
+            if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
+                break;
+            }
+            let wait = effects.wake_at.map_or(STOP_TIMEOUT, |at| at.since(os::now().time));
+            let turn_at = Instant::now() + wait.min(STOP_TIMEOUT);
+            if wait.is_zero() {
+                os::sort_freed_memory();
+            }
+            let is_busy = wait.is_zero() || self.front_ends.needs_turn();
+            if is_busy || self.inbox.needs_turn() || self.reports.needs_turn() {
+                // The next turn follows at once, so this lets tokio look at the sockets and run the
+                // links first. Otherwise that happens while the event loop waits.
+                yield_now().await;
+            }
+            self.end_turn();
+            let catch_up_at = self.turn_timer.begun() + CATCH_UP_AFTER;
+            let mut due_at;
+            loop {
+                due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+                set_alarm(&mut alarm, due_at);
+                tokio::select! {
+                    biased;
+                    // The signal comes first, so that it is noticed however much work there is.
+                    result = &mut stop, if self.stop_by.is_none() => {
+                        result.expect("the task is never cancelled")?;
+                        log::info!("{}: stopping", self.config.name);
+                        self.stop();
+                    }
+                    result = self.front_ends.ready() => {
+                        result?;
+                        self.turn_timer.begin();
+                        self.front_ends.poll(&mut self.router.borrow_mut())?;
+                        if self.front_ends.needs_turn() || self.turn_timer.begun() >= turn_at {
+                            break;
+                        }
+                        self.end_turn();
+                        continue;
+                    }
+                    () = ready(()), if is_busy => {}
+                    () = self.inbox.turn_requested() => {}
+                    () = self.reports.turn_requested() => {}
+                    () = &mut alarm => {}
+                }
+                self.turn_timer.begin();
+                break;
+            }
+            if Instant::now() >= due_at.max(catch_up_at) {
+                // This task runs before the links do, and after SIGCONT the alarm rings before any
+                // socket is reported. The first yield polls the sockets, the second runs the links.
+                yield_now().await;
+                yield_now().await;
+                self.front_ends.poll(&mut self.router.borrow_mut())?;
+            }
+        }
+        self.peers.close(CLOSE_TIMEOUT).await;
+        self.journal.close();
+        self.evidence_file.save(self.router.borrow().group().evidence().clone());
+        if self.peers.founding.starts_over.get() && !stop.is_finished() {
+            return Err(self.start_over());
+        }
+        Ok(())
+    }
+
+    fn end_turn(&mut self) {
+        let (elapsed, on_processor) = self.turn_timer.end();
+        self.shared.note_turn(elapsed, on_processor);
+    }
+
+    /// Accepts no more clients, and ends the event loop once all requests are answered.
+    fn stop(&mut self) {
+        // Connections of other nodes stay open, because one of them has to take over leadership.
+        self.outputs.push(Output::Close);
+        self.inbox.submit(Input::Stop);
+        self.peers.founding.is_stopping.set(true);
+        self.stop_by = Some(Instant::now() + STOP_TIMEOUT);
+    }
+
+    /// Passes all inputs to the replica and carries out its effects.
+    fn turn(&mut self) -> Result<Effects, StartError> {
+        let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
+        self.front_ends.take_inputs(&mut self.inputs, &mut self.router.borrow_mut())?;
+        if self.founder.is_waiting() {
+            self.take_founding_requests();
+        } else if self.peers.founding.starts_over.get() && self.stop_by.is_none() {
+            self.stop();
+        }
+        let mut router = self.router.borrow_mut();
+        let (begun, applied) = (Instant::now(), router.group().fsm().applied());
+        let mut effects = {
+            let (mut postponed, mut inbox) = (self.inbox.postponed(), self.inbox.open());
+            let earlier = reports.into_iter().chain(postponed.drain(..));
+            router.turn(earlier.chain(self.inputs.drain(..)).chain(inbox.drain(..)), os::now)
+        };
+        self.inbox.can_wait.set(effects.can_wait);
+        self.reports.let_wait(effects.can_wait);
+        if router.group().fsm().applied() > applied {
+            self.shared.durations.apply.observe(begun.elapsed().as_secs_f64());
+        }
+        effects.slowest_commit.into_iter().for_each(|took| self.shared.note_commit(took));
+        let raft = router.group().raft();
+        // An uncommitted entry doesn't count, because it may be replaced.
+        self.peers.set_member(raft.applied_membership().contains(raft.id()));
+        self.peers.access.observe(router.group());
+        drop(router);
+        // Messages go first, because a commit waits for a follower, whose way is the longer one.
+        effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));
+        self.peers.dispatch(
+            effects.peer_addresses.take(),
+            std::mem::take(&mut effects.messages),
+            std::mem::take(&mut effects.probes),
+        );
+        if let Some(write) = effects.write.take() {
+            self.journal.submit(JournalJob::Write(write));
+        }
+        for fetch in effects.fetch.drain(..) {
+            self.journal.submit(JournalJob::Fetch(fetch));
+        }
+        for job in effects.snapshots.drain(..) {
+            self.journal.submit_snapshot(job);
+        }
+        if let Some(last) = effects.snapshot_taken.take() {
+            self.journal.submit(JournalJob::SnapshotTaken(last));
+        }
+        if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
+            self.journal.submit(JournalJob::Pin(effects.pinned));
+        }
+        self.stop_if_removed(effects.removed);
+        let mut router = self.router.borrow_mut();
+        let users = router.group().users();
+        if std::mem::replace(&mut self.users_hash, users.hash()) != users.hash() {
+            self.outputs.push(Output::Users(Arc::clone(users)));
+        }
+        self.peers.founding.end_turn(router.group(), &mut effects.replies);
+        self.own_requests.take_replies(&mut effects.replies);
+        self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
+        self.front_ends.deliver(self.outputs.drain(..), &mut router);
+        Ok(effects)
+    }
+}

@@ -1,0 +1,62 @@
+//! The ports for clients, and the start of the front ends that serve them.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+
+use crate::address;
+use crate::frontend::{Frontend, TcpSockets, Worker};
+use crate::server::system::{listen, os};
+use crate::server::{ServerConfig, StartError};
+
+/// The sockets for clients. They refuse connections until the front end starts, so that a client of
+/// a node that still reads its disk goes to another node at once.
+pub struct ClientPorts {
+    /// The sockets of `--listen`.
+    pub usual: Vec<TcpListener>,
+    /// The sockets of `--listen-cashe`.
+    pub cashe: Vec<TcpListener>,
+}
+
+impl ClientPorts {
+    /// Takes the addresses for clients.
+    pub fn bind(config: &ServerConfig) -> Result<Self, StartError> {
+        let usual = listen::bind("--listen", &config.listen)?;
+        Ok(Self { usual, cashe: listen::bind("--listen-cashe", &config.listen_cashe)? })
+    }
+
+    /// Opens the ports and creates the front ends.
+    pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
+        let Self { usual, cashe } = self;
+        let limits = &config.clients;
+        if !limits.keepalive.is_zero() {
+            usual
+                .iter()
+                .chain(&cashe)
+                .try_for_each(|it| listen::keep_alive(it, limits.keepalive))?;
+        }
+        listen::open("--listen", &usual)?;
+        listen::open("--listen-cashe", &cashe)?;
+        let cashe_addresses: Vec<_> = cashe.iter().flat_map(TcpListener::local_addr).collect();
+        let listeners = usual.into_iter().chain(cashe).collect();
+        let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
+        let port = address::port_of(&config.advertise);
+        let mut frontends = Frontend::for_each(sockets, limits, port);
+        // With one thread for passwords, more front ends don't make guessing faster.
+        let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
+        let shared = Arc::clone(frontends[0].shared());
+        let report = move |id| reporters[shared.front_end_of(id)](id);
+        let hasher = Worker::start("passwords", os::lower_priority, report)?;
+        for frontend in &mut frontends {
+            frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
+            frontend.set_peer_address(&config.peer_advertise);
+            frontend.set_cashe_addresses(cashe_addresses.clone());
+            if let Some(tls) = config.tls.clone() {
+                let worker =
+                    Worker::start("tls", os::lower_priority, frontend.sockets().reporter())?;
+                frontend.offer_tls(tls, worker);
+            }
+        }
+        config.tls.iter().try_for_each(|tls| tls.watch())?;
+        Ok(frontends)
+    }
+}

@@ -1,0 +1,72 @@
+//! Takes a node out of its own unused cluster, and into the one that has invited it.
+//!
+//! A node that has accepted an [invitation](super::invitation) moves in steps that survive a crash:
+//!
+//! 1. Once it has stopped and is still unused, it writes the inviter's address to `leaving`.
+//! 2. A start that finds `leaving` sets all other files aside, and renames it to `invited`.
+//! 3. A start that finds `invited` takes its address for `--join`.
+//! 4. The node deletes `invited` when it is a member.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::server::disk::set_aside::{self, INVITED, LEAVING};
+use crate::server::peers::Peers;
+use crate::server::{ServerConfig, StartError};
+use crate::storage::backup::SEED;
+use crate::wal::{Disk, StdDisk};
+
+/// The pause between two looks at whether an invited node is a member.
+const MEMBER_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Notes the inviter's address for the next start.
+pub fn mark_leaving(dir: &Path, address: &str) -> io::Result<()> {
+    let temporary = dir.join(LEAVING).with_extension("tmp");
+    let mut file =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
+    file.write_all(address.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(temporary, dir.join(LEAVING))?;
+    File::open(dir)?.sync_all()
+}
+
+/// Goes on with a move that an earlier process has begun. Flags and a restore count more than the
+/// inviter's address.
+pub fn follow_invitation(config: &mut ServerConfig) -> Result<(), StartError> {
+    let dir = config.data_dir.clone();
+    let mut follow = || {
+        if dir.join(LEAVING).exists() {
+            let disk = StdDisk::open(&dir)?;
+            set_aside::announce(&set_aside::move_aside(&dir)?);
+            // The mark must outlast the old names of the files.
+            disk.sync_dir()?;
+            disk.rename(LEAVING, INVITED)?;
+            disk.sync_dir()?;
+        }
+        if config.founds_alone() && dir.join(INVITED).exists() && !dir.join(SEED).exists() {
+            config.join = vec![fs::read_to_string(dir.join(INVITED))?];
+        }
+        Ok(())
+    };
+    follow().map_err(|error| StartError::DataDir(dir.clone(), error))
+}
+
+/// Deletes the inviter's address once this node is a member, because the log names all members.
+pub async fn forget_invitation(dir: PathBuf, peers: Rc<Peers>) {
+    let file = dir.join(INVITED);
+    if !file.exists() {
+        return;
+    }
+    while !peers.own().member {
+        sleep(MEMBER_INTERVAL).await;
+    }
+    if let Err(error) = fs::remove_file(&file) {
+        log::warn!("cannot delete {file:?}, which counts as --join at the next start: {error}");
+    }
+}

@@ -1,0 +1,355 @@
+//! Finds out what the `--join` list leads to, and founds a cluster with the other nodes on it.
+//!
+//! A node without a cluster asks every address of its list who is there, again and again. If a
+//! listed node belongs to a cluster, it joins that one. If the list names the node itself, and all
+//! listed nodes are empty and wait for the same identities, the one with the smallest founds:
+//!
+//! 1. It draws the id and the node key of the cluster, and stores them.
+//! 2. It offers them to each other voter. A voter *agrees* by storing them in place of any earlier
+//!    ones. That binds it to nothing, so a founder that is killed now leaves no node stuck.
+//! 3. When all have agreed, it writes the first entries, which name all voters. Until they are
+//!    durable, it sends nothing, and after a crash it starts as a new node.
+//! 4. It stands for election. Each voter is bound to the cluster by the first link that proves the
+//!    key, like any newcomer. From then on, it agrees to no founding.
+//!
+//! A founder may lose its disk after step 3, so that the same nodes found another cluster. The
+//! first one can never commit an entry then: all its other voters have replaced its key, and it
+//! would need a leader to admit them again.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | [`decision`] | decides from the answers whether to found, join, wait or start over |
+//! | [`questions`] | asks and answers, and offers and stores the node key |
+//! | [`name`] | names a node that has no `--id` |
+//! | this one | repeats the question, and carries out the decisions |
+
+pub mod decision;
+pub mod name;
+pub mod questions;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::join::Joiner;
+use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
+use crate::protocol::peer::{Stage, Standing};
+use crate::raft::{ClusterId, Membership};
+use crate::request::{ErrorKind, Reply};
+use crate::router::Router;
+use crate::server::config::ServerConfig;
+use crate::server::config::addresses::parse_join_address;
+use crate::server::disk::journal::Journal;
+use crate::server::peers::Peers;
+use crate::server::peers::dial::explain_failure;
+use crate::server::start;
+use crate::server::system::os;
+use decision::{Answer, Decision, Holdings, Own, Review, decide, first_present, review};
+use questions::{offer, survey};
+
+/// The pause between two surveys. It grows as long as nothing changes.
+const FIRST_WAIT: Duration = Duration::from_millis(100);
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
+/// The longest pause of a member with data, which asks only in order to warn.
+const LONGEST_WAIT_WITH_DATA: Duration = Duration::from_secs(60);
+
+/// A reason to wait is logged once it has lasted this long, because most pass by themselves.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+
+/// The time for which `cachecli found --without` counts. A permission that stayed could found a
+/// second cluster long after the operator has forgotten it.
+const FORCED_FOR: Duration = Duration::from_secs(30);
+
+/// The state that the tasks of this module share with the event loop and with connections.
+#[derive(Default)]
+pub struct Shared {
+    /// The stage of a node without a cluster, after its last survey.
+    stage: RefCell<Stage>,
+    list: RefCell<String>,
+    has_log: Cell<bool>,
+    has_leader: Cell<bool>,
+    /// The addresses to leave out, and until when.
+    without: RefCell<Option<(Vec<String>, Instant)>>,
+    is_forcing: Cell<bool>,
+    survey_due: Notify,
+    warning: RefCell<Option<String>>,
+    replies: RefCell<Vec<(Ticket, Reply)>>,
+    /// Whether the node has to stop, and start as a new one.
+    pub starts_over: Cell<bool>,
+    /// Whether the node stops, so that it must not found a cluster any more.
+    pub is_stopping: Cell<bool>,
+}
+
+impl Shared {
+    /// The stage of this node, and its list if it has no cluster.
+    fn stage(&self, cluster: Option<ClusterId>) -> (Stage, String) {
+        let (has_log, has_leader) = (self.has_log.get(), self.has_leader.get());
+        match cluster {
+            Some(ClusterId(cluster)) => {
+                (Stage::Joined { cluster, has_log, has_leader }, String::new())
+            }
+            None => (self.stage.borrow().clone(), self.list.borrow().clone()),
+        }
+    }
+
+    /// Ends the warning that this node waits for a cluster.
+    pub fn end_waiting(&self) {
+        self.warning.take();
+    }
+
+    /// Follows the replica after a turn, and adds this module's replies and its warning to the
+    /// replies of that turn.
+    pub fn end_turn(&self, group: &Group, replies: &mut Vec<(Ticket, Reply)>) {
+        self.has_log.set(!group.raft().membership().is_empty());
+        self.has_leader.set(group.raft().leader().is_some());
+        replies.append(&mut self.replies.borrow_mut());
+        let Some(warning) = &*self.warning.borrow() else { return };
+        for (_, reply) in replies {
+            if let Reply::Status(status) = reply {
+                status.warnings.push(warning.clone());
+            }
+        }
+    }
+}
+
+/// Says what a node would lose if it left its cluster.
+pub fn holdings(group: &Group) -> Holdings {
+    match group.raft().last().index.0 {
+        0 => Holdings::Nothing,
+        _ if start::is_pristine(group) => Holdings::UnusedCluster,
+        _ => Holdings::Data,
+    }
+}
+
+/// Acts on the `--join` list of a node.
+pub struct Founder {
+    config: ServerConfig,
+    own: Own,
+    peers: Rc<Peers>,
+    journal: Rc<Journal>,
+    router: Rc<RefCell<Router>>,
+}
+
+impl Founder {
+    /// Starts the task that brings this node into a cluster, and then lets `joiner` keep it there.
+    pub fn start(
+        config: &ServerConfig,
+        joiner: Joiner,
+        peers: Rc<Peers>,
+        journal: Rc<Journal>,
+        router: Rc<RefCell<Router>>,
+    ) -> Rc<Self> {
+        // A rebuilt node that remembers members asks those. It has held data, so it founds nothing.
+        let is_rebuilt = peers.access.cluster().is_none() && !joiner.remembered.is_empty();
+        let is_willing = config.bootstrap && !config.rebuild && !is_rebuilt;
+        let own =
+            Own { node: peers.own().node.0, is_willing, is_closed: config.credentials.is_some() };
+        let mut list = config.join.join(",").replace(char::is_control, "");
+        list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
+        peers.founding.list.replace(list);
+        peers.founding.stage.replace(decide(own, &[], &[]).1);
+        let founder = Rc::new(Self { config: config.clone(), own, peers, journal, router });
+        let task = Rc::clone(&founder);
+        spawn_local(async move {
+            if !is_rebuilt {
+                task.wait_for_cluster(&joiner).await;
+            }
+            tokio::join!(joiner.run(), task.watch_list());
+        });
+        founder
+    }
+
+    /// Whether this node has no cluster yet.
+    pub fn is_waiting(&self) -> bool {
+        self.peers.access.cluster().is_none()
+    }
+
+    async fn wait_for_cluster(&self, joiner: &Joiner) {
+        let shared = &self.peers.founding;
+        let mut last: Option<(Decision, Instant)> = None;
+        for round in 0.. {
+            if !self.is_waiting() {
+                break;
+            }
+            let answers = survey(&self.config.join, &self.peers).await;
+            shared.without.borrow_mut().take_if(|(without, until)| {
+                *until <= Instant::now() || first_present(&answers, without).is_some()
+            });
+            let without = shared.without.borrow().clone().map_or(Vec::new(), |it| it.0);
+            let (decision, stage) = decide(self.own, &answers, &without);
+            shared.stage.replace(stage);
+            last.take_if(|(last, _)| *last != decision);
+            let (decision, since) = last.get_or_insert_with(|| (decision, Instant::now()));
+            let reason = self.carry_out(decision, joiner, round).await;
+            let reason = reason.filter(|_| self.is_waiting() && since.elapsed() >= LOG_AFTER);
+            let warning = reason.map(|reason| format!("waiting for a cluster: {reason}"));
+            warning.iter().for_each(|warning| joiner.log_once(Err(warning.clone())));
+            shared.warning.replace(warning);
+            let wait = (since.elapsed() / 4).clamp(FIRST_WAIT, LONGEST_WAIT);
+            let _ = timeout(wait, shared.survey_due.notified()).await;
+        }
+    }
+
+    /// Returns the reason why the node has to wait, unless the joiner has logged one.
+    async fn carry_out(
+        &self,
+        decision: &Decision,
+        joiner: &Joiner,
+        round: usize,
+    ) -> Option<String> {
+        let addresses = match decision {
+            _ if !self.is_waiting() => return None,
+            Decision::Found(voters) => return self.found(voters).await.err(),
+            Decision::Agree(reason) | Decision::Wait(reason) => return Some(reason.clone()),
+            Decision::Join(addresses) => addresses,
+            Decision::Unlisted => &self.config.join,
+        };
+        joiner.log_once(joiner.ask_among(addresses.clone(), round).await);
+        None
+    }
+
+    async fn found(&self, voters: &Membership) -> Result<(), String> {
+        let (peers, access) = (&self.peers, &self.peers.access);
+        let cluster = ClusterId(os::random_u128());
+        let ring = start::first_ring(&self.config, cluster);
+        access.update(|file| file.ring = ring.clone()).await?;
+        let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
+        for (node, member) in voters.iter().filter(|(node, _)| node.0 != self.own.node) {
+            let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
+            offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
+        }
+        if access.ring() == ring && !peers.founding.is_stopping.get() {
+            self.write_first_entries(cluster, ring, voters);
+        }
+        Ok(())
+    }
+
+    /// Creates the journal, and replaces the empty replica by one that has read it.
+    fn write_first_entries(&self, cluster: ClusterId, ring: KeyRing, voters: &Membership) {
+        let (config, peers) = (&self.config, &self.peers);
+        let Some(group) = self.journal.begin(|dir| start::found(config, dir, cluster, voters))
+        else {
+            return;
+        };
+        let mut old = self.router.replace(Router::new(group));
+        // A turn after all their deadlines ends the requests that wait in the old replica.
+        let late = || Now { time: os::now().time + 2 * config.request_timeout, ..os::now() };
+        peers.founding.replies.borrow_mut().extend(old.turn([].into_iter(), late).replies);
+        peers.founding.has_log.set(true);
+        peers.bind(cluster);
+        // The new replica has to be told all that the old one was told.
+        peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
+        peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
+        peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
+    }
+
+    /// Serves `cachecli found --without`. The reply follows when this node has a cluster.
+    pub fn force(self: &Rc<Self>, ticket: Ticket, without: Vec<String>) {
+        let founder = Rc::clone(self);
+        spawn_local(async move {
+            let (shared, inbox) = (&founder.peers.founding, &founder.peers.inbox);
+            let reply = if shared.is_forcing.replace(true) {
+                Reply::Error(ErrorKind::Busy, "another founding is under way: retry later".into())
+            } else {
+                let reply = match founder.leave_out(&without).await {
+                    Ok(()) => founder.await_founding().await,
+                    Err(reason) => Reply::Error(ErrorKind::Refused, reason),
+                };
+                shared.is_forcing.set(false);
+                reply
+            };
+            shared.replies.borrow_mut().push((ticket, reply));
+            inbox.request_turn();
+        });
+    }
+
+    async fn await_founding(&self) -> Reply {
+        let deadline = Instant::now() + self.config.request_timeout;
+        while self.is_waiting() {
+            if Instant::now() >= deadline {
+                let reason = "the cluster isn't founded yet, but may still be: check its status";
+                return Reply::Error(ErrorKind::Unknown, reason.to_owned());
+            }
+            sleep(FIRST_WAIT).await;
+        }
+        Reply::Done
+    }
+
+    async fn leave_out(&self, without: &[String]) -> Result<(), String> {
+        let (shared, list) = (&self.peers.founding, &self.config.join);
+        let listed = |address: &String| {
+            let found = parse_join_address(address).ok().filter(|it| list.contains(it));
+            found.ok_or_else(|| {
+                format!("{address:?} is not in this node's list, {}", list.join(","))
+            })
+        };
+        let without = without.iter().map(listed).collect::<Result<Vec<_>, _>>()?;
+        let answers = survey(list, &self.peers).await;
+        if let Some(address) = first_present(&answers, &without) {
+            return Err(format!("a node answers at {address}, so it can't be left out"));
+        }
+        match decide(self.own, &answers, &without).0 {
+            Decision::Found(_) | Decision::Agree(_) => {}
+            Decision::Join(at) => return Err(format!("this node joins the cluster of {}", at[0])),
+            Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),
+            Decision::Wait(reason) => return Err(reason),
+        }
+        log::warn!("{}: told to found a cluster without {}", self.config.name, without.join(","));
+        shared.without.replace(Some((without, Instant::now() + FORCED_FOR)));
+        shared.survey_due.notify_one();
+        Ok(())
+    }
+
+    /// Looks for another cluster on the list of a member, until all addresses lead to its own.
+    async fn watch_list(&self) {
+        let (shared, mut wait) = (&self.peers.founding, FIRST_WAIT);
+        let holdings = || holdings(self.router.borrow().group());
+        loop {
+            if let Some(cluster) = self.peers.access.cluster().filter(|_| self.knows_holdings()) {
+                let answers = survey(&self.config.join, &self.peers).await;
+                let is_closed = !self.peers.access.users().admits_any_node();
+                match review(Own { is_closed, ..self.own }, cluster.0, holdings(), &answers) {
+                    // The next start would set the directory aside again, whatever it holds by then.
+                    Review::StartOver(_) if self.config.rebuild => {}
+                    Review::StartOver(reason) => {
+                        log::warn!("{}: starting over as a new node: {reason}", self.config.name);
+                        shared.starts_over.set(true);
+                        return self.peers.inbox.request_turn();
+                    }
+                    Review::Warn(warning) => {
+                        if shared.warning.replace(Some(warning.clone())).is_none() {
+                            log::warn!("{}: {warning}", self.config.name);
+                        }
+                    }
+                    Review::Stay => {
+                        shared.warning.take();
+                        if holdings() != Holdings::Nothing && answers.iter().all(is_member) {
+                            return;
+                        }
+                    }
+                }
+                let has_data = holdings() == Holdings::Data;
+                wait = (wait * 2).min(if has_data { LONGEST_WAIT_WITH_DATA } else { LONGEST_WAIT });
+            }
+            sleep(wait).await;
+        }
+    }
+
+    /// A single node knows only after its election whether its log holds a write.
+    fn knows_holdings(&self) -> bool {
+        let router = self.router.borrow();
+        router.group().is_current() || !start::is_only_member(router.group())
+    }
+}
+
+fn is_member(answer: &Answer) -> bool {
+    let is_joined = |node: &Standing| matches!(node.stage, Stage::Joined { .. });
+    answer.nodes.as_ref().is_ok_and(|nodes| nodes.iter().all(is_joined))
+}

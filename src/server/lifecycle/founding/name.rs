@@ -1,0 +1,60 @@
+//! Names a node that was started without `--id`.
+//!
+//! The name is stored before the node asks any other, so it can't wait for the answers that show
+//! which listed address leads here. A node that doesn't find its address keeps the default name.
+
+use std::fs::File;
+use std::io::{Read, read_to_string};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+
+use crate::server::config::{ServerConfig, check_name};
+use crate::server::disk::set_aside::REBUILT;
+use crate::server::start::stored_identity;
+
+/// Returns the name in the data directory, or else this node's address in a founding list.
+pub fn choose(config: &ServerConfig, listeners: &[TcpListener]) -> Option<String> {
+    let bound: Vec<_> = listeners.iter().flat_map(TcpListener::local_addr).collect();
+    let listed = || own_address(&config.join, &config.advertise, &bound);
+    let before_rebuild = || {
+        let mark = File::open(config.data_dir.join(REBUILT)).ok()?;
+        read_to_string(mark.take(1024)).ok().filter(|name| check_name(name).is_ok())
+    };
+    let stored = stored_identity(&config.data_dir).map(|identity| identity.name);
+    stored.or_else(before_rebuild).or_else(listed)
+}
+
+fn own_address(list: &[String], advertised: &str, bound: &[SocketAddr]) -> Option<String> {
+    let leads_here = |listed: SocketAddr| {
+        // Only an address of this machine can be bound. That sends nothing.
+        let is_local = || UdpSocket::bind((listed.ip(), 0)).is_ok();
+        let is_wildcard =
+            |own: &SocketAddr| own.port() == listed.port() && own.ip().is_unspecified();
+        bound.contains(&listed) || (bound.iter().any(is_wildcard) && is_local())
+    };
+    let resolves_here =
+        |it: &&String| it.to_socket_addrs().is_ok_and(|mut all| all.any(leads_here));
+    let list = if list.len() > 1 { list } else { &[] };
+    let own = list.iter().find(|it| *it == advertised).or_else(|| list.iter().find(resolves_here));
+    own.filter(|name| check_name(name).is_ok()).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_finds_its_address_in_a_list() {
+        for (list, advertised, bound, own) in [
+            ("127.0.0.1:1,127.0.0.1:2", "x:1", "127.0.0.1:2", Some("127.0.0.1:2")),
+            ("127.0.0.1:1,localhost:2", "x:1", "127.0.0.1:2", Some("localhost:2")),
+            ("192.0.2.1:1,127.0.0.1:1", "x:1", "0.0.0.0:1", Some("127.0.0.1:1")),
+            ("127.0.0.1:1,192.0.2.1:7", "192.0.2.1:7", "0.0.0.0:1", Some("192.0.2.1:7")),
+            ("127.0.0.1:1,127.0.0.2:2", "x:1", "127.0.0.1:2", None),
+            ("127.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1", None),
+        ] {
+            let list: Vec<_> = list.split(',').map(str::to_owned).collect();
+            let found = own_address(&list, advertised, &[bound.parse().unwrap()]);
+            assert_eq!(found.as_deref(), own, "{list:?}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Both sides of the two conversations about a founding: the question who is at an address, and the
+//! offer of a node key.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+
+use super::decision::{Answer, Failure, agrees};
+use crate::group::KeyRing;
+use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
+use crate::raft::{Membership, NodeId};
+use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
+use crate::server::peer_auth::enrol::{check_caller, log_in};
+use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
+use crate::server::peers::Peers;
+use crate::server::peers::dial::{Opened, explain_failure, open};
+
+/// The number of connections to each port for clients. A load balancer shows itself by passing them
+/// to different nodes.
+const CONNECTIONS: usize = 3;
+
+/// Maximum time to wait for one step. A node checks the passwords of its callers one by one.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Asks all addresses at the same time. The answers have the order of the addresses.
+pub async fn survey(addresses: &[String], peers: &Rc<Peers>) -> Vec<Answer> {
+    let mut tasks = JoinSet::new();
+    for (position, address) in addresses.iter().cloned().enumerate() {
+        let peers = Rc::clone(peers);
+        tasks.spawn_local(async move { (position, ask_address(address, &peers).await) });
+    }
+    let mut answers = tasks.join_all().await;
+    answers.sort_by_key(|(position, _)| *position);
+    answers.into_iter().map(|(_, answer)| answer).collect()
+}
+
+/// Asks every node that an address leads to.
+async fn ask_address(address: String, peers: &Peers) -> Answer {
+    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    match within(PATIENCE, lookup_host(&address)).await {
+        Ok(sockets) => {
+            for socket in sockets.collect::<BTreeSet<_>>().iter().take(Membership::LIMIT) {
+                errors.extend(ask_socket(&socket.to_string(), peers, &mut found).await.err());
+            }
+        }
+        Err(error) => errors.push(error),
+    }
+    let is_proved = found.iter().all(|(_, is_proved)| *is_proved);
+    let mut nodes: Vec<_> = found.into_iter().map(|(node, _)| node).collect();
+    nodes.sort_by_key(|node| node.node);
+    nodes.dedup_by_key(|node| node.node);
+    let is_member = |node: &Standing| matches!(node.stage, Stage::Joined { .. });
+    let refusal = errors.iter().find(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    let nodes = match refusal {
+        Some(error) if !nodes.iter().any(is_member) => {
+            Err(Failure::Refused(explain_failure(&address, error)))
+        }
+        _ if nodes.is_empty() => {
+            let error = errors.pop().unwrap_or_else(|| io::ErrorKind::NotFound.into());
+            Err(Failure::Silent(explain_failure(&address, &error)))
+        }
+        _ => Ok(nodes),
+    };
+    Answer { address, nodes, is_proved }
+}
+
+/// Adds the nodes behind one port for clients to `found`, each with whether it has proved a secret.
+async fn ask_socket(
+    socket: &str,
+    peers: &Peers,
+    found: &mut Vec<(Standing, bool)>,
+) -> io::Result<()> {
+    let mut asked = BTreeSet::new();
+    for _ in 0..CONNECTIONS {
+        let Some(address) = within(PROBE_TIMEOUT, find_peer_address(socket)).await? else {
+            found.push((ask_first_release(socket).await?, false));
+            break;
+        };
+        if asked.insert(address.clone()) {
+            // The port for clients has answered, so this node must not count as missing.
+            let refusal = |error: io::Error| match error.kind() {
+                io::ErrorKind::PermissionDenied => error,
+                _ => denied(explain_failure(&address, &error)),
+            };
+            found.push(ask_node(&address, peers).await.map_err(refusal)?);
+        }
+    }
+    Ok(())
+}
+
+async fn ask_node(address: &str, peers: &Peers) -> io::Result<(Standing, bool)> {
+    let hello = peers.hello(LinkClass::Urgent, None);
+    let Opened { mut talk, is_proved, .. } =
+        open(address, &hello, Intent::Ask, &peers.access, PATIENCE).await?;
+    let answer = match is_proved {
+        true => (talk.receive().await?, true),
+        false => log_in(&mut talk, &peers.access, true).await?,
+    };
+    let (Step::Standing(standing), is_proved) = answer else { return Err(out_of_turn()) };
+    Ok((standing, is_proved))
+}
+
+/// Asks a node of version 0.1 as a client would.
+async fn ask_first_release(socket: &str) -> io::Result<Standing> {
+    let status = first_release_status(socket).await?;
+    if status.cluster == 0 {
+        return Err(denied("it runs version 0.1, which can't found a cluster with others"));
+    }
+    let (has_log, has_leader) = (status.last > 0, status.leader.is_some());
+    Ok(Standing {
+        node: status.node,
+        name: status.name,
+        client_address: socket.to_owned(),
+        peer_address: String::new(),
+        list: String::new(),
+        stage: Stage::Joined { cluster: status.cluster, has_log, has_leader },
+    })
+}
+
+/// Tells a caller the standing of this node, if it has the node key or could be admitted.
+pub async fn answer(talk: &mut Conversation, is_proved: bool, peers: &Peers) -> io::Result<()> {
+    if !is_proved {
+        // The reason that the caller gets would read as if it were about this node.
+        check_caller(talk, &peers.access).await.map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => {
+                denied("it has this node in --join, but has proved no administrator's password")
+            }
+            _ => error,
+        })?;
+    }
+    let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
+    let (stage, list) = peers.founding.stage(sender.cluster);
+    let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);
+    talk.send(Step::Standing(Standing { node, name, client_address, peer_address, list, stage }))
+        .await
+}
+
+/// Offers the node key of a new cluster to one of its voters, and waits until that has stored it.
+pub async fn offer(
+    (node, address): (NodeId, &str),
+    voters: &[u128],
+    ring: &KeyRing,
+    peers: &Peers,
+) -> io::Result<()> {
+    let (hello, access) = (peers.hello(LinkClass::Urgent, Some(node)), &peers.access);
+    let mut talk = open(address, &hello, Intent::Found, access, PATIENCE).await?.talk;
+    // A key from an earlier offer doesn't count, because a node may have got a password since.
+    let (Step::Done, _) = log_in(&mut talk, access, !ring.is_closed).await? else {
+        return Err(out_of_turn());
+    };
+    talk.send(Step::Offer(voters.to_vec(), ring.clone())).await?;
+    let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+    Ok(())
+}
+
+/// Stores the node key that a founder offers, if this node waits for the same voters.
+pub async fn consider(talk: &mut Conversation, hello: &Hello, peers: &Peers) -> io::Result<()> {
+    let access = &peers.access;
+    check_caller(talk, access).await?;
+    talk.send(Step::Done).await?;
+    let Step::Offer(voters, ring) = talk.receive().await? else { return Err(out_of_turn()) };
+    let is_valid = hello.to == Some(peers.own().node) && ring.is_demanded && ring.keys.len() == 1;
+    let stored = access.update(|file| {
+        let (stage, _) = peers.founding.stage(access.cluster());
+        if is_valid && agrees(&stage, hello.sender.node.0, &voters) {
+            file.ring = ring.clone();
+        }
+    });
+    // During the write, a member of an earlier founding may have bound this node to its cluster.
+    match stored.await {
+        Ok(()) if access.cluster().is_none() && access.ring() == ring => {
+            talk.send(Step::Done).await
+        }
+        Ok(()) => talk.fail("it doesn't wait for the same nodes any more").await,
+        Err(reason) => talk.fail(&reason).await,
+    }
+}

@@ -1,0 +1,417 @@
+//! Asks to join a cluster, and tells it the address of this node.
+//!
+//! A node that joins asks the members that `--join` names, one after the other, until it finds
+//! itself in the log as a member. A positive reply isn't enough, because it can be lost together
+//! with the leader that gave it. Asking again does no harm, because the request names the same
+//! node. No reply ends the process: the operator can read the reason in the log and correct it
+//! while the node keeps asking.
+//!
+//! `--join` names ports for clients. These only tell the address for nodes, where the request is
+//! made after a proof of the node key or an [enrolment](enrol). Version 0.1 is asked as by a
+//! client.
+//!
+//! A member that restarts doesn't join again. But if it has no leader, or if the others know it
+//! under another address, then it or the others may have moved. It then sends the same request, and
+//! the node that receives it checks where this one is. If all nodes of a cluster move at once, all
+//! addresses in the log are wrong, and no leader can correct them until the nodes have found each
+//! other in this way. The node asks at the addresses of `--join` and of all members that it knows,
+//! whether they are reachable or not. It does so for as long as it runs, because later moves can
+//! separate the nodes again.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::rebuild_approval::has_left;
+use crate::address;
+use crate::client::Client;
+use crate::group::{KeyRing, Peer};
+use crate::protocol::peer::{Hello, Intent, JOIN_QUESTION, LinkClass, NOT_FOR_CLIENTS, Step};
+use crate::raft::Raft;
+use crate::request::Status;
+use crate::server::peer_auth::accept::NOT_A_MEMBER;
+use crate::server::peer_auth::access::Access;
+use crate::server::peer_auth::enrol;
+use crate::server::peer_auth::handshake::{denied, out_of_turn, within};
+use crate::server::peers::dial::{Opened, explain_failure, open};
+
+const FIRST_WAIT: Duration = Duration::from_millis(300);
+const LONGEST_WAIT: Duration = Duration::from_secs(2);
+
+/// Maximum time for a request. The member forwards it to the leader, which checks whether it can
+/// reach this node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum time for each attempt to find out what is at an address.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Number of different results that are logged, once each.
+const MAX_LOGGED_OUTCOMES: usize = 64;
+
+const NO_LEADER: &str = "can't reach a leader; check that most nodes run";
+
+/// The relation of a node to its cluster.
+#[derive(Debug, Default)]
+pub struct MembershipStatus {
+    /// Whether the log contains the node as a member, committed or not.
+    is_in_log: bool,
+    /// Whether a committed entry makes the node a member.
+    is_member: bool,
+    /// Whether the node is a member, has a leader, and is known under its own addresses.
+    is_settled: bool,
+    /// The client addresses of the other members.
+    others: Vec<String>,
+}
+
+impl MembershipStatus {
+    /// Returns the status of a node that has these addresses.
+    pub fn of(raft: &Raft, peer_address: &str, client_address: &str) -> Self {
+        let is_known = raft.applied_membership().get(raft.id()).map(|member| {
+            address::is_known_as(peer_address, &member.peer_address)
+                && address::is_known_as(client_address, &member.client_address)
+        });
+        let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
+        Self {
+            is_in_log: raft.membership().contains(raft.id()),
+            is_member: is_known.is_some(),
+            is_settled: is_known == Some(true) && raft.leader().is_some(),
+            others: others.map(|(_, member)| member.client_address.clone()).collect(),
+        }
+    }
+}
+
+/// Sends the requests to join.
+pub struct Joiner {
+    /// Client addresses of members, as given by `--join`.
+    pub join_addresses: Vec<String>,
+    /// Client addresses of the members that this node knew before it was rebuilt.
+    pub remembered: Vec<String>,
+    /// The keys and the password of this node.
+    pub access: Rc<Access>,
+    /// Describes this node.
+    pub own: Peer,
+    /// Where other nodes can reach this one.
+    pub peer_address: String,
+    /// Returns the current status of this node.
+    pub status: Box<dyn Fn() -> MembershipStatus>,
+    /// The results that are in the log already.
+    pub logged: RefCell<BTreeSet<Result<String, String>>>,
+}
+
+impl Joiner {
+    /// Asks whenever the node isn't a member, has no leader, or is known under another address.
+    /// Ends when the node is removed from its cluster.
+    pub async fn run(self) {
+        let mut wait = FIRST_WAIT;
+        let (mut was_member, mut was_settled) = (false, false);
+        // A member that restarts at its old address finds its leader without asking.
+        if (self.status)().is_in_log {
+            sleep(LONGEST_WAIT).await;
+        }
+        for round in 0.. {
+            let status = (self.status)();
+            if was_member && !status.is_member {
+                return;
+            }
+            was_member = status.is_member;
+            if status.is_settled || was_settled {
+                // A node that has just lost its leader will soon have another one, or was removed.
+                was_settled = status.is_settled;
+                wait = FIRST_WAIT;
+                sleep(LONGEST_WAIT).await;
+                continue;
+            }
+            self.log_once(self.ask(round).await);
+            sleep(wait).await;
+            wait = (wait * 2).min(LONGEST_WAIT);
+        }
+    }
+
+    /// Logs a success or a failure, unless the log has it already or it doesn't matter any more.
+    pub fn log_once(&self, outcome: Result<String, String>) {
+        let mut logged = self.logged.borrow_mut();
+        if !(self.status)().is_settled
+            && logged.len() < MAX_LOGGED_OUTCOMES
+            && logged.insert(outcome.clone())
+        {
+            match outcome {
+                Ok(success) => log::info!("{}: {success}", self.own.name),
+                Err(failure) => log::warn!("{}: {failure}", self.own.name),
+            }
+        }
+    }
+
+    /// Asks at the addresses of `--join` and of all known members.
+    async fn ask(&self, round: usize) -> Result<String, String> {
+        let mut addresses = self.join_addresses.clone();
+        let status = (self.status)();
+        for other in if status.is_in_log { status.others } else { self.remembered.clone() } {
+            if !addresses.contains(&other) {
+                addresses.push(other);
+            }
+        }
+        self.ask_among(addresses, round).await
+    }
+
+    /// Asks once, and describes the success or the failure for the log.
+    pub async fn ask_among(&self, addresses: Vec<String>, round: usize) -> Result<String, String> {
+        let (addresses, peer_address) = self.arrange(addresses, round);
+        let mut failures = Vec::new();
+        for address in &addresses {
+            let outcome = self.ask_at(address, peer_address.clone()).await;
+            match (outcome, (self.status)().is_member) {
+                (Ok(()), false) => {
+                    return Ok(format!("{address} has accepted the request to join"));
+                }
+                (Ok(()), true) => return Ok(format!("{address} knows the address of this node")),
+                (Err(error), is_member) if is_answer(&error) => {
+                    return Err(match is_member {
+                        true => format!("{NO_LEADER}: {error}"),
+                        false => format!("can't join yet, trying again: {error}"),
+                    });
+                }
+                (Err(error), _) => failures.push(explain_failure(address, &error)),
+            }
+        }
+        failures.sort();
+        let reason = failures.join("; ");
+        if (self.status)().is_member {
+            return Err(format!("{NO_LEADER}: {reason}"));
+        }
+        Err(format!(
+            "can't join yet, because no member answers ({reason}); this node keeps trying: start a \
+             member there, or name another one with --join; only a list that also leads to this \
+             node founds a cluster"
+        ))
+    }
+
+    async fn ask_at(&self, address: &str, peer_address: String) -> io::Result<()> {
+        let access = &self.access;
+        // An open cluster can prove nothing. So a newcomer trusts only the one that the operator
+        // has named, and a member only if it knows that its own cluster is open.
+        let trusts_open = match access.cluster() {
+            // The named node may have lost its volume, and founded another cluster.
+            None if access.ring().is_closed => false,
+            None if has_left(address, "", &self.remembered, access).await => false,
+            None => self.join_addresses.iter().any(|named| named == address),
+            Some(_) => !access.ring().is_demanded || access.users().admits_any_node(),
+        };
+        let Some(member) = within(LONGEST_WAIT, find_peer_address(address)).await? else {
+            return self.ask_first_release(address, peer_address, trusts_open).await;
+        };
+        let sender = Peer { cluster: access.cluster(), ..self.own.clone() };
+        let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
+        let opened = open(&member, &hello, Intent::Join, access, LONGEST_WAIT).await;
+        let explain = |it: io::Error| io::Error::other(explain_failure(&member, &it));
+        let Opened { mut talk, is_proved, .. } =
+            opened.map_err(|error| if is_answer(&error) { error } else { explain(error) })?;
+        talk.patience = REQUEST_TIMEOUT;
+        if !is_proved {
+            enrol::apply(&mut talk, access, trusts_open).await?;
+            talk.send(Step::Done).await?;
+        }
+        let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+        Ok(())
+    }
+
+    /// Asks a node of version 0.1, whose cluster is always open.
+    async fn ask_first_release(
+        &self,
+        address: &str,
+        own: String,
+        is_trusted: bool,
+    ) -> io::Result<()> {
+        let cluster = first_release_status(address).await?.cluster;
+        if !is_trusted || cluster == 0 {
+            return Err(denied(NOT_A_MEMBER));
+        }
+        let expected = KeyRing { cluster, ..KeyRing::default() };
+        self.access.update(|file| file.ring.adopt(expected)).await.map_err(io::Error::other)?;
+        let mut client = Client::new([address]).with_timeout(REQUEST_TIMEOUT);
+        client.join(self.own.name.clone(), own).await.map_err(|error| denied(error.to_string()))
+    }
+
+    /// Returns the addresses to ask, and the address of this node for the request. Each round
+    /// begins with another address, because a single member may refuse for lack of information. A
+    /// node that knows no other asks itself. Then no other node sees where it connects from, so it
+    /// fills in its own address.
+    fn arrange(&self, mut addresses: Vec<String>, round: usize) -> (Vec<String>, String) {
+        if addresses.is_empty() {
+            let own = [&self.own.client_address, &self.peer_address];
+            let [client, peer] = own.map(|address| address::with_own_host(address));
+            return (vec![client], peer);
+        }
+        let first = round % addresses.len();
+        addresses.rotate_left(first);
+        (addresses, self.peer_address.clone())
+    }
+}
+
+/// Whether an error is the answer of a member, so that no other one has to be asked in this round.
+fn is_answer(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied && error.to_string() != NOT_A_MEMBER
+}
+
+/// Asks for the status of a server that doesn't know the question of a joining node.
+pub async fn first_release_status(address: &str) -> io::Result<Status> {
+    match Client::new([address]).with_timeout(PROBE_TIMEOUT).status().await {
+        Ok(status) => Ok(status),
+        Err(error) => Err(match timeout(PROBE_TIMEOUT, speaks_resp(address)).await {
+            Ok(Ok(true)) => io::Error::other("it is a Redis server, not a raftcache node"),
+            _ => io::Error::other(error),
+        }),
+    }
+}
+
+/// Asks a port for clients for the address for nodes. `None` if it doesn't know the question.
+pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(JOIN_QUESTION.as_bytes()).await?;
+    let mut lines = BufReader::new(stream.take(1024)).lines();
+    let first = lines.next_line().await?.unwrap_or_default();
+    if first == NOT_FOR_CLIENTS.trim_end() {
+        return Err(io::Error::other("it is a port for nodes; --join needs the one for clients"));
+    } else if first != JOIN_QUESTION.trim_end() {
+        return Ok(None);
+    }
+    let found = lines.next_line().await?.filter(|line| !line.contains(char::is_control));
+    Ok(found.map(|found| address::with_host_of(&found, address)))
+}
+
+/// Whether a server replies to PING as Redis does: with PONG, or with an error such as `-NOAUTH`.
+/// A port for nodes refuses it like that, too. This counts as a connection that was closed.
+pub async fn speaks_resp(address: &str) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"PING\r\n").await?;
+    match BufReader::new(stream.take(1024)).lines().next_line().await? {
+        Some(line) if line != NOT_FOR_CLIENTS.trim_end() => Ok(line.starts_with(['+', '-'])),
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use bytes::BytesMut;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::format::Program;
+    use crate::raft::{ClusterId, NodeId};
+
+    fn run(test: impl Future<Output = ()>) {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(test);
+    }
+
+    fn peer(name: &str, client_address: &str) -> Peer {
+        Peer {
+            node: NodeId(1),
+            cluster: Some(ClusterId(1)),
+            name: name.to_owned(),
+            client_address: client_address.to_owned(),
+            rebuild: false,
+            member: true,
+            program: Program::current(),
+            run: Default::default(),
+            machine_limit_bytes: None,
+        }
+    }
+
+    fn joiner(join_address: String, status: impl Fn() -> MembershipStatus + 'static) -> Joiner {
+        Joiner {
+            join_addresses: vec![join_address],
+            own: peer("a", ":2"),
+            remembered: Vec::new(),
+            access: Rc::default(),
+            peer_address: ":1".to_owned(),
+            status: Box::new(status),
+            logged: RefCell::default(),
+        }
+    }
+
+    #[test]
+    fn a_member_asks_again_when_it_loses_its_leader() {
+        run(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let is_settled = Rc::new(Cell::new(true));
+            let now = Rc::clone(&is_settled);
+            let status = move || MembershipStatus {
+                is_settled: now.get(),
+                is_member: true,
+                is_in_log: true,
+                ..MembershipStatus::default()
+            };
+            let joiner = joiner(listener.local_addr().unwrap().to_string(), status);
+            let asked = async {
+                // By then, the node has seen at least once that it has a leader.
+                sleep(LONGEST_WAIT + FIRST_WAIT).await;
+                is_settled.set(false);
+                listener.accept().await
+            };
+            tokio::select! {
+                asked = asked => assert!(asked.is_ok()),
+                () = joiner.run() => panic!("the node has stopped asking"),
+            }
+        });
+    }
+
+    #[test]
+    fn an_unreachable_join_address_is_explained() {
+        run(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap().to_string();
+            drop(listener);
+            let outcome =
+                joiner(address.clone(), MembershipStatus::default).ask(0).await.unwrap_err();
+            for part in ["no member answers", &address, "this node keeps trying", "--join"] {
+                assert!(outcome.contains(part), "no {part:?} in {outcome:?}");
+            }
+        });
+    }
+
+    /// Returns the address of a server, and what a joining node says about it. The server sends
+    /// `reply` if the bytes that it receives begin with `request`. Otherwise it closes the
+    /// connection.
+    async fn explanation(request: &[u8], reply: &[u8]) -> (String, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let serving = async {
+            loop {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut received = BytesMut::new();
+                stream.read_buf(&mut received).await.unwrap();
+                if received.starts_with(request) {
+                    stream.write_all(reply).await.unwrap();
+                }
+            }
+        };
+        let joiner = joiner(address.clone(), MembershipStatus::default);
+        let explanation = tokio::select! {
+            explanation = joiner.ask(0) => explanation.unwrap_err(),
+            () = serving => unreachable!("it serves forever"),
+        };
+        (address, explanation)
+    }
+
+    #[test]
+    fn a_wrong_join_address_is_explained() {
+        run(async {
+            let (address, redis) = explanation(b"PING\r\n", b"-NOAUTH\r\n").await;
+            assert!(redis.contains(&address) && redis.contains("is a Redis server"), "{redis}");
+
+            let (address, node) = explanation(b"RAFT", NOT_FOR_CLIENTS.as_bytes()).await;
+            assert!(node.contains(&format!("{address}: it is a port for nodes")), "{node}");
+
+            let (_, other) = explanation(b"GET /", b"HTTP/1.1 200 OK\r\n").await;
+            assert!(!other.contains("it is a"), "{other}");
+        });
+    }
+}

@@ -1,0 +1,82 @@
+//! Finds out whether members of a cluster still run, before a new cluster takes its place.
+//!
+//! A backup has no node key, and a password must not go to whatever has an old address by now. So
+//! the question only names the cluster's id, which strangers don't know. A node of that cluster
+//! answers with its last entry. Version 0.1 doesn't know the question, and is asked as by a client.
+
+use std::fmt;
+use std::time::Duration;
+
+use tokio::task::{JoinSet, LocalSet};
+
+use crate::client::Client;
+use crate::format::Program;
+use crate::group::Peer;
+use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
+use crate::server::peer_auth::access::Access;
+use crate::server::peers::dial::open;
+use crate::server::system::os;
+
+/// The time after which a member counts as gone.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// A member that still answers for its cluster.
+pub struct Survivor {
+    /// Its name and addresses.
+    pub member: Member,
+    /// The last entry of its log. Version 0.1 tells its current term instead of that of the entry.
+    pub last: EntryId,
+}
+
+impl fmt::Display for Survivor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} at {}", self.member.name, self.member.peer_address.escape_debug())
+    }
+}
+
+/// Names some members in a message.
+pub fn list(survivors: &[Survivor]) -> String {
+    survivors.iter().map(Survivor::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Asks all members at once, and returns those that answer, the one with the latest entry first.
+pub fn find(cluster: ClusterId, members: &Membership) -> std::io::Result<Vec<Survivor>> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let (tasks, mut asking) = (LocalSet::new(), JoinSet::new());
+    for (_, member) in members.iter() {
+        asking.spawn_local_on(ask(cluster, member.clone()), &tasks);
+    }
+    let answers = tasks.block_on(&runtime, asking.join_all());
+    // This doesn't wait for a lookup of a host name that is still running.
+    runtime.shutdown_background();
+    let mut survivors: Vec<_> = answers.into_iter().flatten().collect();
+    survivors.sort_by(|a, b| (b.last, &a.member.name).cmp(&(a.last, &b.member.name)));
+    Ok(survivors)
+}
+
+/// Asks one member whether it still belongs to the cluster.
+pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
+    let sender = Peer {
+        node: NodeId(os::random_u128()),
+        cluster: Some(cluster),
+        name: "recovery".to_owned(),
+        client_address: String::new(),
+        rebuild: false,
+        member: false,
+        program: Program::current(),
+        run: Default::default(),
+        machine_limit_bytes: None,
+    };
+    let hello = Hello { class: LinkClass::Urgent, sender, peer_address: String::new(), to: None };
+    let access = Access::default();
+    if let Ok(mut it) = open(&member.peer_address, &hello, Intent::Inspect, &access, PATIENCE).await
+        && it.talk.binding().is_some()
+    {
+        let Ok(Step::LastEntry(term, index)) = it.talk.receive().await else { return None };
+        return Some(Survivor { member, last: EntryId::new(term, index) });
+    }
+    let status = Client::new([&member.client_address]).with_timeout(PATIENCE).status().await;
+    let status = status.ok().filter(|status| status.cluster == cluster.0)?;
+    Some(Survivor { member, last: EntryId::new(status.term, status.last) })
+}

@@ -1,0 +1,188 @@
+//! Decides when a node sets its data aside to copy that of the others: for `--rebuild`, or as a
+//! *repair* after it has found damage. Both need the [approval](rebuild_approval) of a leader.
+//!
+//! The file `rebuilt` marks a directory that began in this way. Until the node has joined, it keeps
+//! the node from founding a cluster, and holds its name. Afterwards it makes the node ignore
+//! `--rebuild`, which may have been left in a service file, until a start without that flag deletes
+//! the mark.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
+
+use super::rebuild_approval;
+use crate::format::Program;
+use crate::group::Peer;
+use crate::raft::NodeId;
+use crate::request::RebuildReason;
+use crate::server::StartError;
+use crate::server::config::ServerConfig;
+use crate::server::disk::evidence_file;
+use crate::server::disk::set_aside::{self, REBUILT};
+use crate::server::peer_auth::access::Access;
+use crate::server::peer_auth::key_file::KeyFile;
+use crate::server::peers::Peers;
+use crate::server::start::{self, Started};
+use crate::server::system::os;
+use crate::wal::{StdDisk, WalError};
+
+/// The pause between two questions.
+const ASK_AGAIN: Duration = Duration::from_millis(300);
+
+/// A damaged node asks for this long before it refuses to start. After a power cut, the other nodes
+/// need some time to start, too.
+const REPAIR_PATIENCE: Duration = Duration::from_secs(10);
+
+/// A node doesn't repair itself while it keeps this many old copies of its data.
+const MAX_OLD_COPIES: usize = 2;
+
+/// Opens the data directory, after setting it aside if that is due and can't wait. Also returns
+/// whether the node has to ask for a rebuild while it runs.
+pub fn open(config: &mut ServerConfig) -> Result<(Started, bool), StartError> {
+    let dir = config.data_dir.clone();
+    let unusable = |error| StartError::DataDir(dir.clone(), error);
+    // An old copy may have the mark, and needs a rebuild all the same.
+    let is_marked = dir.join(REBUILT).exists() && !evidence_file::load(&dir).1.is_lost;
+    let identity = start::stored_identity(&dir);
+    // Without an identity, the node can't start to have its mark deleted.
+    let is_asked = config.rebuild && !(is_marked && identity.is_some());
+    match is_marked && identity.is_some_and(|it| it.cluster.is_some()) {
+        true if config.rebuild => log::warn!(
+            "{}: --rebuild is ignored, because this node has been rebuilt; take the flag or \
+             CACHED_REBUILD out, so that it works again after the next start",
+            config.name
+        ),
+        true => std::fs::remove_file(dir.join(REBUILT)).map_err(unusable)?,
+        false => config.rebuild |= is_marked,
+    }
+    let started = match start::open(config) {
+        Ok(started) if is_asked && started.journal.is_some() => return Ok((started, true)),
+        Err(error) if is_asked && needs_rebuild(&error) => {
+            log::warn!("{}: {error}", config.name);
+            let disk = StdDisk::open(&dir).map_err(unusable)?;
+            await_consent(config, &disk, RebuildReason::Unusable).map_err(unusable)?;
+            set_aside::put_aside(&dir).and_then(|()| mark(config)).map_err(unusable)?;
+            drop(disk);
+            start::open(config)?
+        }
+        Err(error @ StartError::Journal(WalError::Damaged { .. })) if config.repair => {
+            if let Err(reason) = repair(config, &error) {
+                log::warn!("{}: this node can't repair itself: {reason}", config.name);
+                return Err(error);
+            }
+            config.rebuild = true;
+            start::open(config)?
+        }
+        other => other?,
+    };
+    if is_asked && !dir.join(REBUILT).exists() {
+        mark(config).map_err(unusable)?;
+    }
+    Ok((started, false))
+}
+
+/// Whether an error is about what the directory holds. A later format isn't, because the cluster
+/// would not admit this program either.
+fn needs_rebuild(error: &StartError) -> bool {
+    match error {
+        StartError::Journal(error) => {
+            !matches!(error, WalError::TooNew { .. } | WalError::Full { .. })
+        }
+        StartError::DataDir(_, error) => error.kind() == io::ErrorKind::InvalidData,
+        StartError::Occupied(..) | StartError::OtherName { .. } => true,
+        _ => false,
+    }
+}
+
+/// Marks the data directory as rebuilt, and creates it if it has just been renamed.
+pub fn mark(config: &ServerConfig) -> io::Result<()> {
+    let dir = &config.data_dir;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut options = File::options();
+    let mut file =
+        options.write(true).create(true).truncate(true).mode(0o600).open(dir.join(REBUILT))?;
+    file.write_all(config.name.as_bytes())?;
+    file.sync_all()?;
+    File::open(dir)?.sync_all()
+}
+
+fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
+    let dir = &config.data_dir;
+    let keys = KeyFile::load(dir)?.unwrap_or_default();
+    if !keys.ring.is_demanded || keys.addresses.is_empty() {
+        return Err(io::Error::other("it knows no other member of a cluster in format 2"));
+    } else if set_aside::count_within(dir)? >= MAX_OLD_COPIES {
+        let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
+        return Err(io::Error::other(reason));
+    }
+    let disk = StdDisk::open(dir)?;
+    await_consent(config, &disk, RebuildReason::Damaged)?;
+    log::warn!("{}: repairing this node from the others, because of this: {damage}", config.name);
+    // The files move within the directory, so that the mark is there at every moment.
+    mark(config)?;
+    let old = set_aside::move_aside(dir)?;
+    set_aside::announce(&old);
+    File::open(dir)?.sync_all()
+}
+
+/// Asks until a leader agrees, for a node that can't run. Only a repair gives up.
+fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -> io::Result<()> {
+    let keys = KeyFile::load(&config.data_dir).ok().flatten().unwrap_or_default();
+    let remembered = keys.addresses.clone();
+    let access = Access::new(config, disk.clone(), keys, Rc::default());
+    let own = Peer {
+        node: NodeId(os::random_u128()),
+        cluster: None,
+        name: config.name.clone(),
+        client_address: config.advertise.clone(),
+        rebuild: true,
+        member: false,
+        program: Program::current(),
+        run: Default::default(),
+        machine_limit_bytes: None,
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let asking = keep_asking(&config.join, &remembered, &own, reason, &access);
+    let outcome = LocalSet::new().block_on(&runtime, asking);
+    // This doesn't wait for a lookup of a host name that is still running.
+    runtime.shutdown_background();
+    outcome.map_err(io::Error::other)
+}
+
+/// Asks while the node takes part with what it has. Once a leader agrees, the node starts over.
+pub async fn ask_while_running(named: Vec<String>, remembered: Vec<String>, peers: Rc<Peers>) {
+    let own = peers.own();
+    let reason = RebuildReason::Unwanted(own.node.0);
+    if keep_asking(&named, &remembered, &own, reason, &peers.access).await.is_ok() {
+        peers.founding.starts_over.set(true);
+        peers.inbox.request_turn();
+    }
+}
+
+async fn keep_asking(
+    named: &[String],
+    remembered: &[String],
+    own: &Peer,
+    reason: RebuildReason,
+    access: &Access,
+) -> Result<(), String> {
+    let (give_up_at, mut logged) = (Instant::now() + REPAIR_PATIENCE, String::new());
+    while let Err(failure) = rebuild_approval::ask(named, remembered, own, reason, access).await {
+        if reason == RebuildReason::Damaged && Instant::now() >= give_up_at {
+            return Err(format!("no leader has agreed ({failure})"));
+        } else if failure != logged {
+            log::warn!(
+                "{}: keeping the data until a leader agrees to a rebuild: {failure}",
+                own.name
+            );
+        }
+        logged = failure;
+        sleep(ASK_AGAIN).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,174 @@
+//! Both sides of the question whether a node may set its data aside.
+//!
+//! The node asks on the port for nodes, as a newcomer would, because its own replica may not run,
+//! or may belong to another cluster. The member passes the question on to its leader.
+
+use std::io;
+use std::time::Duration;
+
+use tokio::net::lookup_host;
+
+use super::join::{PROBE_TIMEOUT, find_peer_address};
+use super::old_members;
+use crate::client::Client;
+use crate::format::Format;
+use crate::group::Peer;
+use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::raft::{ClusterId, Member};
+use crate::request::{ErrorKind, RebuildReason, Reply, Request};
+use crate::server::peer_auth::access::Access;
+use crate::server::peer_auth::enrol::{check_caller, log_in};
+use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
+use crate::server::peers::Peers;
+use crate::server::peers::dial::{Opened, explain_failure, open};
+
+/// Maximum time to wait for one step. The leader may need its request timeout.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Asks at the addresses that the operator has `named`, and then at those of the members that this
+/// node remembers, until a leader agrees. The error says why none has.
+pub async fn ask(
+    named: &[String],
+    remembered: &[String],
+    own: &Peer,
+    reason: RebuildReason,
+    access: &Access,
+) -> Result<(), String> {
+    let mut failures = Vec::new();
+    for address in named.iter().chain(remembered.iter().filter(|it| !named.contains(it))) {
+        // An open cluster can prove nothing, so only the word of an operator makes it count.
+        let trusts_open =
+            named.contains(address) && reason != RebuildReason::Damaged && !access.ring().is_closed;
+        match ask_at(address, remembered, own, reason, access, trusts_open).await {
+            Ok(()) => return Ok(()),
+            Err(error) => failures.push(explain_failure(address, &error)),
+        }
+    }
+    Err(failures.join("; "))
+}
+
+async fn ask_at(
+    address: &str,
+    remembered: &[String],
+    own: &Peer,
+    reason: RebuildReason,
+    access: &Access,
+    trusts_open: bool,
+) -> io::Result<()> {
+    let Some(member) = within(PROBE_TIMEOUT, find_peer_address(address)).await? else {
+        if !trusts_open || has_left(address, "", remembered, access).await {
+            return Err(denied("it has proved neither the key nor the password of the node"));
+        }
+        let mut client = Client::new([address]).with_timeout(PATIENCE);
+        let call = async |request| {
+            let reply = client.call(request).await;
+            reply.unwrap_or_else(|error| Reply::Error(ErrorKind::Unknown, error.to_string()))
+        };
+        return agree_in_format_1(reason, call).await.map_err(denied);
+    };
+    let (sender, peer_address) = (own.clone(), String::new());
+    let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
+    let Opened { mut talk, is_proved, .. } =
+        open(&member, &hello, Intent::Rebuild, access, PATIENCE).await?;
+    if !is_proved && reason == RebuildReason::Damaged {
+        return Err(denied("it hasn't proved the node key"));
+    } else if !is_proved && has_left(address, &member, remembered, access).await {
+        return Err(denied(
+            "it was a member of this node's cluster, and has another one now: if it has lost its \
+             disk, rebuild it instead; to move this node anyway, give it an empty data directory",
+        ));
+    } else if !is_proved && log_in(&mut talk, access, trusts_open).await?.0 != Step::Done {
+        return Err(out_of_turn());
+    }
+    talk.send(Step::Rebuild(reason)).await?;
+    let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+    Ok(())
+}
+
+/// Whether another cluster answers in the place of a member. That member may have lost its disk and
+/// founded an empty cluster, whose leader would gladly agree to the loss of all other copies.
+/// An open cluster can be asked without a `peer_address`.
+pub async fn has_left(
+    address: &str,
+    peer_address: &str,
+    members: &[String],
+    access: &Access,
+) -> bool {
+    if members.is_empty() {
+        return false;
+    }
+    let resolve = async |address: &str| {
+        let found = within(PROBE_TIMEOUT, lookup_host(address)).await;
+        found.into_iter().flatten().collect::<Vec<_>>()
+    };
+    let (asked, mut was_member) = (resolve(address).await, false);
+    for member in members {
+        was_member |=
+            member == address || resolve(member).await.iter().any(|it| asked.contains(it));
+    }
+    let (client_address, peer_address) = (address.to_owned(), peer_address.to_owned());
+    let member = Member { name: String::new(), peer_address, client_address, voter: true };
+    was_member && old_members::ask(ClusterId(access.ring().cluster), member).await.is_none()
+}
+
+/// Answers a node that has the node key or could be admitted.
+pub async fn answer(
+    talk: &mut Conversation,
+    hello: &Hello,
+    is_proved: bool,
+    peers: &Peers,
+) -> io::Result<()> {
+    let access = &peers.access;
+    if !is_proved {
+        check_caller(talk, access).await?;
+        // The users of this node may be out of date.
+        let checked = access.users().hash();
+        if !access.requests.catch_up().await || access.users().hash() != checked {
+            return talk.send(Step::Failed(NO_LEADER.to_owned())).await;
+        }
+        talk.send(Step::Done).await?;
+    }
+    let Step::Rebuild(reason) = talk.receive().await? else { return Err(out_of_turn()) };
+    let call = async |request| access.requests.call(request).await;
+    let outcome = if let Err(refusal) = peers.admit_run(&hello.sender).await {
+        // The leader would remove the member, and so stop the process that counts.
+        Err(format!("{refusal}: stop that one first, or make this one a node of its own"))
+    } else if !access.requests.catch_up().await {
+        Err(NO_LEADER.to_owned())
+    } else if matches!(call(Request::Version).await, Reply::Version(it) if it.format < Format::V2) {
+        agree_in_format_1(reason, call).await
+    } else {
+        done(call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await)
+    };
+    talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
+}
+
+const NO_LEADER: &str = "it has no leader";
+
+/// Does what version 0.1 understands too: there has to be a leader, and a node that takes part
+/// leaves first.
+async fn agree_in_format_1(
+    reason: RebuildReason,
+    mut call: impl AsyncFnMut(Request) -> Reply,
+) -> Result<(), String> {
+    let status = match call(Request::Status).await {
+        Reply::Status(status) if status.leader.is_some() => status,
+        other => return done(other).and(Err(NO_LEADER.to_owned())),
+    };
+    let member = match reason {
+        RebuildReason::Damaged => return Err("a repair needs cluster format 2".to_owned()),
+        RebuildReason::Unusable => None,
+        RebuildReason::Unwanted(node) => status.members.iter().find(|it| it.node == node),
+    };
+    match member {
+        Some(member) if member.voter && status.members.iter().filter(|it| it.voter).count() < 3 => {
+            Err(format!("the voters are no majority without {:?}", member.name))
+        }
+        Some(member) => done(call(Request::Leave { name: member.name.clone() }).await),
+        None => Ok(()),
+    }
+}
+
+fn done(reply: Reply) -> Result<(), String> {
+    if let Reply::Error(_, reason) = reply { Err(reason) } else { Ok(()) }
+}

@@ -1,0 +1,224 @@
+//! The handshake of a connection that this node has accepted: it finds out whether the other node
+//! may be here, and serves requests to join and deliveries of the node key.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_rustls::TlsAcceptor;
+
+use super::enrol;
+use super::handshake::{Conversation, Stream, aside, denied, out_of_turn, within};
+use crate::format::Format;
+use crate::protocol::peer::{
+    Hello, Intent, NOT_FOR_CLIENTS, PeerError, Proof, Refusal, Side, Step, Welcome,
+};
+use crate::protocol::{Protocol, Recognition, http, recognise};
+use crate::request::{Reply, Request};
+use crate::server::lifecycle::founding::questions;
+use crate::server::lifecycle::{invitation, rebuild_approval};
+use crate::server::peers::Peers;
+use crate::{address, tls};
+
+/// A new key is confirmed only after this time, in which this node's links prove it to the other
+/// members. A link whose proof comes after the old key is dropped has to connect again.
+const PROVING_TIME: Duration = Duration::from_millis(100);
+
+/// The refusal of a node that can't pass on a request to join.
+pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
+
+/// The only refusal for a stranger, whatever its hello has guessed right.
+pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one belongs to another \
+                                 cluster, start it with an empty data directory and --join";
+
+const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
+                          format 1: start it with a member's address in --join";
+
+const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
+                         --tls-ca";
+
+/// Reads the hello of a connection that begins with this byte.
+pub async fn greet(
+    socket: TcpStream,
+    first: u8,
+    peers: &Peers,
+) -> io::Result<(Conversation, Hello)> {
+    let patience = peers.limits.hello_timeout;
+    let stream = match peers.access.tls.as_ref().and_then(|tls| tls.accept_nodes()) {
+        Some(config) if first == tls::FIRST_BYTE => {
+            let accepted = within(patience, aside(TlsAcceptor::from(config).accept(socket))).await;
+            let explain = |error| denied(format!("TLS failed: {}", tls::explain(&error)));
+            Stream::Right(Box::new(accepted.map_err(explain)?.into()))
+        }
+        // A node with a certificate always tries TLS first.
+        None if first == tls::FIRST_BYTE => return Err(io::ErrorKind::Unsupported.into()),
+        _ => Stream::Left(socket),
+    };
+    let mut talk = Conversation::new(stream, patience);
+    let error = match talk.read(Hello::decode).await {
+        Ok(hello) => return Ok((talk, hello)),
+        Err(error) => error,
+    };
+    let answer = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(PeerError::OtherVersion(_)) => Welcome::Refused(Refusal::UnknownVersion).encode(),
+        Some(_) if recognise(&talk.input) == Recognition::Protocol(Protocol::Http) => {
+            http::refusal(400, NOT_FOR_CLIENTS.trim_start_matches("-ERR ").trim_end()).into()
+        }
+        Some(_) => NOT_FOR_CLIENTS.into(),
+        None => return Err(error),
+    };
+    talk.write(&answer).await?;
+    Err(denied(error.to_string()))
+}
+
+/// The result of the exchange of proofs.
+pub struct Opening {
+    intent: Intent,
+    proofs: Vec<Proof>,
+    /// Whether the other node has proved a node key.
+    pub is_proved: bool,
+}
+
+/// Exchanges proofs with the sender of a hello.
+pub async fn open(
+    talk: &mut Conversation,
+    hello: &Hello,
+    source: IpAddr,
+    peers: &Peers,
+) -> io::Result<Opening> {
+    let access = &peers.access;
+    if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
+        if access.trusts_unproved(hello) {
+            return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
+        }
+        talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
+        invitation::note_claim(hello, source, peers);
+        return Err(denied(if is_waiting(peers) { NEEDS_JOIN } else { &too_old }));
+    }
+    let binding = talk.exchange_keys(hello, None).await?;
+    let Step::Open(intent, proofs) = talk.receive().await? else { return Err(out_of_turn()) };
+    if access.users().requires_tls && !talk.has_tls() && intent != Intent::Inspect {
+        return talk.fail(NEEDS_TLS).await;
+    }
+    let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);
+    let own = if is_proved { binding.prove(Side::Acceptor, &access.ring()) } else { Vec::new() };
+    talk.send(Step::Proofs(own)).await?;
+    Ok(Opening { intent, proofs, is_proved })
+}
+
+/// Whether this node has neither a cluster nor a key to demand.
+fn is_waiting(peers: &Peers) -> bool {
+    peers.access.cluster().is_none() && !peers.access.ring().is_demanded
+}
+
+/// Checks the sender of a hello. Returns its proofs if it waits for a welcome, and `None` if it had
+/// another intent and was served.
+pub async fn check(
+    talk: &mut Conversation,
+    hello: &Hello,
+    Opening { intent, proofs, is_proved }: Opening,
+    source: IpAddr,
+    peers: &Peers,
+) -> io::Result<Option<Vec<Proof>>> {
+    let (access, binding) = (&peers.access, talk.binding());
+    let is_trusted = || {
+        binding.is_some_and(|it| it.verify(Side::Dialer, &access.ring(), &proofs))
+            || access.trusts_unproved(hello)
+    };
+    match intent {
+        Intent::Link if is_trusted() => Ok(Some(proofs)),
+        Intent::Link => {
+            let refused =
+                talk.fail(if is_waiting(peers) { NEEDS_JOIN } else { NO_COMMON_KEY }).await;
+            invitation::note_claim(hello, source, peers);
+            refused
+        }
+        Intent::Join => serve_join(talk, hello, is_proved, source, peers).await.map(|()| None),
+        Intent::Inspect => {
+            let (last, cluster) = (access.last_entry.get(), hello.sender.cluster);
+            let step = match cluster.is_some() && cluster == access.cluster() {
+                true => Step::LastEntry(last.term.0, last.index.0),
+                false => Step::Failed(NO_COMMON_KEY.to_owned()),
+            };
+            talk.send(step).await.map(|()| None)
+        }
+        Intent::Deliver => take_ring(talk, hello, is_trusted, peers).await.map(|()| None),
+        Intent::Rebuild => {
+            rebuild_approval::answer(talk, hello, is_proved, peers).await.map(|()| None)
+        }
+        Intent::Invite if is_proved => Ok(None),
+        Intent::Invite => invitation::answer(talk, hello, source, peers).await.map(|()| None),
+        Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
+        Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
+    }
+}
+
+async fn serve_join(
+    talk: &mut Conversation,
+    hello: &Hello,
+    is_proved: bool,
+    source: IpAddr,
+    peers: &Peers,
+) -> io::Result<()> {
+    let access = &peers.access;
+    let application = if is_proved { None } else { Some(talk.receive().await?) };
+    if access.cluster().is_none() {
+        return talk.send(Step::Failed(NOT_A_MEMBER.to_owned())).await;
+    }
+    if let Some(application) = application {
+        let epoch = access.users().key_epoch;
+        enrol::admit(talk, access, application).await?;
+        log::info!("admitted the newcomer {:?} from {source}", hello.sender.name);
+        // The leader's probe has to find the key on the newcomer.
+        let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
+        if access.users().key_epoch != epoch {
+            return talk.fail("the node key has changed during the admission").await;
+        }
+    }
+    let peer_address = address::with_host(&hello.peer_address, source);
+    let request = Request::Join { name: hello.sender.name.clone(), peer_address };
+    match access.requests.call(request).await {
+        Reply::Error(_, reason) => talk.send(Step::Failed(reason)).await,
+        _ => talk.send(Step::Done).await,
+    }
+}
+
+async fn take_ring(
+    talk: &mut Conversation,
+    hello: &Hello,
+    is_trusted: impl Fn() -> bool,
+    peers: &Peers,
+) -> io::Result<()> {
+    let access = &peers.access;
+    let needs_password = !is_trusted();
+    if hello.to != Some(peers.own().node) || (needs_password && access.cluster().is_some()) {
+        return talk.fail(NO_COMMON_KEY).await;
+    }
+    if needs_password {
+        // The sender could be a stranger that is guessing this node's password.
+        enrol::wait_for_turn(access).await;
+        enrol::apply(talk, access, false).await?;
+    } else {
+        talk.send(Step::Done).await?;
+    }
+    let Step::Ring(ring) = talk.receive().await? else { return Err(out_of_turn()) };
+    let before = access.ring().keys;
+    let mut checked = Ok(());
+    // The sender's key may have been dropped while this waited.
+    let stored = access.update(|file| {
+        checked = access.check_delivery(&ring);
+        if checked.is_ok() && (needs_password || is_trusted()) {
+            file.ring.adopt(ring);
+        }
+    });
+    if let Err(reason) = stored.await.and(checked) {
+        return talk.fail(&reason).await;
+    }
+    let ring = access.ring();
+    if ring.keys.last() != before.last() {
+        sleep(PROVING_TIME).await;
+    }
+    talk.send(Step::Stored(ring.stamp)).await
+}

@@ -1,0 +1,336 @@
+//! All that decides which nodes this one talks to: node keys, users and the certificate.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, watch};
+use tokio::task::{spawn_blocking, spawn_local};
+
+use super::key_file::KeyFile;
+use crate::acl::Users;
+use crate::format::Format;
+use crate::group::{Group, Input, KeyReport, KeyRing};
+use crate::protocol::peer::{Hello, trusts_unproved};
+use crate::raft::{ClusterId, EntryId};
+use crate::server::config::ServerConfig;
+use crate::server::config::credentials::Credentials;
+use crate::server::event_loop::inbox::Inbox;
+use crate::server::event_loop::own_requests::OwnRequests;
+use crate::tls::Tls;
+use crate::wal::StdDisk;
+
+/// The secrets of a node. The default has none, and keeps any that it gets only in memory.
+#[derive(Default)]
+pub struct Access {
+    /// The certificate, if it serves the links between nodes.
+    pub tls: Option<Arc<Tls>>,
+    /// The user and the password that the node was started with.
+    pub credentials: Option<Credentials>,
+    /// Makes the requests for nodes that ask to join.
+    pub requests: Rc<OwnRequests>,
+    /// Newcomers wait for this lock, so that they can't guess passwords in parallel.
+    pub admitting: Mutex<()>,
+    /// The last entry of the log after the last turn.
+    pub last_entry: Cell<EntryId>,
+    inbox: Rc<Inbox>,
+    disk: Option<StdDisk>,
+    cluster: Cell<Option<ClusterId>>,
+    /// A member refuses rings of this term and later ones. A newcomer doesn't know the term.
+    first_refused_term: Cell<Option<u64>>,
+    users: RefCell<Arc<Users>>,
+    /// A key gets here only when it is on the disk.
+    ring: watch::Sender<KeyRing>,
+    /// The content of the file. It is locked during a write.
+    saved: Arc<Mutex<KeyFile>>,
+}
+
+impl Access {
+    /// Starts with the key file of a data directory, and tells the replica its ring.
+    pub fn new(config: &ServerConfig, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
+        let access = Self {
+            tls: config.tls.clone().filter(|tls| tls.serves_nodes()),
+            credentials: config.credentials.clone(),
+            requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
+            inbox,
+            disk: Some(disk),
+            saved: Arc::new(Mutex::new(saved.clone())),
+            ..Self::default()
+        };
+        access.publish(saved.ring);
+        access
+    }
+
+    /// The node keys.
+    pub fn ring(&self) -> KeyRing {
+        self.ring.borrow().clone()
+    }
+
+    /// The node keys, as a member hands them to another node.
+    pub fn ring_to_send(&self) -> KeyRing {
+        KeyRing { is_closed: !self.users().admits_any_node(), ..self.ring() }
+    }
+
+    /// The users after the last turn.
+    pub fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.borrow())
+    }
+
+    /// The cluster that this node has joined, if any.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster.get()
+    }
+
+    /// Whether a node is let in that has proved no key.
+    pub fn trusts_unproved(&self, hello: &Hello) -> bool {
+        trusts_unproved(hello, &self.ring(), self.cluster().is_some(), self.credentials.is_some())
+    }
+
+    /// Checks that a delivered ring can be the leader's. A leader that is refused tries again.
+    pub fn check_delivery(&self, ring: &KeyRing) -> Result<(), String> {
+        let own = self.ring();
+        if self.first_refused_term.get().is_some_and(|term| ring.stamp.0 >= term) {
+            Err("it doesn't follow the leader that offers the node key".to_owned())
+        } else if own.is_demanded && !own.keys.iter().any(|key| ring.keys.contains(key)) {
+            Err("the offered node keys include none of its own".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Signals each change after which open connections have to be checked again.
+    pub fn changes(&self) -> watch::Receiver<KeyRing> {
+        self.ring.subscribe()
+    }
+
+    /// Notes the cluster of this node. From now on, it takes no key of another one.
+    pub fn bind(&self, cluster: ClusterId) {
+        self.cluster.set(Some(cluster));
+        if self.ring().cluster != cluster.0 {
+            self.publish(KeyRing { cluster: cluster.0, ..KeyRing::default() });
+        }
+    }
+
+    /// Follows the replicated state, after each turn.
+    pub fn observe(&self, group: &Group) {
+        let (users, raft) = (group.users(), group.raft());
+        self.last_entry.set(raft.last());
+        // The entry that adds a learner may be lost. Then no leader tells it of later terms.
+        let is_member = raft.applied_membership().contains(raft.id())
+            || raft.membership().get(raft.id()).is_some_and(|own| own.voter);
+        self.first_refused_term.set(is_member.then(|| match raft.leader() {
+            Some(leader) if leader == raft.id() => 0,
+            Some(_) => raft.term().0.saturating_add(1),
+            None => raft.term().0,
+        }));
+        if self.users.borrow().hash() != users.hash()
+            && self.users.replace(Arc::clone(users)).requires_tls != users.requires_tls
+        {
+            self.ring.send_modify(|_| {});
+        }
+        // A change of the users in the log shows that format 2 is committed, even before a replay.
+        let has_users = || !users.is_initial() && raft.format() >= Some(Format::V2);
+        if !self.ring.borrow().is_demanded && (group.fsm().format() >= Format::V2 || has_users()) {
+            self.publish(KeyRing { is_demanded: true, ..self.ring() });
+        }
+    }
+
+    fn is_foreign(&self, ring: &KeyRing) -> bool {
+        self.cluster().is_some_and(|own| own.0 != ring.cluster)
+    }
+
+    fn publish(&self, ring: KeyRing) {
+        if !self.is_foreign(&ring) {
+            self.ring.send_modify(|own| own.adopt(ring));
+            self.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(self.ring()))));
+        }
+    }
+
+    /// Changes the key file, and uses its ring once it is durable.
+    pub async fn update(self: &Rc<Self>, change: impl FnOnce(&mut KeyFile)) -> Result<(), String> {
+        let mut saved = Arc::clone(&self.saved).lock_owned().await;
+        let mut new = KeyFile { ring: self.ring(), addresses: saved.addresses.clone() };
+        change(&mut new);
+        if self.is_foreign(&new.ring) {
+            return Err("the node key belongs to another cluster".to_owned());
+        }
+        if new == *saved {
+            return Ok(());
+        }
+        let access = Rc::clone(self);
+        // A task of its own finishes the write even if the caller stops waiting.
+        let write = spawn_local(async move {
+            if let Some(disk) = access.disk.clone().filter(|_| !new.ring.keys.is_empty()) {
+                let content = new.clone();
+                spawn_blocking(move || content.save(&disk)).await??;
+            }
+            access.publish(new.ring.clone());
+            *saved = new;
+            std::io::Result::Ok(())
+        });
+        let written = write.await.unwrap_or_else(|error| Err(error.into()));
+        written.map_err(|error| format!("cannot store the node key: {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use bytes::Bytes;
+    use rand::rngs::SmallRng;
+    use rand::{RngExt, SeedableRng};
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::format::Program;
+    use crate::frontend::Durations;
+    use crate::group::{NodeKey, Peer, Ticket};
+    use crate::protocol::peer::{Intent, LinkClass, Step};
+    use crate::raft::NodeId;
+    use crate::request::Reply;
+    use crate::request::security::{PasswordHash, SecurityChange};
+    use crate::server::config::PeerLimits;
+    use crate::server::disk::journal::Journal;
+    use crate::server::peer_auth::enrol;
+    use crate::server::peers::{Peers, dial, incoming};
+
+    fn ring(byte: u8) -> KeyRing {
+        let (keys, stamp) = (vec![NodeKey([byte; 32])], (byte.into(), 0));
+        KeyRing { cluster: 9, keys, stamp, is_demanded: true, ..KeyRing::default() }
+    }
+
+    fn closed_member() -> Rc<Peers> {
+        let inbox = Rc::new(Inbox::default());
+        let requests = Rc::new(OwnRequests::new(Rc::clone(&inbox)));
+        let access = Rc::new(Access { requests, ..Access::default() });
+        let close = SecurityChange::administrator("default", PasswordHash::of(b"right"));
+        access.users.replace(Arc::new(Users::default().changed(1, &close).unwrap()));
+        access.publish(ring(1));
+        let own = Peer {
+            node: NodeId(1),
+            cluster: Some(ClusterId(9)),
+            name: "a".to_owned(),
+            client_address: String::new(),
+            rebuild: false,
+            member: true,
+            program: Program::current(),
+            run: Default::default(),
+            machine_limit_bytes: None,
+        };
+        let reports = Default::default();
+        let journal = Rc::new(Journal::new(None, reports, Durations::default().sync));
+        Rc::new(Peers::new(
+            own,
+            String::new(),
+            PeerLimits::default(),
+            inbox,
+            journal,
+            access,
+            |_| None,
+        ))
+    }
+
+    /// Sends steps that mostly follow an admission. Returns whether the member gave nothing away.
+    async fn try_as_stranger(rng: &mut SmallRng, member: &Peers, address: &str) -> bool {
+        let mut hello = member.hello(LinkClass::Urgent, rng.random_bool(0.7).then_some(NodeId(1)));
+        hello.sender.node = NodeId(2);
+        let (access, patience) = (Access::default(), Duration::from_secs(60));
+        access.publish(ring(2));
+        let intents = [
+            Intent::Link,
+            Intent::Join,
+            Intent::Deliver,
+            Intent::Ask,
+            Intent::Found,
+            Intent::Rebuild,
+            Intent::Invite,
+        ];
+        let intent = intents[rng.random_range(0..intents.len())];
+        let mut talk = match dial::open(address, &hello, intent, &access, patience).await {
+            Ok(opened) if intent != Intent::Link => opened.talk,
+            other => return other.is_err() && intent == Intent::Link,
+        };
+        for place in 0..5 {
+            let mut bytes = Bytes::from([&b"A"[..], &rng.random::<[u8; 32]>()].concat());
+            bytes.truncate(rng.random_range(0..200));
+            let user = ["default", "other"][rng.random_range(0..2)].to_owned();
+            let step = match if rng.random_bool(0.7) { place } else { rng.random_range(0..7) } {
+                0 => Step::Apply(user, rng.random(), vec![bytes; rng.random_range(0..6)]),
+                1 => Step::Chosen(rng.random_range(0..6)),
+                2 => Step::Password(bytes),
+                3 => Step::Done,
+                4 => Step::Ring(ring(2)),
+                5 => Step::Rebuild(crate::request::RebuildReason::Unwanted(1)),
+                _ => Step::Offer(vec![1, 2], ring(2)),
+            };
+            // The member may have closed the connection already.
+            let _ = talk.send(step).await;
+        }
+        let _ = talk.stream.shutdown().await;
+        loop {
+            match talk.receive().await {
+                Ok(Step::Answers(_)) => {}
+                last => return last.is_err() && member.access.ring() == ring(1),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_member_that_has_missed_the_upgrade_catches_up_before_it_admits() {
+        let member = closed_member();
+        member.access.users.take();
+        member.access.ring.send_modify(|ring| ring.is_demanded = false);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let newcomer = async {
+            spawn_local(incoming::accept(listener, Rc::clone(&member)));
+            let (hello, access) = (member.hello(LinkClass::Urgent, None), Rc::default());
+            let opened =
+                dial::open(&address, &hello, Intent::Join, &access, Duration::from_secs(60));
+            enrol::apply(&mut opened.await?.talk, &access, true).await
+        };
+        let tasks = tokio::task::LocalSet::new();
+        tokio::select! {
+            result = tasks.run_until(newcomer) => panic!("the member didn't wait: {result:?}"),
+            () = member.inbox.turn_requested() => {}
+        }
+        assert!(member.inbox.open().iter().any(|it| matches!(it, Input::CatchUp { .. })));
+    }
+
+    #[tokio::test]
+    async fn fuzz_a_closed_member_with_the_steps_of_strangers() {
+        let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
+        let (first, member) = (number("FUZZ_SEED"), closed_member());
+        let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let strangers = async {
+            spawn_local(incoming::accept(listener, Rc::clone(&member)));
+            for seed in (first..).take_while(|seed| seed - first < 100 || Instant::now() < until) {
+                let is_safe =
+                    try_as_stranger(&mut SmallRng::seed_from_u64(seed), &member, &address).await;
+                assert!(is_safe, "FUZZ_SEED={seed} cargo test --lib fuzz");
+            }
+        };
+        let replica = async {
+            loop {
+                member.inbox.turn_requested().await;
+                for input in member.inbox.open().drain(..) {
+                    let Input::CatchUp { connection: number } = input else { return input };
+                    let ticket = Ticket { connection: Ticket::CATCH_UP, number };
+                    member
+                        .access
+                        .requests
+                        .take_replies(&mut vec![(ticket, Reply::Answers(vec![]))]);
+                }
+            }
+        };
+        let tasks = tokio::task::LocalSet::new();
+        tokio::select! {
+            () = tasks.run_until(strangers) => {}
+            input = replica => panic!("a stranger has reached the replica: {input:?}"),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Gives the node key to a node that has an administrator's password.
+//!
+//! Members store only hashes, so SPAKE2 runs on the hash. It shows the newcomer that the member
+//! knows the hash, and lets neither side test more than one guess for each of its messages. But the
+//! hash is also in snapshots. So the newcomer then sends the password, encrypted with the result.
+
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use spake2::{Ed25519Group, Identity, Password, Spake2};
+use subtle::ConstantTimeEq;
+use tokio::time::sleep;
+
+use super::access::Access;
+use super::handshake::{Conversation, aside, out_of_turn};
+use crate::protocol::peer::{Binding, Step};
+use crate::request::security::{DEFAULT_USER, PasswordHash};
+use crate::server::system::os;
+
+/// The number of a user's newest passwords that admit a node. There are always this many
+/// exchanges, so that they tell nothing about the user.
+const PASSWORDS: usize = 4;
+
+/// A node begins at most one admission for others in this time.
+const DELAY: Duration = Duration::from_millis(50);
+
+const NO_PASSWORD: &str = "the cluster is closed, and the node has no password: give it an \
+                           administrator's in CACHED_PASSWORD or --password-file";
+
+const WRONG_PASSWORD: &str = "the node's password is wrong, or its user lacks @admin: correct \
+                              CACHED_PASSWORD, --password-file or CACHED_USER";
+
+const UNPROVED: &str = "the cluster has proved neither the key nor the password of the node: name \
+                        one of its members with --join";
+
+type Exchange = Spake2<Ed25519Group>;
+type Start = fn(&Password, &Identity, &Identity) -> (Exchange, Vec<u8>);
+
+/// Starts SPAKE2 for one connection only, so that it can't be relayed.
+fn start(side: Start, hash: PasswordHash, user: &str, binding: Binding) -> (Exchange, Bytes) {
+    let (user, connection) = (Identity::new(user.as_bytes()), binding.confirm(b"admission"));
+    let (exchange, share) = side(&Password::new(hash.0), &user, &Identity::new(&connection));
+    (exchange, share.into())
+}
+
+/// The newcomer's side: gets the ring and stores it. With `trusts_open`, it also takes it from a
+/// cluster that proves nothing.
+pub async fn apply(
+    talk: &mut Conversation,
+    access: &Rc<Access>,
+    trusts_open: bool,
+) -> io::Result<()> {
+    let (Step::Ring(ring), _) = log_in(talk, access, trusts_open).await? else {
+        return Err(out_of_turn());
+    };
+    access.update(|file| file.ring.adopt(ring)).await.map_err(io::Error::other)
+}
+
+/// Proves the password of this node. Returns the step that follows, and whether the other node has
+/// proved the password too, which it has to without `trusts_open`.
+pub async fn log_in(
+    talk: &mut Conversation,
+    access: &Access,
+    trusts_open: bool,
+) -> io::Result<(Step, bool)> {
+    let (binding, credentials) = (talk.channel()?.binding, access.credentials.as_ref());
+    let user = credentials.map_or(DEFAULT_USER, |it| &it.user).to_owned();
+    let password = credentials.map(|it| it.password.0.clone());
+    let (name, hash) = (user.clone(), password.as_deref().map(PasswordHash::of));
+    let hashes = [hash; PASSWORDS].into_iter().flatten();
+    let started = hashes.map(move |hash| start(Exchange::start_a, hash, &name, binding));
+    let (exchanges, shares): (Vec<_>, _) = aside(async { Ok(started.unzip()) }).await?;
+    talk.send(Step::Apply(user, trusts_open, shares)).await?;
+    match (talk.receive().await?, password) {
+        (Step::Answers(answers), Some(password)) => {
+            let pairs = exchanges.into_iter().zip(answers).zip(0..);
+            let mut proved = pairs.filter_map(move |((exchange, (share, proof)), position)| {
+                let key = exchange.finish(&share).ok()?;
+                bool::from(binding.confirm(&key).ct_eq(&proof)).then_some((position, key))
+            });
+            let Some((position, key)) = aside(async move { Ok(proved.next()) }).await? else {
+                return talk.fail(WRONG_PASSWORD).await;
+            };
+            talk.send(Step::Chosen(position)).await?;
+            talk.channel()?.mix(&key);
+            talk.send(Step::Password(password)).await?;
+            Ok((talk.receive().await?, true))
+        }
+        (step, _) if trusts_open => Ok((step, false)),
+        _ => talk.fail(UNPROVED).await,
+    }
+}
+
+/// The member's side: answers an application, and sends the ring if the newcomer may have it.
+pub async fn admit(talk: &mut Conversation, access: &Access, application: Step) -> io::Result<()> {
+    // The ring is taken first, so that it isn't newer than the users that decide about it.
+    let ring = access.ring_to_send();
+    // A node with a key may have missed the upgrade, and the closing after it.
+    if ring.is_demanded || !ring.keys.is_empty() {
+        wait_for_turn(access).await;
+        if !access.requests.catch_up().await {
+            return talk.fail("there is no leader to admit a node").await;
+        }
+    }
+    check_application(talk, access, application).await?;
+    talk.send(Step::Ring(ring)).await
+}
+
+/// The other side of [`log_in`]. It needs no leader, so it goes by the users that this node has.
+pub async fn check_caller(talk: &mut Conversation, access: &Access) -> io::Result<()> {
+    let application = talk.receive().await?;
+    wait_for_turn(access).await;
+    check_application(talk, access, application).await
+}
+
+/// Limits the rate at which strangers can guess passwords.
+pub async fn wait_for_turn(access: &Access) {
+    let _turn = access.admitting.lock().await;
+    sleep(DELAY).await;
+}
+
+async fn check_application(
+    talk: &mut Conversation,
+    access: &Access,
+    application: Step,
+) -> io::Result<()> {
+    let Step::Apply(name, trusts_open, shares) = application else { return Err(out_of_turn()) };
+    let users = access.users();
+    let user = users.find(name.as_bytes()).filter(|user| user.may_add_nodes());
+    let is_open = users.admits_any_node() || user.is_some_and(|user| user.needs_no_password);
+    if !(is_open && trusts_open) {
+        let hashes = user.map(|user| user.passwords.clone()).unwrap_or_default();
+        if is_open && (hashes.is_empty() || shares.is_empty()) {
+            return talk.fail(UNPROVED).await;
+        }
+        check_password(talk, name, hashes, shares).await?;
+    }
+    Ok(())
+}
+
+async fn check_password(
+    talk: &mut Conversation,
+    user: String,
+    hashes: Vec<PasswordHash>,
+    shares: Vec<Bytes>,
+) -> io::Result<()> {
+    if shares.is_empty() {
+        return talk.fail(NO_PASSWORD).await;
+    }
+    let binding = talk.channel()?.binding;
+    let decoys = std::iter::repeat_with(|| PasswordHash(os::random_key()));
+    let pairs = hashes.into_iter().rev().chain(decoys).zip(shares).take(PASSWORDS);
+    let finished = pairs.map(move |(hash, theirs)| {
+        let (exchange, share) = start(Exchange::start_b, hash, &user, binding);
+        let key = exchange.finish(&theirs).map_err(|_| out_of_turn())?;
+        Ok(((share, binding.confirm(&key)), (hash, key)))
+    });
+    let (answers, secrets): (Vec<_>, Vec<_>) = aside(async { finished.collect() }).await?;
+    talk.send(Step::Answers(answers)).await?;
+    let Step::Chosen(position) = talk.receive().await? else { return Err(out_of_turn()) };
+    let (hash, key) = secrets.get(usize::from(position)).ok_or_else(out_of_turn)?;
+    talk.channel()?.mix(key);
+    match talk.receive().await? {
+        Step::Password(password) if PasswordHash::of(&password) == *hash => Ok(()),
+        _ => talk.fail(WRONG_PASSWORD).await,
+    }
+}

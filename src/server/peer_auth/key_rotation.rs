@@ -1,0 +1,99 @@
+//! Carries out the leader's decisions about node keys, and keeps the key file up to date.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
+
+use super::accept::NO_COMMON_KEY;
+use super::enrol;
+use super::handshake::{denied, out_of_turn};
+use super::key_file::KeyFile;
+use crate::group::{Group, Input, KeyChange, KeyReport, KeyWork, Recipient, Stamp, Visit};
+use crate::protocol::peer::{Intent, LinkClass, Step};
+use crate::raft::NodeId;
+use crate::router::Router;
+use crate::server::peers::Peers;
+use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::system::os;
+
+/// The time between two looks at the replica.
+const INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs for as long as the node does.
+pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>) {
+    let mut visits: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+    loop {
+        sleep(INTERVAL).await;
+        visits.retain(|_, visit| !visit.is_finished());
+        let work = router.borrow().group().key_work(os::now());
+        if let Some(KeyWork::Visit(nodes)) = &work {
+            for (node, to) in nodes.iter().cloned() {
+                let start = || spawn_local(visit(Rc::clone(&peers), node, to));
+                visits.entry(node).or_insert_with(start);
+            }
+        }
+        let mut made = None;
+        let updated = peers.access.update(|file| {
+            note_cluster(file, router.borrow().group());
+            if let Some(KeyWork::Change(change, term, stamp)) = work
+                && file.ring.stamp == stamp
+            {
+                file.ring.change(change, term, os::random_key());
+                made = Some(change);
+            }
+        });
+        match (updated.await, made) {
+            (Err(why), _) => peers.log_rate_limited(peers.own().name, log::Level::Warn, &why),
+            (_, Some(KeyChange::Draw(_))) => log::info!("drew a new node key"),
+            (_, Some(KeyChange::Retire)) => log::info!("all members have the new node key"),
+            _ => {}
+        }
+    }
+}
+
+/// Notes what a rebuilt node has to know before it has a log.
+fn note_cluster(file: &mut KeyFile, group: &Group) {
+    if group.is_current() {
+        let others = group.raft().membership().iter().filter(|it| it.0 != group.raft().id());
+        file.addresses = others.map(|(_, member)| member.client_address.clone()).collect();
+        file.ring.is_closed = !group.users().admits_any_node();
+    }
+}
+
+async fn visit(peers: Rc<Peers>, node: NodeId, to: Recipient) {
+    let (hello, offered) = (peers.hello(LinkClass::Urgent, Some(node)), peers.access.ring().stamp);
+    let opened =
+        open(&to.address, &hello, Intent::Deliver, &peers.access, peers.limits.dial_timeout);
+    let explain = |error| explain_failure(&to.address, &error);
+    let (tls_problem, stored) = match opened.await.map_err(explain) {
+        Ok(it) => (it.tls_problem.clone(), deliver(it, &peers, &to).await.map_err(explain)),
+        Err(reason) => (Some(reason.clone()), Err(reason)),
+    };
+    let report = KeyReport::Visited(node, Visit { offered, stored, tls_problem });
+    peers.inbox.submit(Input::NodeKey(Box::new(report)));
+}
+
+/// Hands over the ring. A newcomer whose key is outdated asks again, and needs a new admission.
+async fn deliver(opened: Opened, peers: &Peers, to: &Recipient) -> io::Result<Stamp> {
+    let (Opened { mut talk, is_proved, .. }, ring) = (opened, peers.access.ring_to_send());
+    if !to.is_invited && !is_proved && ring.is_demanded {
+        return Err(denied(NO_COMMON_KEY));
+    }
+    if let Some(name) = &to.newcomer {
+        log::info!("offering the node key to the newcomer {name:?} at {:?}", to.address);
+    }
+    // The node has to write to its disk.
+    talk.patience = peers.limits.stall_timeout;
+    match talk.receive().await? {
+        Step::Done => {}
+        application => enrol::admit(&mut talk, &peers.access, application).await?,
+    }
+    talk.send(Step::Ring(ring)).await?;
+    let Step::Stored(stamp) = talk.receive().await? else { return Err(out_of_turn()) };
+    Ok(stamp)
+}

@@ -1,0 +1,201 @@
+//! Connects to another node: opens a connection, sends a hello, and reads the welcome. Links stay
+//! connected. Probes only find out which node is at an address.
+
+use std::io;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+
+use crate::format::{Format, Program};
+use crate::group::Peer;
+use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
+use crate::server::peer_auth::accept::NO_COMMON_KEY;
+use crate::server::peer_auth::access::Access;
+use crate::server::peer_auth::handshake::{
+    Conversation, Stream, aside, denied, out_of_turn, within,
+};
+use crate::server::system::os;
+use crate::tls;
+
+/// The system checks a connection that was idle for this time, and repeats the check at this
+/// interval (TCP keep-alive).
+const KEEPALIVE: Duration = Duration::from_secs(2);
+
+/// After this number of unanswered checks, the connection counts as broken.
+const KEEPALIVE_RETRIES: u32 = 3;
+
+/// A connection on which both nodes have shown what keys they have.
+pub struct Opened {
+    /// The connection.
+    pub talk: Conversation,
+    /// Whether the other node has proved a node key.
+    pub is_proved: bool,
+    /// Why the connection has no TLS; `None` if it has.
+    pub tls_problem: Option<String>,
+    /// The last answer to the hello.
+    welcome: Welcome,
+}
+
+/// Why a link or a probe has failed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DialError {
+    /// A node that has proved the key refuses this process, because another one has its identity.
+    #[error("{0}")]
+    OtherRun(String),
+    /// Any other reason, as a sentence for the operator.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<DialError> for String {
+    fn from(error: DialError) -> Self {
+        error.to_string()
+    }
+}
+
+/// Connects a link or a probe.
+pub async fn dial(
+    address: &str,
+    hello: &Hello,
+    access: &Access,
+    patience: Duration,
+) -> Result<(Opened, Peer), DialError> {
+    let negotiated = negotiate(address, hello, access, patience).await;
+    let opened = negotiated.map_err(|error| DialError::Failed(explain_failure(address, &error)))?;
+    let reason = match opened.welcome.clone() {
+        Welcome::Accepted(peer) => {
+            let is_newcomer = hello.to.is_none() && peer.cluster.is_none();
+            if opened.is_proved || is_newcomer || !access.ring().is_demanded {
+                return Ok((opened, peer));
+            }
+            let name = format!("the node at {address}");
+            let too_old = peer.program.explain_too_old(&name, Format::V2);
+            too_old.unwrap_or_else(|| format!("{address}: {NO_COMMON_KEY}"))
+        }
+        Welcome::Refused(refusal) => format!("{address} refuses this node: {refusal}"),
+        Welcome::Challenge(_) => explain_failure(address, &out_of_turn()),
+    };
+    let is_other_run = opened.is_proved && opened.welcome == Welcome::Refused(Refusal::OtherRun);
+    Err(if is_other_run { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
+}
+
+/// Sends the hello, and sends it again in the form of version 0.1 if the node knows no other.
+async fn negotiate(
+    address: &str,
+    hello: &Hello,
+    access: &Access,
+    patience: Duration,
+) -> io::Result<Opened> {
+    const IS_OLD: Welcome = Welcome::Refused(Refusal::UnknownVersion);
+    let first = open(address, hello, Intent::Link, access, patience).await?;
+    if first.welcome != IS_OLD {
+        return Ok(first);
+    }
+    let mut old_hello = hello.clone();
+    old_hello.sender.program = Program::first();
+    let fallback = open(address, &old_hello, Intent::Link, access, patience).await?;
+    // The node may have been replaced by a newer one between the two attempts. It would take this
+    // node for an old one as long as the connection lasts, so the new form gets another try.
+    let again = open(address, hello, Intent::Link, access, patience).await?;
+    Ok(if again.welcome == IS_OLD { fallback } else { again })
+}
+
+/// Connects, sends the hello, and exchanges the proofs. The caller has to judge the result.
+pub async fn open(
+    address: &str,
+    hello: &Hello,
+    intent: Intent,
+    access: &Access,
+    patience: Duration,
+) -> io::Result<Opened> {
+    let exchange = async {
+        let mut opened = greet(address, hello, access, patience).await?;
+        let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
+        let talk = &mut opened.talk;
+        let binding = talk.exchange_keys(hello, Some(challenge)).await?;
+        talk.send(Step::Open(intent, binding.prove(Side::Dialer, &access.ring()))).await?;
+        let answer = talk.receive().await.map_err(|error| match &opened.tls_problem {
+            Some(problem) if access.tls.is_some() => denied(format!("{error}; {problem}")),
+            _ => error,
+        });
+        let Step::Proofs(proofs) = answer? else { return Err(out_of_turn()) };
+        opened.is_proved = binding.verify(Side::Acceptor, &access.ring(), &proofs);
+        if intent == Intent::Link {
+            let Step::Welcome(bytes) = talk.receive().await? else { return Err(out_of_turn()) };
+            let welcome = Welcome::decode(&mut bytes.into()).map_err(io::Error::other)?;
+            opened.welcome = welcome.ok_or_else(out_of_turn)?;
+        }
+        Ok(opened)
+    };
+    within(patience, exchange).await
+}
+
+/// Sends the hello with TLS if that works, and otherwise without, unless the cluster forbids that.
+async fn greet(
+    address: &str,
+    hello: &Hello,
+    access: &Access,
+    patience: Duration,
+) -> io::Result<Opened> {
+    let connect = async || {
+        let socket = TcpStream::connect(address).await?;
+        configure_socket(&socket, patience).map(|()| socket)
+    };
+    let say_hello = async |stream, tls_problem| {
+        let mut talk = Conversation::new(stream, patience);
+        talk.write(&hello.encode()).await?;
+        let welcome = talk.read(Welcome::decode).await?;
+        io::Result::Ok(Opened { talk, is_proved: false, tls_problem, welcome })
+    };
+    let mut problem = format!("TLS wasn't tried, because {} has no --tls-ca", hello.sender.name);
+    if let Some((config, name)) = access.tls.as_ref().and_then(|tls| tls.dial_nodes()) {
+        let socket = connect().await?;
+        let shake_hands = async { TlsConnector::from(config).connect(name, socket).await };
+        // In TLS 1.3, only the first answer shows that this node's certificate was accepted.
+        let attempt = async {
+            say_hello(Stream::Right(Box::new(aside(shake_hands).await?.into())), None).await
+        };
+        problem = match attempt.await {
+            Ok(opened) => return Ok(opened),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                format!("TLS failed: {}", tls::explain(&error))
+            }
+            Err(_) => "it doesn't accept TLS".to_owned(),
+        };
+    }
+    if access.users().requires_tls {
+        return Err(denied(format!("the cluster requires TLS between nodes, but {problem}")));
+    }
+    say_hello(Stream::Left(connect().await?), Some(problem)).await
+}
+
+/// Says to the operator why a handshake has failed.
+pub fn explain_failure(address: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::PermissionDenied => format!("{address}: {error}"),
+        _ => format!("cannot reach {address}: {}", describe_error(error)),
+    }
+}
+
+/// Makes sure that small frames are sent at once, and that the connection breaks if the other
+/// machine is gone: within `patience`, or within 6 seconds if that is longer.
+pub fn configure_socket(stream: &TcpStream, patience: Duration) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    socket.set_tcp_keepalive(&keepalive.with_retries(KEEPALIVE_RETRIES))?;
+    os::limit_unacknowledged(&socket, patience.max(KEEPALIVE * KEEPALIVE_RETRIES))
+}
+
+/// Describes an error without its number, where the name of the error says enough.
+fn describe_error(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused
+        | io::ErrorKind::ConnectionReset
+        | io::ErrorKind::HostUnreachable
+        | io::ErrorKind::NetworkUnreachable => error.kind().to_string(),
+        _ => error.to_string(),
+    }
+}

@@ -1,0 +1,342 @@
+//! Receives the messages of other nodes.
+//!
+//! A connection has to pass the [handshake](crate::server::peer_auth::accept). Then its messages go
+//! to the replica, for as long as it has proved a node key that is still valid. If a message can't
+//! be decoded, the connection is closed and the log says why.
+//!
+//! Each stage of the handshake has its own limit on the number of connections. Otherwise,
+//! strangers could keep the members out. The bytes of incomplete frames are limited for all
+//! connections together, because many connections with one large frame each could fill the memory.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::{BufMut, BytesMut};
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use super::Peers;
+use super::dial::configure_socket;
+use super::frame_queue::PIECE_BYTES;
+use crate::format::{Format, Program};
+use crate::group::{Input, PeerMessage};
+use crate::protocol::peer::{
+    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, LARGE_FRAME_BYTES, PeerError, Proof, Refusal,
+    Side, Step, Welcome,
+};
+use crate::raft::NodeId;
+use crate::server::lifecycle::invitation;
+use crate::server::peer_auth::accept;
+use crate::server::peer_auth::handshake::{Conversation, Stream};
+use crate::server::system::listen;
+
+/// Minimum space in the buffer for each read from the socket.
+const READ_BYTES: usize = 64 << 10;
+
+/// A connection that has delivered this many bytes waits for the next turn.
+const TURN_BYTES: usize = 256 << 10;
+
+/// The buffer of a large frame reserves at most this many times the bytes that have arrived.
+const MAX_GROWTH: usize = 128;
+
+/// Connections in one stage of their handshake, the oldest first.
+#[derive(Default)]
+struct Stage(RefCell<Vec<(IpAddr, oneshot::Sender<()>)>>);
+
+impl Stage {
+    /// Does the work of a connection, unless it is displaced. A full stage drops the oldest
+    /// connection of the source that has the most.
+    async fn run<T>(
+        &self,
+        limit: usize,
+        source: IpAddr,
+        work: impl Future<Output = T>,
+    ) -> Result<T, LinkError> {
+        let (place, displaced) = oneshot::channel();
+        {
+            let mut places = self.0.borrow_mut();
+            places.retain(|(_, place)| !place.is_closed());
+            if places.len() >= limit {
+                let mut counts = BTreeMap::<_, usize>::new();
+                places.iter().for_each(|place| *counts.entry(place.0).or_default() += 1);
+                let oldest = (0..places.len()).rev().max_by_key(|&at| counts[&places[at].0]);
+                drop(oldest.map(|at| places.remove(at)));
+            }
+            places.push((source, place));
+        }
+        tokio::select! {
+            biased;
+            result = work => Ok(result),
+            _ = displaced => Err(LinkError::Displaced),
+        }
+    }
+}
+
+/// The places that the connections to one listener compete for.
+struct Places {
+    silent: Stage,
+    greeting: Stage,
+    unproved: Stage,
+    proved: Stage,
+    links: Arc<Semaphore>,
+}
+
+/// Accepts connections of other nodes. This never ends.
+pub async fn accept(listener: TcpListener, peers: Rc<Peers>) {
+    let links = Arc::new(Semaphore::new(peers.limits.incoming_connections));
+    let [silent, greeting, unproved, proved] = Default::default();
+    let places = Rc::new(Places { silent, greeting, unproved, proved, links });
+    let serve = |stream, source: SocketAddr| {
+        tokio::task::spawn_local(serve(stream, source.ip(), Rc::clone(&peers), Rc::clone(&places)));
+    };
+    listen::accept(listener, serve).await;
+}
+
+async fn serve(stream: TcpStream, source: IpAddr, peers: Rc<Peers>, places: Rc<Places>) {
+    let subject = format!("closed a connection from {source} to the port for nodes");
+    match exchange(stream, source, &peers, &places).await {
+        Ok(()) => {}
+        Err(LinkError::Io(error)) if error.kind() != io::ErrorKind::PermissionDenied => {
+            log::debug!("{subject}: {error}");
+        }
+        Err(error) => peers.log_rate_limited(subject, log::Level::Warn, &error.to_string()),
+    }
+}
+
+async fn exchange(
+    stream: TcpStream,
+    source: IpAddr,
+    peers: &Rc<Peers>,
+    places: &Places,
+) -> Result<(), LinkError> {
+    configure_socket(&stream, peers.limits.stall_timeout)?;
+    let (limit, mut first) = (peers.limits.unidentified_connections, [0]);
+    let first_byte = timeout(peers.limits.hello_timeout, stream.peek(&mut first));
+    places.silent.run(limit, source, first_byte).await?.map_err(|_| LinkError::Unidentified)??;
+    let greeting = accept::greet(stream, first[0], peers);
+    let (mut talk, hello) = places.greeting.run(limit, source, greeting).await??;
+    let opening = accept::open(&mut talk, &hello, source, peers);
+    let opening = places.unproved.run(limit, source, opening).await??;
+    let stage = if opening.is_proved { &places.proved } else { &places.unproved };
+    let handshake = async {
+        let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {
+            return Ok::<_, LinkError>(None);
+        };
+        let link = welcome(&mut talk, &hello, source, peers, places).await?;
+        Ok(link.map(|link| (talk, hello, RefCell::new(proofs), link)))
+    };
+    let accepted = stage.run(limit, source, handshake).await??;
+    let Some((talk, hello, proofs, (endpoints, _permit))) = accepted else { return Ok(()) };
+    let (access, binding, has_tls) = (&peers.access, talk.binding(), talk.has_tls());
+    let is_valid = || {
+        let ring = access.ring();
+        let is_proved = binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs.borrow()));
+        (is_proved || !ring.is_demanded) && (has_tls || !access.users().requires_tls)
+    };
+    let mut changes = access.changes();
+    let outdated = async { while is_valid() && changes.changed().await.is_ok() {} };
+    let mut frames = LinkReader::new(talk, endpoints, peers);
+    let close_requested = peers.register_incoming(&hello, source);
+    let ended = tokio::select! {
+        // The check comes first, so that no frame passes after a change.
+        biased;
+        () = outdated => Err(LinkError::Outdated),
+        () = close_requested.notified() => Ok(()),
+        ended = receive(&mut frames, hello.sender.node, &proofs, peers) => ended,
+    };
+    peers.unregister_incoming(&hello, &close_requested);
+    if let Err(LinkError::Outdated) = ended {
+        peers.forget_probed_addresses();
+    }
+    ended
+}
+
+/// Replies to the hello of a trusted node. Returns `None` if it was only a probe.
+async fn welcome(
+    talk: &mut Conversation,
+    hello: &Hello,
+    source: IpAddr,
+    peers: &Peers,
+    places: &Places,
+) -> Result<Option<(Endpoints, OwnedSemaphorePermit)>, LinkError> {
+    let permit = Arc::clone(&places.links).try_acquire_owned().map_err(|_| Refusal::TooMany);
+    let with_permit = |link: Option<Endpoints>| link.map(|link| Ok((link, permit?))).transpose();
+    let mut checked = peers.check_hello(hello).and_then(with_permit);
+    if matches!(checked, Ok(Some(_))) {
+        checked = peers.admit_run(&hello.sender).await.and(checked);
+    }
+    let mut own = peers.own();
+    if hello.sender.program.reads == Format::V1 {
+        // Version 0.1 understands only a welcome in its own form.
+        own.program = Program::first();
+    }
+    let welcome = checked.as_ref().err().map_or(Welcome::Accepted(own), |&it| Welcome::Refused(it));
+    match talk.channel {
+        Some(_) => talk.send(Step::Welcome(welcome.encode().into())).await?,
+        None => talk.write(&welcome.encode()).await?,
+    }
+    invitation::note_claim(hello, source, peers);
+    let name = hello.sender.name.escape_debug();
+    checked.map_err(|refusal| LinkError::Refused(name.to_string(), explain(hello, refusal, peers)))
+}
+
+async fn receive(
+    frames: &mut LinkReader,
+    from: NodeId,
+    proofs: &RefCell<Vec<Proof>>,
+    peers: &Peers,
+) -> Result<(), LinkError> {
+    while let Some(message) = frames.next().await? {
+        match message {
+            PeerMessage::KeyProofs(new) => {
+                proofs.replace(new.iter().copied().take(2).collect());
+                continue;
+            }
+            message => peers.inbox.submit(Input::Peer { from, message }),
+        }
+        // The inbox has no limit, so this waits until the next turn has emptied it.
+        if frames.bytes_this_turn >= TURN_BYTES {
+            frames.bytes_this_turn = 0;
+            peers.inbox.request_turn();
+            peers.inbox.next_turn().await;
+        }
+    }
+    Ok(())
+}
+
+/// Why this node closes a connection.
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error("it didn't say in time which node it belongs to")]
+    Unidentified,
+    #[error("it hasn't said which node it belongs to, and too many others haven't either")]
+    Displaced,
+    #[error("it lacks the node key or the TLS that the cluster now requires")]
+    Outdated,
+    #[error("the incomplete messages of all nodes together exceed {0} bytes")]
+    PartialFrames(usize),
+    #[error("refused node {0}: {1}")]
+    Refused(String, String),
+    #[error(transparent)]
+    Peer(#[from] PeerError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Explains a refusal to the operator of this node.
+fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
+    match (refusal, hello.sender.cluster, hello.to) {
+        (Refusal::ForeignCluster(ours), Some(theirs), _) => format!(
+            "it belongs to cluster {theirs}, and this node to {ours}. Clusters can't be merged: \
+             to move a node, start it with --join and an empty data directory"
+        ),
+        (Refusal::WrongAddressee(ours), ..) if hello.sender.node == ours => {
+            "it uses a copy of this node's data directory: start it with an empty one, and --join"
+                .to_owned()
+        }
+        (Refusal::WrongAddressee(_), _, Some(to)) => format!(
+            "it expects {} at this address. If that node has moved, start it again, so that it \
+             tells the others its address",
+            peers.describe(to)
+        ),
+        (refusal, ..) => refusal.to_string(),
+    }
+}
+
+/// Reads the messages of a connection.
+struct LinkReader {
+    stream: Stream,
+    input: BytesMut,
+    decoder: FrameDecoder,
+    peers: Rc<Peers>,
+    /// Bytes of messages that were decoded since the connection last waited for a turn.
+    bytes_this_turn: usize,
+    /// This connection's share of the bytes of all incomplete frames.
+    partial_frame_bytes: usize,
+}
+
+impl LinkReader {
+    fn new(talk: Conversation, endpoints: Endpoints, peers: &Rc<Peers>) -> Self {
+        let mut input = BytesMut::with_capacity(READ_BYTES);
+        input.extend_from_slice(&talk.input);
+        let decoder = FrameDecoder::new(endpoints, peers.limits.frame_bytes);
+        let (stream, peers) = (talk.stream, Rc::clone(peers));
+        Self { stream, input, decoder, peers, bytes_this_turn: 0, partial_frame_bytes: 0 }
+    }
+
+    /// Returns the next message, or `None` if the connection has ended between two frames.
+    async fn next(&mut self) -> Result<Option<PeerMessage>, LinkError> {
+        let mut read_bytes = 0;
+        loop {
+            let before = self.input.len();
+            let message = self.decoder.decode(&mut self.input)?;
+            self.bytes_this_turn += before - self.input.len();
+            self.count(self.input.len())?;
+            if message.is_some() {
+                return Ok(message);
+            }
+            let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
+            if length >= LARGE_FRAME_BYTES && read_bytes >= PIECE_BYTES {
+                // A buffer that grows may be copied, so a large frame gets its room in one step.
+                let rest = FRAME_HEAD_BYTES + length - before;
+                if rest <= MAX_GROWTH * before {
+                    self.input.reserve(rest + READ_BYTES);
+                }
+                // The sender may keep the socket full, and the event loop has to run meanwhile.
+                read_bytes = 0;
+                yield_now().await;
+            }
+            // The declared size alone reserves nothing.
+            self.input.reserve(if before >= FRAME_HEAD_BYTES { READ_BYTES } else { 1 });
+            match self.stream.read_buf(&mut (&mut self.input).limit(PIECE_BYTES)).await? {
+                0 if before == 0 => return Ok(None),
+                0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                count => read_bytes += count,
+            }
+        }
+    }
+
+    /// Updates the share of this connection, which now holds `now` bytes of an incomplete frame.
+    fn count(&mut self, now: usize) -> Result<(), LinkError> {
+        let before = std::mem::replace(&mut self.partial_frame_bytes, now);
+        let total = self.peers.partial_frame_bytes.get() + now - before;
+        self.peers.partial_frame_bytes.set(total);
+        let limit = self.peers.limits.partial_frames_total_bytes;
+        if total > limit && now > before && now > READ_BYTES {
+            return Err(LinkError::PartialFrames(limit));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for LinkReader {
+    fn drop(&mut self) {
+        // This can't fail, because only a growing share can exceed the limit.
+        let _ = self.count(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_flood_displaces_its_own_oldest_connections() {
+        let (stage, mut context) = (Stage::default(), Context::from_waker(Waker::noop()));
+        let enter = |host| Box::pin(stage.run(3, [127, 0, 0, host].into(), pending::<()>()));
+        let mut all = [1, 2, 2, 2, 2].map(enter);
+        assert!(all.iter_mut().all(|it| it.as_mut().poll(&mut context).is_pending()));
+        let displaced = all.map(|mut it| it.as_mut().poll(&mut context).is_ready());
+        assert_eq!(displaced, [false, true, true, false, false]);
+    }
+}

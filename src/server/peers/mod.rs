@@ -1,0 +1,477 @@
+//! The other nodes: their addresses, and the links to them.
+//!
+//! This folder owns the sockets between nodes. It hands what arrives to the inbox of the event
+//! loop, and leaves handshakes to [`peer_auth`](super::peer_auth).
+//!
+//! ```text
+//!   messages of a turn --> urgent link  --connects to--> their listener
+//!                     \--> entries link --connects to-->
+//!                     \--> snapshot link --connects to->
+//!   Input::Peer        <-- incoming     <--connect to us-- their links
+//! ```
+//!
+//! Each node opens the connections on which it sends, and only receives on those that it accepts.
+//! So two nodes have up to six connections, three classes of links in each direction.
+//!
+//! The log holds the address of every member. Two sources are newer than the log:
+//!
+//! - A node that is connected to this one has announced its address itself. A node that is about to
+//!   join needs this, because it has to reply to the leader before any log entry tells it the
+//!   leader's address.
+//! - A probe may have found a member at another address. If all nodes have moved, they need this,
+//!   because no leader can write the new addresses to the log before the nodes have found each
+//!   other.
+
+pub mod dial;
+mod frame_queue;
+pub mod incoming;
+pub mod outgoing;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::config::PeerLimits;
+use super::disk::journal::Journal;
+use super::event_loop::inbox::Inbox;
+use super::lifecycle::{founding, invitation};
+use super::peer_auth::access::Access;
+use super::peer_auth::handshake::Conversation;
+use crate::address;
+use crate::format::Program;
+use crate::group::{Input, Peer, PeerMessage, Probe, Run, RunEvent, RunVerdict};
+use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
+use crate::raft::{ClusterId, NodeId};
+use dial::{DialError, dial};
+use outgoing::Link;
+
+/// The same warning is repeated only after this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Number of warnings whose time is remembered.
+const MAX_WARNINGS: usize = 256;
+
+/// Number of probes that may run at a time.
+const MAX_PROBES: usize = 32;
+
+/// Number of nodes whose announced address is kept.
+const MAX_ANNOUNCED: usize = 64;
+
+/// How long a handshake waits for the verdict on a run. A dead leader is given up before that.
+const VERDICT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pause between two looks at that verdict.
+const VERDICT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What a node has told about itself when it connected.
+struct Announcement {
+    name: String,
+    address: String,
+    program: Program,
+    run: Run,
+}
+
+/// What this node knows about the others. Only the event loop's thread uses it.
+pub struct Peers {
+    /// Limits for the connections between nodes.
+    pub limits: PeerLimits,
+    /// Receives the messages of other nodes.
+    pub inbox: Rc<Inbox>,
+    /// Decides which nodes are let in.
+    pub access: Rc<Access>,
+    /// What this node knows about its `--join` list.
+    pub founding: founding::Shared,
+    /// The invitations that this node makes and gets.
+    pub invitations: invitation::Shared,
+    /// Returns the replica's verdict on a run of a node.
+    pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
+    /// Describes this node to the others.
+    own: RefCell<Peer>,
+    own_peer_address: String,
+    journal: Rc<Journal>,
+    /// Returns the name of a member, if the log knows it.
+    member_name: Box<dyn Fn(NodeId) -> Option<String>>,
+    peer_addresses: RefCell<BTreeMap<NodeId, String>>,
+    /// Names and addresses that nodes have announced when they connected to this one.
+    announced: RefCell<BTreeMap<NodeId, Announcement>>,
+    /// Addresses where a probe has found members that have another address in the log.
+    probed_addresses: RefCell<BTreeMap<NodeId, String>>,
+    links: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Link>>>,
+    incoming: RefCell<BTreeMap<(NodeId, LinkClass), Rc<Notify>>>,
+    /// Bytes of frames that haven't arrived completely, on all connections.
+    pub partial_frame_bytes: Cell<usize>,
+    probe_permits: Semaphore,
+    recent_warnings: RefCell<BTreeMap<String, Instant>>,
+}
+
+impl Peers {
+    /// Starts without known nodes. `own` describes this node to the others, and `own_peer_address`
+    /// is where they can reach it.
+    pub fn new(
+        own: Peer,
+        own_peer_address: String,
+        limits: PeerLimits,
+        inbox: Rc<Inbox>,
+        journal: Rc<Journal>,
+        access: Rc<Access>,
+        member_name: impl Fn(NodeId) -> Option<String> + 'static,
+    ) -> Self {
+        if let Some(cluster) = own.cluster {
+            access.bind(cluster);
+        }
+        Self {
+            limits,
+            access,
+            inbox,
+            founding: founding::Shared::default(),
+            invitations: invitation::Shared::default(),
+            run_verdict: Box::new(|_, _| RunVerdict::Admitted),
+            own: RefCell::new(own),
+            own_peer_address,
+            journal,
+            member_name: Box::new(member_name),
+            peer_addresses: RefCell::default(),
+            announced: RefCell::default(),
+            probed_addresses: RefCell::default(),
+            links: RefCell::default(),
+            incoming: RefCell::default(),
+            partial_frame_bytes: Cell::new(0),
+            probe_permits: Semaphore::new(MAX_PROBES),
+            recent_warnings: RefCell::default(),
+        }
+    }
+
+    /// Sends the messages of a turn and starts its probes. New addresses are known before the
+    /// messages are sent, so that a new member can be reached. Removed ones are forgotten
+    /// afterwards, so that a removed member still gets its last message.
+    pub fn dispatch(
+        self: &Rc<Self>,
+        peer_addresses: Option<Vec<(NodeId, String)>>,
+        messages: Vec<(NodeId, PeerMessage)>,
+        probes: Vec<Probe>,
+    ) {
+        let new = peer_addresses.map(BTreeMap::from_iter);
+        if let Some(new) = &new {
+            let mut known = self.peer_addresses.borrow_mut();
+            // An address that was probed before the log changed may be outdated.
+            self.probed_addresses.borrow_mut().retain(|node, _| new.get(node) == known.get(node));
+            known.extend(new.clone());
+        }
+        self.send(messages);
+        if let Some(new) = new {
+            self.peer_addresses.replace(new);
+            self.update_links();
+        }
+        for probe in probes {
+            tokio::task::spawn_local(Rc::clone(self).probe(probe));
+        }
+    }
+
+    fn send(self: &Rc<Self>, messages: Vec<(NodeId, PeerMessage)>) {
+        let mut touched: Vec<Rc<Link>> = Vec::new();
+        for (to, message) in messages {
+            let Some(link) = self.link_to(to, LinkClass::of(&message)) else {
+                log::debug!(
+                    "{}: the address of {} is unknown",
+                    self.own.borrow().name,
+                    self.describe(to)
+                );
+                self.inbox.submit(Input::LinkLost(to));
+                continue;
+            };
+            link.send(&message);
+            if !touched.iter().any(|other| Rc::ptr_eq(other, &link)) {
+                touched.push(link);
+            }
+        }
+        touched.iter().for_each(|link| link.flush_queue());
+    }
+
+    fn link_to(self: &Rc<Self>, to: NodeId, class: LinkClass) -> Option<Rc<Link>> {
+        let mut links = self.links.borrow_mut();
+        if let Some(link) = links.get(&(to, class)) {
+            return Some(Rc::clone(link));
+        }
+        self.address_of(to)?;
+        let own = self.own.borrow();
+        let endpoints = Endpoints::new(own.cluster?, own.node, to);
+        let link = Rc::new(Link::new(to, class, endpoints, Rc::clone(self)));
+        links.insert((to, class), Rc::clone(&link));
+        tokio::task::spawn_local(Rc::clone(&link).run());
+        Some(link)
+    }
+
+    /// Names a node in log lines: by the name that it has announced, or that the log gives it. Line
+    /// breaks are escaped, because a forged name could otherwise add lines to the log.
+    pub fn describe(&self, node: NodeId) -> String {
+        let announced = self.announced.borrow().get(&node).map(|node| node.name.clone());
+        match announced.or_else(|| (self.member_name)(node)) {
+            Some(name) => name.escape_debug().to_string(),
+            None => match self.address_of(node) {
+                Some(address) => format!("the former member at {}", address.escape_debug()),
+                None => format!("unknown node {node}"),
+            },
+        }
+    }
+
+    fn address_of(&self, node: NodeId) -> Option<String> {
+        let announced = self.announced.borrow().get(&node).map(|node| node.address.clone());
+        let found = || self.probed_addresses.borrow().get(&node).cloned();
+        announced.or_else(found).or_else(|| self.peer_addresses.borrow().get(&node).cloned())
+    }
+
+    /// Closes the links to nodes that no source knows any more, and reconnects those whose address
+    /// has changed.
+    fn update_links(&self) {
+        self.links.borrow_mut().retain(|&(to, _), link| match self.address_of(to) {
+            Some(address) => {
+                link.set_address(&address);
+                true
+            }
+            None => {
+                link.close();
+                false
+            }
+        });
+    }
+
+    /// Moves the links away from addresses that a node with an old key may have named.
+    pub fn forget_probed_addresses(&self) {
+        self.probed_addresses.take();
+        self.update_links();
+    }
+
+    /// Waits until the replica has decided whether it exchanges messages with this run of a node.
+    pub async fn admit_run(&self, peer: &Peer) -> Result<(), Refusal> {
+        let give_up_at = Instant::now() + VERDICT_TIMEOUT;
+        loop {
+            match (self.run_verdict)(peer.node, peer.run) {
+                RunVerdict::Admitted => return Ok(()),
+                RunVerdict::Refused => return Err(Refusal::OtherRun),
+                RunVerdict::Pending if Instant::now() < give_up_at => {}
+                RunVerdict::Pending => return Err(Refusal::NoVerdict),
+            }
+            self.inbox.submit(Input::Run(peer.node, RunEvent::Appeared(peer.run)));
+            sleep(VERDICT_INTERVAL).await;
+        }
+    }
+
+    /// Closes all connections with a run of a node.
+    pub fn close_run(&self, node: NodeId, run: Run) {
+        if self.announced.borrow().get(&node).is_some_and(|known| known.run == run) {
+            let incoming = self.incoming.borrow();
+            incoming.iter().filter(|(key, _)| key.0 == node).for_each(|(_, it)| it.notify_one());
+        }
+        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.leave_run(run));
+    }
+
+    /// Connects a link. Returns the connection, its address, and the run at its other end.
+    pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
+        let address = self.address_of(link.to).ok_or("its address is unknown")?;
+        let hello = self.hello(link.class, Some(link.to));
+        match dial(&address, &hello, &self.access, self.limits.dial_timeout).await {
+            Ok((opened, found)) if self.is_peer(&found, link.to) => {
+                self.admit_run(&found).await.map_err(|_| explain_second_run(&address, &found))?;
+                Ok((opened.talk, address, found.run))
+            }
+            Err(DialError::OtherRun(reason)) => {
+                self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
+                Err(reason)
+            }
+            outcome => {
+                // The node may have moved since a probe found it there.
+                self.probed_addresses
+                    .borrow_mut()
+                    .retain(|&n, found| (n, &*found) != (link.to, &address));
+                let (_, found) = outcome?;
+                Err(format!("another node is at {address}, {}", found.name.escape_debug()))
+            }
+        }
+    }
+
+    fn is_peer(&self, found: &Peer, node: NodeId) -> bool {
+        found.node == node && found.cluster.is_some() && found.cluster == self.own.borrow().cluster
+    }
+
+    /// The hello of this node.
+    pub fn hello(&self, class: LinkClass, to: Option<NodeId>) -> Hello {
+        Hello { class, sender: self.own(), peer_address: self.own_peer_address.clone(), to }
+    }
+
+    /// Describes this node to the others.
+    pub fn own(&self) -> Peer {
+        self.own.borrow().clone()
+    }
+
+    /// Sets whether a committed entry makes this node a member.
+    pub fn set_member(&self, member: bool) {
+        self.own.borrow_mut().member = member;
+    }
+
+    async fn probe(self: Rc<Self>, probe: Probe) {
+        let found = match (self.probe_permits.try_acquire(), &probe.invites) {
+            (Ok(_permit), Some(name)) => invitation::probe(&probe.address, name, &self).await,
+            (Ok(_permit), None) => self.probe_address(&probe.address).await,
+            (Err(_), _) => Err(format!(
+                "cannot check which node is at {}, because {MAX_PROBES} other checks are running; \
+                 try again",
+                probe.address
+            )),
+        };
+        self.inbox.submit(Input::Probed { id: probe.id, found });
+    }
+
+    /// Finds out which node is at an address.
+    pub async fn probe_address(&self, address: &str) -> Result<Peer, String> {
+        let hello = self.hello(LinkClass::Urgent, None);
+        let (opened, peer) = dial(address, &hello, &self.access, self.limits.probe_timeout).await?;
+        let is_member = (self.member_name)(peer.node).is_some();
+        if is_member && !opened.is_proved && self.access.ring().is_demanded {
+            return Err(format!("the node at {address} has a member's id, but not the node key"));
+        }
+        if self.is_peer(&peer, peer.node) && self.admit_run(&peer).await.is_err() {
+            return Err(explain_second_run(address, &peer));
+        }
+        // If the probe has found a member, its links use this address from now on.
+        if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer, peer.node) {
+            self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
+            self.update_links();
+        }
+        let client_address = address::with_host_of(&peer.client_address, address);
+        Ok(Peer { client_address, ..peer })
+    }
+
+    /// Checks whether a hello is meant for this node. Returns the two nodes that the connection is
+    /// between, `None` for a probe, or why the connection is refused. A node without a cluster
+    /// joins that of the sender.
+    pub fn check_hello(&self, hello: &Hello) -> Result<Option<Endpoints>, Refusal> {
+        let Some(to) = hello.to else { return Ok(None) };
+        let (from, own) = (hello.sender.node, self.own());
+        // The sender has this node's identity if its data directory is a copy.
+        if to != own.node || from == own.node {
+            return Err(Refusal::WrongAddressee(own.node));
+        }
+        let theirs = hello.sender.cluster.ok_or(Refusal::NoCluster)?;
+        match own.cluster {
+            Some(ours) if ours != theirs => Err(Refusal::ForeignCluster(ours)),
+            None if !self.join_cluster(theirs, &hello.sender.name) => Err(Refusal::NoCluster),
+            _ => Ok(Some(Endpoints::new(theirs, from, to))),
+        }
+    }
+
+    fn join_cluster(&self, cluster: ClusterId, member: &str) -> bool {
+        let has_joined = self.journal.adopt(cluster);
+        if has_joined {
+            log::info!(
+                "{}: joined cluster {cluster} through {}",
+                self.own.borrow().name,
+                member.escape_debug()
+            );
+            self.bind(cluster);
+        }
+        has_joined
+    }
+
+    /// Notes that this node's data directory now belongs to a cluster.
+    pub fn bind(&self, cluster: ClusterId) {
+        self.own.borrow_mut().cluster = Some(cluster);
+        self.access.bind(cluster);
+        self.founding.end_waiting();
+        self.inbox.submit(Input::JoinedCluster(cluster));
+    }
+
+    /// Registers a connection of another node. It replaces an older one of the same class, because
+    /// the machine at its other end may be gone without having closed it. The connection has to
+    /// close when the returned value is notified.
+    pub fn register_incoming(&self, hello: &Hello, source: IpAddr) -> Rc<Notify> {
+        let close_requested = Rc::new(Notify::new());
+        let from = hello.sender.node;
+        let (program, run) = (hello.sender.program.clone(), hello.sender.run);
+        let earlier = self.announced.borrow().get(&from).map(|known| known.run);
+        earlier.filter(|&it| it != run).into_iter().for_each(|it| self.close_run(from, it));
+        // The replica knows one program per node, so connections that have named another one end.
+        let mut announced = self.announced.borrow_mut();
+        let has_changed = announced.get(&from).is_some_and(|known| known.program != program);
+        for (&(node, class), old) in self.incoming.borrow().iter() {
+            if node == from && (has_changed || class == hello.class) {
+                old.notify_one();
+            }
+        }
+        self.incoming.borrow_mut().insert((from, hello.class), Rc::clone(&close_requested));
+        if announced.len() < MAX_ANNOUNCED || announced.contains_key(&from) {
+            let address = address::with_host(&hello.peer_address, source);
+            let name = hello.sender.name.clone();
+            announced.insert(from, Announcement { name, address, program, run });
+        }
+        drop(announced);
+        self.inbox.submit(Input::PeerConnected(from, hello.sender.program.clone()));
+        self.inbox.submit(Input::Run(from, RunEvent::Connected(run)));
+        self.update_links();
+        self.retry_links_to(from);
+        close_requested
+    }
+
+    /// Lets the links to a node connect without their usual pause.
+    pub fn retry_links_to(&self, node: NodeId) {
+        self.links.borrow().values().filter(|it| it.to == node).for_each(|it| it.retry_soon());
+    }
+
+    /// Removes a connection that was closed.
+    pub fn unregister_incoming(&self, hello: &Hello, close_requested: &Rc<Notify>) {
+        let from = hello.sender.node;
+        let mut incoming = self.incoming.borrow_mut();
+        // A newer connection may have replaced this one.
+        incoming.retain(|_, current| !Rc::ptr_eq(current, close_requested));
+        if !incoming.keys().any(|(node, _)| *node == from) {
+            self.announced.borrow_mut().remove(&from);
+            self.inbox.submit(Input::PeerDisconnected(from));
+        }
+    }
+
+    /// Logs a problem, at most once a minute for the same subject. In between, it is logged at
+    /// level debug.
+    pub fn log_rate_limited(&self, subject: String, level: log::Level, problem: &str) {
+        let now = Instant::now();
+        let mut warnings = self.recent_warnings.borrow_mut();
+        if warnings.get(&subject).is_some_and(|&at| now.duration_since(at) < WARNING_INTERVAL) {
+            log::debug!("{subject}: {problem}");
+            return;
+        }
+        log::log!(level, "{subject}: {problem}");
+        if warnings.len() >= MAX_WARNINGS {
+            warnings.clear();
+        }
+        warnings.insert(subject, now);
+    }
+
+    /// Closes all connections. Queued messages are sent first, but for no longer than `patience`.
+    /// They may contain the reply to a forwarded request, without which its client would never
+    /// learn that it was executed.
+    pub async fn close(&self, patience: Duration) {
+        let links = self.links.take();
+        links.values().for_each(|link| link.close());
+        self.incoming.borrow().values().for_each(|close_requested| close_requested.notify_one());
+        let written = async {
+            for link in links.values() {
+                link.wait_flushed().await;
+            }
+        };
+        if timeout(patience, written).await.is_err() {
+            log::warn!(
+                "{}: stopped before another node had received all messages; clients whose requests it \
+                 forwarded may not learn the outcome",
+                self.own.borrow().name
+            );
+        }
+    }
+}
+
+fn explain_second_run(address: &str, peer: &Peer) -> String {
+    let name = peer.name.escape_debug();
+    format!("the process at {address} has the identity of {name}, but another one with it counts")
+}

@@ -1,0 +1,392 @@
+//! A link: one connection to another node, for messages that this node sends.
+//!
+//! A link connects when there is a frame to send, and then stays connected. The frames of a turn
+//! are gathered in a buffer, and the event loop writes them to the socket at the end of the turn.
+//! The link's task connects, writes what didn't fit into the socket and the further pieces of a
+//! large frame, and notices when the connection breaks.
+//!
+//! Every frame is either sent, in order, or followed by an [`Input::LinkLost`], so that the replica
+//! can repeat what matters. If the queue is full, frames are dropped. The replica is told when the
+//! first one is dropped, and once more when the queue is empty again, if further ones were dropped.
+//! So a slow node doesn't cause a flood of repetitions. Only the reply to a client's request isn't
+//! dropped then: a short error replaces it.
+//!
+//! If the connection breaks, all queued frames are dropped. They would be outdated when they
+//! arrive, and consensus knows better what to send next.
+
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+
+use bytes::{Buf, BytesMut};
+use tokio::io::Interest;
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_rustls::TlsStream;
+
+use super::Peers;
+use super::frame_queue::FrameQueue;
+use crate::group::{Input, PeerMessage, Run};
+use crate::protocol::peer::{Endpoints, LargeFrame, LinkClass, Side, encode_frame};
+use crate::raft::NodeId;
+use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND};
+use crate::server::peer_auth::handshake::{Conversation, Stream};
+use crate::tls::Session;
+
+/// Bytes of frames that are encrypted at a time.
+const ENCRYPTED_BYTES: usize = 64 << 10;
+
+/// The link to one node for one class of frames.
+pub struct Link {
+    /// The node that receives the frames.
+    pub to: NodeId,
+    /// The class of the frames.
+    pub class: LinkClass,
+    endpoints: Endpoints,
+    /// The peers refer to this link as well, until they close it.
+    peers: Rc<Peers>,
+    state: RefCell<State>,
+    /// Wakes the task, because the state has changed.
+    wake: Notify,
+    /// Notified when nothing waits to be written any more, or when the connection is lost.
+    idle: Notify,
+    /// Ends the pause between two attempts to connect.
+    retry: Notify,
+}
+
+struct State {
+    stream: Option<Rc<TcpStream>>,
+    /// The address that the link last connected to, and the run that it found there.
+    address: String,
+    run: Run,
+    output: FrameQueue,
+    tls: Option<Session>,
+    /// Encrypted bytes that aren't written yet. In `output`, they count as written.
+    encrypted: BytesMut,
+    /// When the socket last accepted bytes, or when the oldest waiting ones were queued.
+    stalled_since: Instant,
+    /// Number of frames that were dropped since the queue was last empty.
+    dropped: u64,
+    /// Whether the link accepts no more frames and ends when all waiting ones are written.
+    closing: bool,
+    /// Why the connection has to end now.
+    broken: Option<String>,
+}
+
+impl State {
+    fn new(closing: bool) -> Self {
+        Self {
+            stream: None,
+            address: String::new(),
+            run: Run::default(),
+            output: FrameQueue::default(),
+            tls: None,
+            encrypted: BytesMut::new(),
+            stalled_since: Instant::now(),
+            dropped: 0,
+            closing,
+            broken: None,
+        }
+    }
+
+    fn queued_bytes(&self) -> usize {
+        self.output.size_bytes() + self.encrypted.len()
+    }
+
+    /// Writes some of the queued bytes. Returns false if the queue needs a pause instead.
+    fn write_to(&mut self, stream: &TcpStream) -> io::Result<bool> {
+        if self.encrypted.is_empty() {
+            let waiting = self.output.front();
+            let count = match &mut self.tls {
+                _ if waiting.is_empty() => return Ok(false),
+                None => stream.try_write(waiting)?,
+                Some(tls) => {
+                    let count = waiting.len().min(ENCRYPTED_BYTES);
+                    tls.encrypt(&waiting[..count], &mut self.encrypted).map(|()| count)?
+                }
+            };
+            self.output.advance(count);
+        } else {
+            self.encrypted.advance(stream.try_write(&self.encrypted)?);
+        }
+        Ok(true)
+    }
+}
+
+impl Link {
+    /// Creates a link that connects as soon as it has something to send.
+    pub fn new(to: NodeId, class: LinkClass, endpoints: Endpoints, peers: Rc<Peers>) -> Self {
+        let state = RefCell::new(State::new(false));
+        let [wake, idle, retry] = Default::default();
+        Self { to, class, endpoints, peers, state, wake, idle, retry }
+    }
+
+    /// Queues a frame. [`Link::flush_queue`] writes it.
+    pub fn send(&self, message: &PeerMessage) {
+        let mut state = self.state.borrow_mut();
+        if state.closing {
+            return;
+        }
+        let queued = state.queued_bytes();
+        if queued == 0 {
+            state.stalled_since = Instant::now();
+        }
+        let (start, large) = (state.output.buffer.len(), LargeFrame::of(&self.endpoints, message));
+        let size = match &large {
+            Some(frame) => frame.size_bytes(),
+            None => encode_frame(&self.endpoints, message, &mut state.output.buffer),
+        };
+        let limits = &self.peers.limits;
+        let is_reply = matches!(message.content(), PeerMessage::ForwardReply { .. });
+        let queue_bytes = match self.class {
+            _ if is_reply => limits.replies_queue_bytes,
+            LinkClass::Urgent => limits.urgent_queue_bytes,
+            LinkClass::Entries | LinkClass::Snapshot => limits.entries_queue_bytes,
+        };
+        let is_full = queued > 0 && queued + size > queue_bytes;
+        if !is_full && size <= limits.frame_bytes {
+            return large.into_iter().for_each(|frame| state.output.push_large(frame));
+        }
+        state.output.buffer.truncate(start);
+        match is_reply.then(|| without_reply(message)).flatten() {
+            // A client waits for this reply, so it is queued even if the queue is full.
+            Some(shorter) => _ = encode_frame(&self.endpoints, &shorter, &mut state.output.buffer),
+            None => {
+                state.dropped += 1;
+                if state.dropped == 1 {
+                    self.peers.inbox.submit(Input::LinkLost(self.to));
+                }
+            }
+        }
+    }
+
+    /// Writes the queued frames at the end of a turn. The task writes what the socket doesn't take.
+    pub fn flush_queue(&self) {
+        let mut state = self.state.borrow_mut();
+        self.flush(&mut state);
+        if state.queued_bytes() > 0 || state.broken.is_some() {
+            self.wake.notify_one();
+        }
+    }
+
+    fn flush(&self, state: &mut State) {
+        let Some(stream) = state.stream.clone() else { return };
+        while state.queued_bytes() > 0 {
+            match state.write_to(&stream) {
+                Ok(may_continue) => {
+                    state.stalled_since = Instant::now();
+                    if !may_continue {
+                        break;
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) => {
+                    state.broken = Some(error.to_string());
+                    return;
+                }
+            }
+        }
+        state.output.pause();
+        if state.queued_bytes() == 0 {
+            self.idle.notify_one();
+            // The replica knows only of the first dropped frame.
+            if std::mem::take(&mut state.dropped) > 1 {
+                self.peers.inbox.submit(Input::LinkLost(self.to));
+            }
+        }
+    }
+
+    /// Reconnects if the node now has another address.
+    pub fn set_address(&self, address: &str) {
+        let mut state = self.state.borrow_mut();
+        if state.stream.is_some() && state.address != address {
+            state.broken = Some(format!("it has moved to {address}"));
+            self.wake.notify_one();
+        }
+    }
+
+    /// Ends a long pause before the next attempt to connect, because the node is back. Otherwise
+    /// it could vote before this node's evidence against its disk has reached it.
+    pub fn retry_soon(&self) {
+        if self.state.borrow().stream.is_none() {
+            self.retry.notify_one();
+        }
+    }
+
+    /// Reconnects if the link is connected to this run of the node.
+    pub fn leave_run(&self, run: Run) {
+        let mut state = self.state.borrow_mut();
+        if state.stream.is_some() && state.run == run {
+            state.broken = Some("another process has taken its place".to_owned());
+            self.wake.notify_one();
+        }
+    }
+
+    /// Accepts no more frames, and ends the link when the waiting ones are written or lost.
+    pub fn close(&self) {
+        self.state.borrow_mut().closing = true;
+        self.wake.notify_one();
+    }
+
+    /// Waits until all queued frames are written or the connection is lost. Returns at once if the
+    /// link isn't connected.
+    pub async fn wait_flushed(&self) {
+        let is_writing = |state: &State| state.stream.is_some() && state.queued_bytes() > 0;
+        while is_writing(&self.state.borrow()) {
+            self.idle.notified().await;
+        }
+    }
+
+    /// Connects when there is something to send, and again whenever the connection breaks, until
+    /// the link is closed.
+    pub async fn run(self: Rc<Self>) {
+        let (peers, limits) = (&self.peers, &self.peers.limits);
+        let mut backoff = limits.backoff_min;
+        while self.wait_for_frames().await {
+            let started_at = Instant::now();
+            let reason = match peers.dial(&self).await {
+                Ok((talk, address, run)) => self.use_connection(talk, address, run).await,
+                Err(reason) => reason,
+            };
+            if self.reset() {
+                return;
+            }
+            let subject = format!("no connection to {}", peers.describe(self.to));
+            peers.log_rate_limited(subject, log::Level::Info, &reason);
+            // A connection that lasted this long didn't fail to connect, so the next frame
+            // opens a new one. A pause could cause an election although the leader lives.
+            if started_at.elapsed() > limits.backoff_max + limits.dial_timeout {
+                backoff = limits.backoff_min;
+                continue;
+            }
+            sleep(limits.backoff_min).await;
+            timeout(backoff - limits.backoff_min, self.retry.notified()).await.ok();
+            backoff = (backoff * 2).min(limits.backoff_max);
+        }
+    }
+
+    /// Waits until there are frames to send. Returns false if the link is closed.
+    async fn wait_for_frames(&self) -> bool {
+        let is_idle = |state: &State| !state.closing && state.queued_bytes() == 0;
+        while is_idle(&self.state.borrow()) {
+            self.wake.notified().await;
+        }
+        !self.state.borrow().closing
+    }
+
+    /// Uses a connection until it breaks, and returns the reason.
+    async fn use_connection(&self, talk: Conversation, address: String, run: Run) -> String {
+        let (access, binding, has_tls) = (&self.peers.access, talk.binding(), talk.has_tls());
+        let (mut changes, mut keys) = (access.changes(), Vec::new());
+        // The keys may have changed during the handshake.
+        changes.mark_changed();
+        let (stream, tls) = split(talk.stream);
+        let stream = Rc::new(stream);
+        {
+            let mut state = self.state.borrow_mut();
+            // This tells the operator that a node is reachable, after the log may have said that it
+            // isn't. One line for all classes is enough.
+            let level = match self.class {
+                LinkClass::Urgent => log::Level::Info,
+                _ => log::Level::Debug,
+            };
+            log::log!(level, "connected to {} at {address}", self.peers.describe(self.to));
+            (state.stream, state.tls) = (Some(Rc::clone(&stream)), tls);
+            (state.address, state.run, state.stalled_since) = (address, run, Instant::now());
+            self.flush(&mut state);
+        }
+        loop {
+            let (waits, stalled_since) = {
+                let mut state = self.state.borrow_mut();
+                if let Some(reason) = state.broken.take() {
+                    return reason;
+                }
+                if state.closing && state.queued_bytes() == 0 {
+                    return "closed".to_owned();
+                }
+                (state.queued_bytes() > 0, state.stalled_since)
+            };
+            let interest =
+                if waits { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
+            let patience = self.peers.limits.stall_timeout;
+            tokio::select! {
+                ready = stream.ready(interest) => match ready {
+                    Ok(ready) => {
+                        if ready.is_readable() && let Some(reason) = end_reason(&stream) {
+                            return reason;
+                        }
+                        self.flush(&mut self.state.borrow_mut());
+                        // The socket may take the next piece of a large frame at once.
+                        yield_now().await;
+                    }
+                    Err(error) => return error.to_string(),
+                },
+                () = self.wake.notified() => {}
+                _ = changes.changed() => {
+                    let ring = access.ring();
+                    if !has_tls && access.users().requires_tls {
+                        return "the cluster now requires TLS".to_owned();
+                    } else if let Some(binding) = binding.filter(|_| keys != ring.keys) {
+                        self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));
+                    } else if binding.is_none() && ring.is_demanded {
+                        return "the cluster now requires the node key".to_owned();
+                    }
+                    if ring.keys.len() < keys.len() {
+                        self.peers.forget_probed_addresses();
+                    }
+                    keys = ring.keys;
+                }
+                () = sleep_until(stalled_since + patience), if waits => {
+                    if self.state.borrow().stalled_since == stalled_since {
+                        return format!("it has accepted no data for {patience:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Drops the queued frames and tells the replica. Returns whether the link is closed.
+    fn reset(&self) -> bool {
+        let mut state = self.state.borrow_mut();
+        *state = State::new(state.closing);
+        self.idle.notify_one();
+        if !state.closing {
+            self.peers.inbox.submit(Input::LinkLost(self.to));
+        }
+        state.closing
+    }
+}
+
+/// Separates the socket from its encryption, so that a turn can write without waiting.
+fn split(stream: Stream) -> (TcpStream, Option<Session>) {
+    match stream {
+        Stream::Left(socket) => (socket, None),
+        Stream::Right(tls) => {
+            let TlsStream::Client(tls) = *tls else { unreachable!("a link connects as a client") };
+            let (socket, connection) = tls.into_inner();
+            (socket, Some(Session::new(connection)))
+        }
+    }
+}
+
+/// Returns why the connection has ended, or `None` if it is open. The other node never sends
+/// anything on it after the handshake.
+fn end_reason(stream: &TcpStream) -> Option<String> {
+    match stream.try_read(&mut [0]) {
+        Ok(0) => Some("it closed the connection".to_owned()),
+        Ok(_) => Some("it sent data on a connection that is only for receiving".to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Replaces a reply that is too large by an error, so that the client gets an answer at all. The
+/// error says that the outcome is unknown, because a batch may have written something.
+fn without_reply(message: &PeerMessage) -> Option<PeerMessage> {
+    let mut shorter = message.clone();
+    let PeerMessage::ForwardReply { answer, .. } = shorter.content_mut() else { return None };
+    answer.reply = Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned());
+    Some(shorter)
+}

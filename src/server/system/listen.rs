@@ -1,0 +1,252 @@
+//! The sockets on which a node accepts clients and other nodes.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener, ToSocketAddrs};
+use std::time::Duration;
+
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+
+use crate::address;
+use crate::frontend::ACCEPT_RETRY_DELAY;
+use crate::server::StartError;
+
+/// Number of connections that the system may queue until they are accepted, unless its own limit is
+/// lower. With the usual 128, some of a thousand clients that start together would wait a second
+/// before they try again.
+const BACKLOG: i32 = 4096;
+
+/// File descriptors that clients leave for the journal, snapshots and other nodes.
+const RESERVED_DESCRIPTORS: u64 = 512;
+
+/// Reduces the limit on clients to what the process' limit on open files allows. If clients took
+/// the descriptors of the journal and of other nodes, this node would have to stop, and so would
+/// every other one under the same load.
+pub fn limit_connections(wanted: usize, descriptors: Option<u64>) -> usize {
+    let limit = descriptors.unwrap_or(u64::MAX).saturating_sub(RESERVED_DESCRIPTORS).max(1);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    if wanted > limit {
+        log::warn!(
+            "at most {limit} clients can connect, because the system limits the open files of \
+             this process; raise that limit (ulimit -n) or lower --max-connections"
+        );
+    }
+    wanted.min(limit)
+}
+
+/// Listens on the addresses of a flag.
+pub fn listen(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
+    let sockets = bind(flag, addresses)?;
+    open(flag, &sockets).map(|()| sockets)
+}
+
+/// Binds the addresses of a flag, which fails if another process listens there. The system refuses
+/// connections until [`open`] is called, which fails if one has begun to listen in between.
+///
+/// A name, or an address without a host, stands for several addresses. One of them has to work. The
+/// others are taken if they can be: the machine may lack IPv6, or the flag may name them too.
+pub fn bind(flag: &'static str, addresses: &[String]) -> Result<Vec<StdListener>, StartError> {
+    let (mut sockets, mut further) = (Vec::new(), Vec::new());
+    for address in addresses {
+        let failed = |reason| StartError::Listen { flag, address: address.clone(), reason };
+        let mut candidates = resolve(address).map_err(|error| failed(explain_lookup(&error)))?;
+        let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        let socket = loop {
+            // With only its other address, this node would share a port with another process.
+            let next = candidates.next().filter(|_| error.kind() != io::ErrorKind::AddrInUse);
+            match bind_one(next.ok_or_else(|| failed(explain_bind(&error)))?, false) {
+                Ok(socket) => break socket,
+                Err(reason) => error = reason,
+            }
+        };
+        let port = socket.local_addr()?.port();
+        further.extend(candidates.map(|candidate| SocketAddr::new(candidate.ip(), port)));
+        sockets.push(socket);
+    }
+    for address in further {
+        let overlaps = |taken: SocketAddr| {
+            let is_wildcard = taken.ip().is_unspecified() || address.ip().is_unspecified();
+            let is_alike = taken.is_ipv6() == address.is_ipv6();
+            taken == address || (taken.port() == address.port() && is_alike && is_wildcard)
+        };
+        if !sockets.iter().flat_map(StdListener::local_addr).any(overlaps) {
+            match bind_one(address, true) {
+                Ok(socket) => sockets.push(socket),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    log::warn!("not listening on {address} ({flag}): {}", explain_bind(&error));
+                }
+                Err(error) => log::debug!("not listening on {address} ({flag}): {error}"),
+            }
+        }
+    }
+    Ok(sockets)
+}
+
+fn resolve(address: &str) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+    let port = address::port_of(address);
+    let both =
+        |v4: Ipv4Addr, v6: Ipv6Addr| Ok(vec![(v4, port).into(), (v6, port).into()].into_iter());
+    match address.rsplit_once(':') {
+        Some(("", _)) => both(Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED),
+        // Clients may know both addresses for this name even if this process doesn't.
+        Some(("localhost", _)) => both(Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST),
+        _ => address.to_socket_addrs(),
+    }
+}
+
+/// Without `is_only_v6`, it depends on the system whether `[::]` also takes clients of IPv4.
+fn bind_one(address: SocketAddr, is_only_v6: bool) -> io::Result<StdListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if is_only_v6 && address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.bind(&address.into())?;
+    socket.set_nonblocking(true)?;
+    Ok(socket.into())
+}
+
+/// Lets the system accept connections on the sockets of [`bind`].
+pub fn open(flag: &'static str, sockets: &[StdListener]) -> Result<(), StartError> {
+    for socket in sockets {
+        let address = socket.local_addr()?.to_string();
+        let failed = |error| StartError::Listen { flag, address, reason: explain_bind(&error) };
+        SockRef::from(socket).listen(BACKLOG).map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Makes the system check that a client is still there after this much silence, and give it up
+/// after twice as much, as in Redis. The sockets of clients inherit this from their listener.
+pub fn keep_alive(listener: &StdListener, silence: Duration) -> io::Result<()> {
+    const PROBES: u32 = 3;
+    let interval = (silence / PROBES).max(Duration::from_secs(1));
+    let keepalive = TcpKeepalive::new().with_time(silence).with_interval(interval);
+    SockRef::from(listener).set_tcp_keepalive(&keepalive.with_retries(PROBES))
+}
+
+/// The warning for an address at which other machines are served without a login.
+pub fn exposure(address: SocketAddr, requires_login: bool) -> Option<String> {
+    (!requires_login && !address.ip().is_loopback()).then(|| {
+        format!(
+            "{address} can be reached from other machines without a login: found the cluster with \
+             CACHED_PASSWORD, close it with `cachecli passwd`, or let only trusted machines connect"
+        )
+    })
+}
+
+fn explain_lookup(error: &io::Error) -> String {
+    format!("the host's name can't be resolved ({error}); name an address of this machine")
+}
+
+fn explain_bind(error: &io::Error) -> String {
+    let next_step = match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            "another process uses this port, perhaps another node: stop it (\"ss -ltnp\" lists \
+             the processes that listen) or choose another port"
+        }
+        io::ErrorKind::AddrNotAvailable => {
+            "this machine doesn't have that address: name one of its own, or leave the host out \
+             to listen on all of them"
+        }
+        io::ErrorKind::PermissionDenied => "choose a port above 1023",
+        _ => return error.to_string(),
+    };
+    format!("{error}; {next_step}")
+}
+
+/// Replaces port 0 by the port that the system chose for the first listener.
+pub fn fill_in_port(address: &str, listeners: &[StdListener]) -> io::Result<String> {
+    match listeners.first() {
+        Some(first) => Ok(address::with_port(address, first.local_addr()?.port())),
+        None => Ok(address.to_owned()),
+    }
+}
+
+/// Accepts other nodes and passes them to `serve`, until the task is aborted.
+pub async fn accept(listener: TcpListener, mut serve: impl FnMut(TcpStream, SocketAddr)) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, source)) => {
+                serve(stream, source);
+                // In a flood, a member's hello has to be read before newer connections displace it.
+                tokio::task::yield_now().await;
+            }
+            Err(error) => {
+                let delay_ms = ACCEPT_RETRY_DELAY.as_millis();
+                log::warn!("cannot accept a connection: {error}; trying again in {delay_ms} ms");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+
+    use super::*;
+
+    #[test]
+    fn only_an_open_node_on_the_network_is_warned() {
+        let [all, local] = ["0.0.0.0:1", "127.0.0.1:1"].map(|it| it.parse().unwrap());
+        assert!(exposure(all, false).unwrap().contains("CACHED_PASSWORD"));
+        assert_eq!([exposure(all, true), exposure(local, false)], [None, None]);
+    }
+
+    #[test]
+    fn hundreds_of_clients_can_connect_before_any_is_accepted() {
+        let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
+        let address = listeners[0].local_addr().unwrap();
+        let connect = || TcpStream::connect_timeout(&address, Duration::from_secs(30));
+        let connected: Result<Vec<_>, _> = (0..500).map(|_| connect()).collect();
+        assert_eq!(connected.unwrap().len(), 500);
+    }
+
+    #[test]
+    fn localhost_is_reached_by_both_versions_of_ip_but_only_once_it_is_opened() {
+        let sockets = bind("--listen", &["localhost:0".to_owned()]).unwrap();
+        let port = sockets[0].local_addr().unwrap().port();
+        let has_v6 = StdListener::bind("[::1]:0").is_ok();
+        let reached = || ["127.0.0.1", "::1"].map(|host| TcpStream::connect((host, port)).is_ok());
+        assert_eq!(reached(), [false, false]);
+        open("--listen", &sockets).unwrap();
+        assert_eq!(reached(), [true, has_v6]);
+        let error = listen("--listen", &[format!("localhost:{port}")]).unwrap_err().to_string();
+        assert!(error.contains("in use"), "{error}");
+    }
+
+    #[test]
+    fn no_host_stands_for_both_versions_of_ip() {
+        let hosts =
+            |address| resolve(address).unwrap().map(|it| it.to_string()).collect::<Vec<_>>();
+        assert_eq!(hosts(":7"), ["0.0.0.0:7", "[::]:7"]);
+        assert_eq!(hosts("0.0.0.0:7"), ["0.0.0.0:7"]);
+    }
+
+    #[test]
+    fn the_sockets_of_clients_inherit_keepalive() {
+        let listener = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap().remove(0);
+        keep_alive(&listener, Duration::from_secs(300)).unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        listener.set_nonblocking(false).unwrap();
+        let accepted = listener.accept().unwrap().0;
+        let socket = SockRef::from(&accepted);
+        assert!(socket.keepalive().unwrap());
+        assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(300));
+    }
+
+    #[test]
+    fn an_error_names_the_flag_the_address_and_the_next_step() {
+        let taken = StdListener::bind("127.0.0.1:0").unwrap();
+        let address = taken.local_addr().unwrap().to_string();
+        let error = listen("--listen", std::slice::from_ref(&address)).unwrap_err().to_string();
+        for part in ["--listen", &address, "in use", "choose another port"] {
+            assert!(error.contains(part), "no {part:?} in {error:?}");
+        }
+        let error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        assert!(explain_bind(&error).contains("name one of its own"));
+        assert!(explain_lookup(&error).contains("can't be resolved"));
+    }
+}
