@@ -1,11 +1,15 @@
 //! Mutants: rules of this program that can be broken on purpose, to check that the tests notice.
 //!
 //! A simulator that finds no bugs proves little, unless it is known to find them. Each [`Mutant`]
-//! breaks one rule, usually at the place in the code where that rule is implemented:
+//! breaks one rule, usually at the place in the code where that rule is implemented. Its hook is a
+//! statement or a match arm of its own, so the code without it is the true rule. A hook returns
+//! early, or replaces a value that the rule reads:
 //!
 //! ```text
-//!  if now < until || mutants::on(Mutant::…) { … }
-//!     the rule       unless broken on purpose
+//! if mutants::on(Mutant::VoteForShorterLog) {
+//!     return true;
+//! }
+//! candidate_last >= own_last
 //! ```
 //!
 //! Some mutants are not about this program, but about a disk, a clock or a network that doesn't do

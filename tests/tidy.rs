@@ -280,6 +280,22 @@ fn code_for_single_operating_systems_is_in_one_file() {
 }
 
 #[test]
+fn no_hook_of_a_mutant_is_part_of_a_rule() {
+    let mut wrong = Vec::new();
+    for file in sources("src") {
+        for (line, text) in code(&file) {
+            let hook = text.split_once("mutants::on(").or(text.split_once("mutants::any("));
+            let Some((before, after)) = hook else { continue };
+            let comes_first = [" if ", " while ", " = "].iter().any(|it| before.ends_with(it));
+            if !comes_first || after.contains(" || ") {
+                wrong.push(format!("{}:{line}: write the hook as in src/mutants.rs", short(&file)));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
 fn every_file_begins_with_a_summary() {
     let silent: Vec<String> = all_sources()
         .filter(|file| !fs::read_to_string(file).unwrap().starts_with("//!"))

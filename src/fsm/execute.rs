@@ -38,9 +38,10 @@ pub struct View<'a> {
 impl<'a> View<'a> {
     /// Finds a key that has not expired.
     pub(super) fn find_live(&self, key: &Key) -> Option<Item<'a>> {
-        let is_there =
-            |item: &Item| item.is_live(self.now_ms) || mutants::on(Mutant::ExpiredKeyServed);
-        self.store.find(key).filter(is_there)
+        if mutants::on(Mutant::ExpiredKeyServed) {
+            return self.store.find(key);
+        }
+        self.store.find(key).filter(|item| item.is_live(self.now_ms))
     }
 
     /// The version of a key, or 0 if it is absent.

@@ -235,29 +235,29 @@ impl Fsm {
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);
         }
-        SnapshotHead {
-            format: if mutants::on(Mutant::NewSnapshotTooEarly) {
-                Format::NEWEST
-            } else {
-                self.format
-            },
+        let mut head = SnapshotHead {
+            format: self.format,
             secret: self.store.hasher().secret(),
             applied: self.applied,
-            log_time_ms: match mutants::on(Mutant::SnapshotWithoutLogTime) {
-                false => self.log_time_ms,
-                true => 0,
-            },
+            log_time_ms: self.log_time_ms,
             wall_offset_ms: self.wall_offset_ms,
             memory_settings: self.memory_settings,
             election_timeout: self.election_timeout,
             contents_hash: self.contents_hash(),
             totals,
             users: Arc::clone(&self.users),
-            sessions: match mutants::on(Mutant::SnapshotWithoutSessions) {
-                false => self.sessions.clone(),
-                true => Sessions::default(),
-            },
+            sessions: self.sessions.clone(),
+        };
+        if mutants::on(Mutant::NewSnapshotTooEarly) {
+            head.format = Format::NEWEST;
         }
+        if mutants::on(Mutant::SnapshotWithoutLogTime) {
+            head.log_time_ms = 0;
+        }
+        if mutants::on(Mutant::SnapshotWithoutSessions) {
+            head.sessions = Sessions::default();
+        }
+        head
     }
 
     /// Returns the next items of the snapshot, about `budget_keys`. Entries can be applied between
@@ -311,9 +311,10 @@ impl Restore {
         (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
-        if !mutants::on(Mutant::SessionsNotRestored) {
-            fsm.sessions = head.sessions.clone();
+        if mutants::on(Mutant::SessionsNotRestored) {
+            return Ok(Self { head, fsm });
         }
+        fsm.sessions = head.sessions.clone();
         Ok(Self { head, fsm })
     }
 

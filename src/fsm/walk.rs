@@ -116,9 +116,9 @@ impl Walk {
     /// Takes an item that is about to change or to be deleted. `seen` is the number of the last
     /// walk that visited its leaf.
     pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
-        let must_be_taken = seen != self.number
-            && item.version() <= self.applied
-            && !mutants::on(Mutant::VisitAfterWrite);
+        let must_be_taken = seen != self.number && item.version() <= self.applied;
+        let must_be_taken =
+            if mutants::on(Mutant::VisitAfterWrite) { false } else { must_be_taken };
         // The walk may have a large item already, in a piece that shares its memory.
         let is_shared =
             item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);

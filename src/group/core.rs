@@ -121,7 +121,8 @@ impl Core {
     pub fn clock_reading(&self, now: Now) -> ClockReading {
         // Format 1 has no offset, so there only a start by the wall clocks corrects a large error.
         let note = self.config.clock_note.filter(|_| self.latest_format() >= Format::V2);
-        let wall_ms = match note.filter(|_| !mutants::on(Mutant::ClockNoteIgnored)) {
+        let note = if mutants::on(Mutant::ClockNoteIgnored) { None } else { note };
+        let wall_ms = match note {
             Some(note) => note.guess_ms(now, self.config.boot),
             None => to_log_ms(now.wall_ms, self.fsm.wall_offset_ms()),
         };

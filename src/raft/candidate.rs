@@ -56,11 +56,9 @@ impl Candidate {
 
     /// Counts this node's own vote and requests the others, once its own is durable.
     pub fn request_votes_when_durable(&mut self, core: &mut Core) {
-        let must_wait = |core: &Core| {
-            !core.durability.has_synced(&core.hard_state)
-                && !mutants::on(Mutant::CampaignBeforeDurable)
-        };
-        if self.has_requested_votes || must_wait(core) {
+        let is_durable = core.durability.has_synced(&core.hard_state);
+        let is_durable = if mutants::on(Mutant::CampaignBeforeDurable) { true } else { is_durable };
+        if self.has_requested_votes || !is_durable {
             return;
         }
         self.has_requested_votes = true;
@@ -73,10 +71,11 @@ impl Candidate {
 
     /// The result so far, among the voters of this node's configuration.
     pub fn outcome(&self, core: &Core) -> VoteOutcome {
-        let is_replaced =
-            |voter| mutants::on(Mutant::OwnVoteTwice) && core.voters().next() == voter;
-        let counted = |voter| if is_replaced(Some(voter)) { core.config.id } else { voter };
-        tally(core.voters().map(|voter| self.votes.get(&counted(voter)).copied()))
+        let vote_of = |voter| self.votes.get(&voter).copied();
+        if mutants::on(Mutant::OwnVoteTwice) {
+            return tally(core.voters().skip(1).chain([core.config.id]).map(vote_of));
+        }
+        tally(core.voters().map(vote_of))
     }
 
     /// The voters that have granted their vote.

@@ -317,14 +317,18 @@ impl Core {
     /// Whether a message is ignored because its term is over. A pre-vote response never is: a
     /// pre-vote changes no terms, so the voter may still be in an earlier one.
     pub fn is_outdated(&self, term: Term, message: &Message) -> bool {
-        let is_old = term < self.term() && !matches!(message, Message::PreVoteResponse(_));
-        is_old && !mutants::on(Mutant::OldLeaderObeyed)
+        if mutants::on(Mutant::OldLeaderObeyed) {
+            return false;
+        }
+        term < self.term() && !matches!(message, Message::PreVoteResponse(_))
     }
 
     /// Whether this node already has everything in a snapshot that ends with `last`.
     pub fn has_snapshot(&self, last: EntryId) -> bool {
-        let has_all = last.index <= self.commit() || self.log.holds(last);
-        has_all && !mutants::on(Mutant::OlderSnapshotInstalled)
+        if mutants::on(Mutant::OlderSnapshotInstalled) {
+            return false;
+        }
+        last.index <= self.commit() || self.log.holds(last)
     }
 
     /// Votes for a candidate. The response is sent once the vote is durable.
@@ -336,9 +340,8 @@ impl Core {
 
     fn send_vote_when_durable(&mut self) {
         let is_durable = self.durability.has_synced(&self.hard_state);
-        if (is_durable || mutants::on(Mutant::VoteBeforeDurable))
-            && let Some(candidate) = self.unsent_vote.take()
-        {
+        let is_durable = if mutants::on(Mutant::VoteBeforeDurable) { true } else { is_durable };
+        if is_durable && let Some(candidate) = self.unsent_vote.take() {
             assert_eq!(self.hard_state.vote, Some(candidate), "a vote is never changed");
             self.send(candidate, Message::VoteResponse(VoteResponse { granted: true }));
         }

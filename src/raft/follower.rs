@@ -86,11 +86,10 @@ impl Follower {
         self.verified = self.verified.max(last);
         // If the entries aren't durable yet, the response is sent when they are.
         self.response_due |= is_probe || core.durability.durable_index() >= self.verified;
-        let known = match mutants::on(Mutant::AppendCommitUnbounded) {
-            false => self.verified,
-            true => core.log.last().index,
-        };
-        core.commit_to(commit.min(known));
+        if mutants::on(Mutant::AppendCommitUnbounded) {
+            core.commit_to(commit.min(core.log.last().index));
+        }
+        core.commit_to(commit.min(self.verified));
         Ok(())
     }
 
@@ -162,11 +161,10 @@ impl Follower {
         }
         core.promise.set_length(heartbeat.promise);
         core.on_leader_message(now);
-        let known = match mutants::on(Mutant::HeartbeatCommitUnbounded) {
-            false => self.verified,
-            true => core.log.last().index,
-        };
-        core.commit_to(heartbeat.commit.min(known));
+        if mutants::on(Mutant::HeartbeatCommitUnbounded) {
+            core.commit_to(heartbeat.commit.min(core.log.last().index));
+        }
+        core.commit_to(heartbeat.commit.min(self.verified));
         let response = HeartbeatResponse {
             round: heartbeat.round,
             matched: self.matched(core),

@@ -125,12 +125,18 @@ impl Leader {
     where
         T: Copy + 'a,
     {
-        let counts = |member: &Member| member.voter || mutants::on(Mutant::LearnerCounted);
+        let counts = |member: &Member| {
+            if mutants::on(Mutant::LearnerCounted) {
+                return true;
+            }
+            member.voter
+        };
         let counted = core.membership().iter().filter(move |(_, member)| counts(member));
         counted.map(move |(voter, _)| {
-            let is_own = voter == core.config.id
-                || (mutants::on(Mutant::RemovedCounted) && self.is_replaced(core, voter));
-            if is_own { own } else { of(&self.progress[&voter]) }
+            if mutants::on(Mutant::RemovedCounted) && self.is_replaced(core, voter) {
+                return own;
+            }
+            if voter == core.config.id { own } else { of(&self.progress[&voter]) }
         })
     }
 
@@ -147,7 +153,10 @@ impl Leader {
 
     /// Whether the leader can give reads an index.
     fn knows_commit(&self, core: &Core) -> bool {
-        self.has_committed_in_term(core) || mutants::on(Mutant::ReadsBeforeFirstCommit)
+        if mutants::on(Mutant::ReadsBeforeFirstCommit) {
+            return true;
+        }
+        self.has_committed_in_term(core)
     }
 
     fn has_lease(&self, core: &Core, now: Time) -> bool {
@@ -231,8 +240,9 @@ impl Leader {
             core.terms_without_progress += 1;
             return false;
         }
-        if !mutants::on(Mutant::TransferForEver)
-            && let Some(transfer) = self.transfer
+        let transfer = self.transfer;
+        let transfer = if mutants::on(Mutant::TransferForEver) { None } else { transfer };
+        if let Some(transfer) = transfer
             && now >= transfer.deadline
         {
             let (name, successor_name) = (core.own_name(), core.name_of(transfer.to));
@@ -291,16 +301,20 @@ impl Leader {
     /// Moves the commit index to the last entry that a majority has on disk, if that entry is of
     /// this term. It commits all earlier entries, too (Figures 2 and 8).
     fn advance_commit(&mut self, core: &mut Core, now: Time) {
-        let own = match mutants::on(Mutant::LeaderCountsUnsynced) {
-            false => core.durability.durable_index(),
-            true => core.log.last().index,
+        let own = core.durability.durable_index();
+        let own =
+            if mutants::on(Mutant::LeaderCountsUnsynced) { core.log.last().index } else { own };
+        let is_of_this_term = |index| {
+            if mutants::on(Mutant::CommitOldTermByCounting) {
+                return true;
+            }
+            core.log.id_at(index).is_some_and(|id| id.term == core.term())
         };
         let majority_index =
             reached_by_majority(self.voter_values(core, own, Progress::counted_match));
         if let Some(index) = majority_index
             && index > core.commit()
-            && (core.log.id_at(index).map(|id| id.term) == Some(core.term())
-                || mutants::on(Mutant::CommitOldTermByCounting))
+            && is_of_this_term(index)
         {
             let changes = core.configurations.describe_changes(core.commit(), index);
             changes.for_each(|change| log::info!("{change}"));
@@ -336,7 +350,9 @@ impl Leader {
         if !self.rounds.has_new() || !self.knows_commit(core) {
             return;
         }
-        if self.has_lease(core, now) || mutants::on(Mutant::LeaseFromNobody) {
+        let has_lease = self.has_lease(core, now);
+        let has_lease = if mutants::on(Mutant::LeaseFromNobody) { true } else { has_lease };
+        if has_lease {
             for request in self.rounds.take_new() {
                 Self::confirm_read(core, request, core.commit());
             }

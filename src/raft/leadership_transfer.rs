@@ -165,8 +165,11 @@ impl Leader {
             self.transfer = None;
         } else if self.progress[&to].counted_match() == core.log.last().index {
             self.transfer = Some(Transfer { to, deadline, sent_timeout_now: true });
-            self.lease_given_up = !mutants::on(Mutant::LeaseAfterTimeoutNow);
             core.send(to, Message::TimeoutNow);
+            if mutants::on(Mutant::LeaseAfterTimeoutNow) {
+                return;
+            }
+            self.lease_given_up = true;
         }
     }
 

@@ -42,8 +42,8 @@ impl Promise {
     /// The promise that a node makes when it starts. `alone` says that it is the only voter, so it
     /// promises nothing.
     pub fn at_start(length: Duration, now: Time, alone: bool) -> Self {
-        let votes_at_once = alone || mutants::on(Mutant::NoPromiseAtStart);
-        Self { length, until: if votes_at_once { Time::ZERO } else { now + length } }
+        let alone = if mutants::on(Mutant::NoPromiseAtStart) { true } else { alone };
+        Self { length, until: if alone { Time::ZERO } else { now + length } }
     }
 
     /// Sets how long each promise lasts from now on, as the leader's heartbeat asks.
@@ -75,8 +75,10 @@ impl Promise {
 /// Whether a lease is still valid at `now`. A majority has made promises of length `promise`, none
 /// of them before `promised_at`.
 pub fn lease_holds(promised_at: Time, promise: Duration, now: Time) -> bool {
-    let tenths = if mutants::on(Mutant::LeaseOutlivesPromise) { 20 } else { 9 };
-    now < promised_at + promise * tenths / 10
+    if mutants::on(Mutant::LeaseOutlivesPromise) {
+        return now < promised_at + promise * 2;
+    }
+    now < promised_at + promise * 9 / 10
 }
 
 #[cfg(test)]

@@ -53,11 +53,14 @@ impl Leader {
         if self.transfer.is_some() {
             return Err(ChangeError::Transferring);
         }
-        if !self.has_committed_in_term(core) && !mutants::on(Mutant::ChangeBeforeOwnCommit) {
+        let is_early = !self.has_committed_in_term(core);
+        let is_early = if mutants::on(Mutant::ChangeBeforeOwnCommit) { false } else { is_early };
+        if is_early {
             return Err(ChangeError::TooEarly);
         }
         let is_changing = core.configurations.index() > core.commit();
-        if is_changing && !mutants::on(Mutant::TwoChangesAtOnce) {
+        let is_changing = if mutants::on(Mutant::TwoChangesAtOnce) { false } else { is_changing };
+        if is_changing {
             return Err(ChangeError::InFlight);
         }
         if let Change::Remove(node) | Change::RemoveAndRecord(node) = *change

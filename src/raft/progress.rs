@@ -137,10 +137,10 @@ impl Progress {
 
     /// The index that counts for the commit index.
     pub fn counted_match(&self) -> Index {
-        if self.rolled_back && !mutants::on(Mutant::RolledBackDiskCounts) {
-            return Index(0);
+        if mutants::on(Mutant::RolledBackDiskCounts) {
+            return self.matched;
         }
-        self.matched
+        if self.rolled_back { Index(0) } else { self.matched }
     }
 
     /// Whether it could lead, leaving aside the room on its disk.
@@ -266,10 +266,10 @@ impl Progress {
             State::Replicate(_) => received < self.next.prev(),
             State::Snapshot { .. } => false,
         };
-        let may_resend = !mutants::on(Mutant::LostAppendNotResent);
-        is_waiting
-            && may_resend
-            && now.since(self.advanced_at) >= patience * (1 << self.retries.min(5))
+        if mutants::on(Mutant::LostAppendNotResent) {
+            return false;
+        }
+        is_waiting && now.since(self.advanced_at) >= patience * (1 << self.retries.min(5))
     }
 }
 

@@ -18,11 +18,10 @@ pub fn reached_by_majority<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Op
     // This is on the stack because a leader checks its lease for nearly every read.
     let mut values: SmallVec<[T; 8]> = values.collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
-    let place = match mutants::on(Mutant::HalfIsMajority) {
-        false => values.len() / 2,
-        true => values.len().saturating_sub(1) / 2,
-    };
-    values.get(place).copied()
+    if mutants::on(Mutant::HalfIsMajority) {
+        return values.get(values.len().saturating_sub(1) / 2).copied();
+    }
+    values.get(values.len() / 2).copied()
 }
 
 /// The result of an election so far.
@@ -47,10 +46,8 @@ pub fn tally(votes: impl Iterator<Item = Option<bool>>) -> VoteOutcome {
             None => {}
         }
     }
-    let majority = match mutants::on(Mutant::HalfIsMajority) {
-        false => voters / 2 + 1,
-        true => voters - voters / 2,
-    };
+    let majority = voters / 2 + 1;
+    let majority = if mutants::on(Mutant::HalfIsMajority) { voters - voters / 2 } else { majority };
     if yes >= majority {
         VoteOutcome::Won
     } else if no > voters - majority {

@@ -292,9 +292,10 @@ impl Raft {
             return;
         }
         self.core.config.set_election_timeout(timeout);
-        if let Role::Leader(leader) = &mut self.role
-            && !mutants::on(Mutant::LeaseFromShorterPromises)
-        {
+        if mutants::on(Mutant::LeaseFromShorterPromises) {
+            return;
+        }
+        if let Role::Leader(leader) = &mut self.role {
             leader.forget_promises(now);
         }
     }

@@ -87,9 +87,10 @@ impl Reads {
     /// The last read that can be served once `applied` is applied. All earlier ones can be served,
     /// too.
     pub fn release(&mut self, applied: Index) -> Option<ReadId> {
+        let applied = if mutants::on(Mutant::ReadBeforeApply) { Index(u64::MAX) } else { applied };
         let mut released = None;
         while let Some(&(id, index)) = self.waiting.front()
-            && (index <= applied || mutants::on(Mutant::ReadBeforeApply))
+            && index <= applied
         {
             released = Some(id);
             self.waiting.pop_front();
@@ -178,7 +179,8 @@ impl Rounds {
         }
         self.sent.push_back((self.latest, now));
         if let Some(commit) = commit {
-            let latest = self.latest - u64::from(mutants::on(Mutant::ReadRoundReused));
+            let latest = self.latest;
+            let latest = if mutants::on(Mutant::ReadRoundReused) { latest - 1 } else { latest };
             self.waiting
                 .extend(self.new_requests.drain(..).map(|request| (latest, commit, request)));
         }

@@ -64,10 +64,8 @@ impl Leader {
             }
             (progress.has_room, progress.is_serving) = (has_room, is_serving);
             progress.confirmed = round;
-            let sent = match mutants::on(Mutant::LeaseFromAnswer) {
-                false => self.rounds.sent_at(round),
-                true => Some(now),
-            };
+            let sent = self.rounds.sent_at(round);
+            let sent = if mutants::on(Mutant::LeaseFromAnswer) { Some(now) } else { sent };
             progress.promised_at = sent.or(progress.promised_at);
         }
         if round > progress.matched_round {

@@ -75,7 +75,10 @@ impl Forwarded {
     }
 
     fn is_overtaken(&self, pending: &PendingRequest) -> bool {
-        self.no_retry_before > pending.ticket.number && !mutants::on(Mutant::ResentOutOfOrder)
+        if mutants::on(Mutant::ResentOutOfOrder) {
+            return false;
+        }
+        self.no_retry_before > pending.ticket.number
     }
 }
 
@@ -111,9 +114,11 @@ impl Forwarding {
     /// Whether the next request of a connection may take this path. Earlier requests on another
     /// path may have to be sent again, ahead of it.
     pub fn may_follow(&self, connection: u64, path: Path) -> bool {
+        if mutants::on(Mutant::ForwardOvertaken) {
+            return true;
+        }
         let forwarded = self.connections.get(&connection);
         forwarded.is_none_or(|forwarded| forwarded.count == 0 || forwarded.path == Some(path))
-            || mutants::on(Mutant::ForwardOvertaken)
     }
 
     /// Whether a queued request was lost on its way, and a later one of its connection has ended.
@@ -253,7 +258,10 @@ impl Forwarding {
 
     /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
     pub fn stop_tracing(&mut self) {
-        for sent in self.sent.iter_mut().filter(|_| !mutants::on(Mutant::ResentAfterSnapshot)) {
+        if mutants::on(Mutant::ResentAfterSnapshot) {
+            return;
+        }
+        for sent in self.sent.iter_mut() {
             if std::mem::take(&mut sent.is_traced)
                 && let Some(forwarded) = self.connections.get_mut(&sent.pending.ticket.connection)
             {
@@ -268,8 +276,10 @@ impl Forwarding {
     pub fn settle(&mut self, group: &Group, clients: &mut Clients, led_term: Option<Term>) {
         let applied_term = group.applied().term;
         let has_no_traced = |connection| {
+            if mutants::on(Mutant::ForwardRetriesUnknown) {
+                return true;
+            }
             self.connections.get(&connection).is_none_or(|forwarded| forwarded.traced == 0)
-                || mutants::on(Mutant::ForwardRetriesUnknown)
         };
         let term = led_term.map_or(applied_term, |term| term.max(applied_term));
         let outdated = self.sent.take_outdated(term, |sent| {

@@ -206,7 +206,10 @@ impl ReceivedForwards {
         let highest = seen.highest.entry(relay).or_default();
         let is_new = id > seen.ended_id.max(*highest);
         *highest = id.max(*highest);
-        is_new || mutants::on(Mutant::ForwardedTwice)
+        if mutants::on(Mutant::ForwardedTwice) {
+            return true;
+        }
+        is_new
     }
 
     /// Adds a request of a connection of another node, and returns its ticket here.

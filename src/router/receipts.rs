@@ -101,7 +101,9 @@ impl Receipts {
     pub fn admit(&mut self, from: NodeId, forward: &Forward) -> bool {
         let Some(author) = &forward.author else { return true };
         let Some(run) = self.of_run(from, author.run) else { return true };
-        if forward.id <= run.closed_id && !mutants::on(Mutant::ExecutedAfterRefusal) {
+        let is_closed = forward.id <= run.closed_id;
+        let is_closed = if mutants::on(Mutant::ExecutedAfterRefusal) { false } else { is_closed };
+        if is_closed {
             return false;
         }
         run.receipts.entry(forward.id).or_default();

@@ -194,9 +194,8 @@ impl<D: Disk> JournalWorker<D> {
     fn mark_identity(&mut self) -> Result<usize> {
         for (earlier, write) in self.writes.iter().enumerate() {
             let format = write.entries.iter().filter_map(|entry| entry.payload.format()).max();
-            if let Some(format) = format
-                && !mutants::on(Mutant::EntryBeforeFormatMark)
-            {
+            let format = if mutants::on(Mutant::EntryBeforeFormatMark) { None } else { format };
+            if let Some(format) = format {
                 match self.wal.mark_identity(format) {
                     Err(WalError::Full { .. }) if earlier > 0 => return Ok(earlier),
                     other => other?,

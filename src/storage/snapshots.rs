@@ -261,9 +261,10 @@ impl<D: Disk> SnapshotWorker<D> {
         let finished = receiver.finish(|reader| {
             let fsm = restore(reader)?;
             is_intact = true;
-            if !mutants::on(Mutant::SnapshotBeforeFormatMark) {
-                Identity::mark(&self.disk, fsm.format())?;
+            if mutants::on(Mutant::SnapshotBeforeFormatMark) {
+                return Ok(fsm);
             }
+            Identity::mark(&self.disk, fsm.format())?;
             Ok(fsm)
         });
         match finished {

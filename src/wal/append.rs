@@ -55,11 +55,10 @@ impl<D: Disk> Wal<D> {
             self.check_base(base.last)?;
         }
         let bound = writes.iter().map(max_encoded_bytes).sum();
-        let with_entries = || writes.iter().any(|write| !write.entries.is_empty());
-        let hard_state = match mutants::on(Mutant::TermAfterEntries) && with_entries() {
-            false => last.hard_state,
-            true => self.contents.hard_state,
-        };
+        let mut hard_state = last.hard_state;
+        if mutants::on(Mutant::TermAfterEntries) && writes.iter().any(|it| !it.entries.is_empty()) {
+            hard_state = self.contents.hard_state;
+        }
         let seq = last.seq;
         self.append_batch(bound, hard_state, |wal, batch| {
             for write in writes {

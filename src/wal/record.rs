@@ -123,7 +123,8 @@ impl Record {
         }
         let crc = LittleEndian::read_u32(&header[4..8]);
         let is_whole = crc == checksum(tag.salt, &bytes[at..end]);
-        if !is_whole && !mutants::on(Mutant::CrcUnchecked) {
+        let is_whole = if mutants::on(Mutant::CrcUnchecked) { true } else { is_whole };
+        if !is_whole {
             return None;
         }
         Some(Self {
@@ -223,7 +224,8 @@ impl SealedBatch {
         let (mut at, mut chain) = (at, position.chain);
         loop {
             let record = Record::parse(bytes, at, tag)?;
-            let follows = record.previous == chain || mutants::on(Mutant::ChainUnchecked);
+            let follows = record.previous == chain;
+            let follows = if mutants::on(Mutant::ChainUnchecked) { true } else { follows };
             if record.batch != position.batch || !follows {
                 return None;
             }

@@ -176,7 +176,10 @@ fn segment_numbers<D: Disk>(disk: &D, names: &[String]) -> Result<Vec<u64>> {
 /// Checks that the missing journal is no damage: the node may create it, and there is no snapshot.
 fn check_first_start<D: Disk>(disk: &D, config: &Config, names: &[String]) -> Result<()> {
     let snapshots = names.iter().any(|name| snapshot_file::id(name).is_some());
-    if (config.create && !snapshots) || mutants::on(Mutant::EmptyDiskVotes) {
+    if mutants::on(Mutant::EmptyDiskVotes) {
+        return Ok(());
+    }
+    if config.create && !snapshots {
         return Ok(());
     }
     Err(WalError::damaged(disk.path(&segment::name(1)), 0, "the journal is missing"))
@@ -332,9 +335,13 @@ impl<D: Disk> Scan<'_, D> {
 
     /// Tells an interrupted write from damage: rules 1 to 3 of the module.
     fn check_end(&self, end: usize, replay: &Replay) -> Result<()> {
-        if let Some((_, mark)) = Mark::find(self.bytes, self.header.number)
+        if mutants::on(Mutant::DamageIsTheEnd) {
+            return Ok(());
+        }
+        let found = Mark::find(self.bytes, self.header.number);
+        let found = if mutants::on(Mutant::ZerosAreTheEnd) { None } else { found };
+        if let Some((_, mark)) = found
             && mark.position.batch > replay.position.batch
-            && !mutants::any([Mutant::ZerosAreTheEnd, Mutant::DamageIsTheEnd])
         {
             let what = format!("unreadable, although the file was synced up to byte {}", mark.end);
             return Err(self.damaged(end, replay, what));
@@ -344,7 +351,7 @@ impl<D: Disk> Scan<'_, D> {
                 .is_some_and(|record| record.batch > replay.position.batch)
         });
         match later {
-            Some(at) if !mutants::on(Mutant::DamageIsTheEnd) => {
+            Some(at) => {
                 let what = format!("unreadable, although there is a later batch at byte {at}");
                 Err(self.damaged(end, replay, what))
             }
@@ -361,7 +368,8 @@ impl<D: Disk> Scan<'_, D> {
         let agrees = next.hard_state == contents.hard_state
             && next.last == contents.last()
             && next.kept == contents.kept;
-        if agrees || mutants::on(Mutant::VoteLostWithSegment) {
+        let agrees = if mutants::on(Mutant::VoteLostWithSegment) { true } else { agrees };
+        if agrees {
             return Ok(());
         }
         Err(self.damaged(end, replay, "the next segment's header contradicts this one"))
@@ -413,7 +421,8 @@ fn repair<D: Disk>(
 ) -> Result<usize> {
     let number = segment.header.number;
     let path = || disk.path(&segment::name(number));
-    let found = Mark::find(bytes, number).filter(|_| !mutants::on(Mutant::ZerosAreTheEnd));
+    let found = Mark::find(bytes, number);
+    let found = if mutants::on(Mutant::ZerosAreTheEnd) { None } else { found };
     let synced = found.map_or(DATA_START as usize, |(_, mark)| mark.end as usize);
     let file = segment.file.as_ref().expect("the last segment is open");
     let write = |at: usize, bytes: &[u8]| file.write_at(at as u64, bytes);

@@ -96,9 +96,8 @@ impl Runs {
     }
 
     pub fn verdict(&self, core: &Core, node: NodeId, run: Run) -> RunVerdict {
-        let is_checked = core.latest_format() >= Format::V2
-            && run != Run::default()
-            && !mutants::on(Mutant::SecondRunAdmitted);
+        let is_checked = core.latest_format() >= Format::V2 && run != Run::default();
+        let is_checked = if mutants::on(Mutant::SecondRunAdmitted) { false } else { is_checked };
         // A probe can find a clone of this node itself.
         let own = (node == core.raft.id()).then_some(core.config.run);
         let counted = own.or(self.named_by_leader(core, node)).or(self.of(node));

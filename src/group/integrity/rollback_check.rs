@@ -72,7 +72,8 @@ pub struct DiskCheck {
 impl DiskCheck {
     /// Starts with the evidence that was on the disk.
     pub fn new(core: &mut Core) -> Self {
-        let waits = core.latest_format() >= Format::V2 && !mutants::on(Mutant::VoteBeforeEvidence);
+        let waits = core.latest_format() >= Format::V2;
+        let waits = if mutants::on(Mutant::VoteBeforeEvidence) { false } else { waits };
         let mut check = Self {
             at_start: (core.raft.term(), core.raft.last()),
             evidence: std::mem::take(&mut core.config.evidence),
@@ -104,9 +105,10 @@ impl DiskCheck {
     fn proves_loss(&self, core: &Core, own: &Acknowledged) -> bool {
         let (term, last) = self.at_start;
         let term = if mutants::on(Mutant::ReplacedTailIsLoss) { Term(0) } else { term };
-        own.run != core.config.run
-            && own.is_missing_from(term, last)
-            && !mutants::on(Mutant::LostDiskUnnoticed)
+        if mutants::on(Mutant::LostDiskUnnoticed) {
+            return false;
+        }
+        own.run != core.config.run && own.is_missing_from(term, last)
     }
 
     /// Counts a node as a witness without a report: this one, or one that has no evidence.

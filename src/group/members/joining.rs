@@ -3,6 +3,8 @@
 //! Two machines may have got the same name by mistake. So a node takes the place of a member with
 //! its name only if that has been silent for long, or if an operator has asked for it.
 
+use std::time::Duration;
+
 use super::removal::{Removal, propose_change, tell_if_removed};
 use crate::format::Format;
 use crate::group::auth::key_holders::Recipient;
@@ -84,9 +86,9 @@ impl Joining {
                  with an empty data directory and --join"
             )));
         }
-        if let Some(reason) = peer.program.explain_too_old(&peer.name, core.latest_format())
-            && !mutants::on(Mutant::OldNodeAdmitted)
-        {
+        let too_old = peer.program.explain_too_old(&peer.name, core.latest_format());
+        let too_old = if mutants::on(Mutant::OldNodeAdmitted) { None } else { too_old };
+        if let Some(reason) = too_old {
             return Some(refused(reason));
         }
         if core.raft.membership().contains(peer.node) {
@@ -98,7 +100,9 @@ impl Joining {
         }
         // A removed node asks until it learns of its removal. If it became a member again, it would
         // stop at that entry of the log, perhaps as a voter that the majority needs.
-        if core.raft.has_removed(peer.node) && !mutants::on(Mutant::RemovedNodeAdmitted) {
+        let is_removed = core.raft.has_removed(peer.node);
+        let is_removed = if mutants::on(Mutant::RemovedNodeAdmitted) { false } else { is_removed };
+        if is_removed {
             core.outputs.push_back(Output::FormerMember(peer.node, address.clone()));
             tell_if_removed(core, peer.node);
         } else if !peer.member {
@@ -155,6 +159,7 @@ impl Joining {
 /// Refuses to replace a member unless it has been silent for long enough.
 fn await_silence(core: &Core, now: Time, node: NodeId) -> Option<Step> {
     let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
+    let lost_after = if mutants::on(Mutant::NameTakenAtOnce) { Duration::ZERO } else { lost_after };
     if !core.raft.is_settled(now) {
         Some(Step::Wait)
     } else if core.raft.heard_lately(node, now) {
@@ -162,8 +167,7 @@ fn await_silence(core: &Core, now: Time, node: NodeId) -> Option<Step> {
             "a member called \"{name}\" is alive; choose another --id, or replace that member: \
              start this node with --rebuild, or use `cachecli replace`"
         )))
-    } else if core.raft.silence_of(node, now) < lost_after && !mutants::on(Mutant::NameTakenAtOnce)
-    {
+    } else if core.raft.silence_of(node, now) < lost_after {
         Some(refused(format!(
             "a member called \"{name}\" doesn't respond, and is replaced once it has been silent \
              for {} s; to do that at once, start this node with --rebuild, or use `cachecli replace`",

@@ -51,11 +51,13 @@ impl Rebuild {
         };
         let others: Vec<_> = membership.voters().filter(|&voter| Some(voter) != node).collect();
         let majority = membership.voters().count() / 2 + 1;
-        if others.len() < majority && !mutants::on(Mutant::RebuildWithoutMajority) {
+        let too_few = others.len() < majority;
+        let too_few = if mutants::on(Mutant::RebuildWithoutMajority) { false } else { too_few };
+        if too_few {
             return refused(format!("the voters are no majority without {:?}", self.name));
         }
-        let needs_all =
-            self.reason == RebuildReason::Damaged && !mutants::on(Mutant::RepairBesideFault);
+        let needs_all = self.reason == RebuildReason::Damaged;
+        let needs_all = if mutants::on(Mutant::RepairBesideFault) { false } else { needs_all };
         let needed = if needs_all { others.len() } else { majority.min(others.len()) };
         if let Some(step) = self.removal.await_disks(core, now, &others, needed) {
             return step;

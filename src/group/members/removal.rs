@@ -39,10 +39,12 @@ impl Removal {
             None => return Step::Blocked(NO_SUCCESSOR.to_owned()),
             successor => successor,
         };
-        let skips_check = mutants::on(Mutant::RemovalWithoutEmptyEntry)
-            || (mutants::on(Mutant::ChangeBeforeOwnCommit) && !core.is_current());
-        if core.raft.membership().is_voter(node)
-            && !skips_check
+        let mut is_voter = core.raft.membership().is_voter(node);
+        if mutants::on(Mutant::ChangeBeforeOwnCommit) {
+            is_voter &= core.is_current();
+        }
+        let is_voter = if mutants::on(Mutant::RemovalWithoutEmptyEntry) { false } else { is_voter };
+        if is_voter
             && let Some(step) = self.await_disks(core, now, &remaining, remaining.len() / 2 + 1)
         {
             return step;
@@ -101,8 +103,10 @@ pub fn propose_change(core: &mut Core, now: Time, change: &Change) -> Step {
 /// Tells a node if it was removed. The log may never tell it: the node may have been down, or be
 /// unable to catch up. Version 0.1 doesn't know this message.
 pub fn tell_if_removed(core: &mut Core, node: NodeId) {
-    let may_tell = core.fsm.format() >= Format::V2 && !mutants::on(Mutant::RemovedNodeNotTold);
-    if may_tell && core.raft.has_removed(node) {
+    if mutants::on(Mutant::RemovedNodeNotTold) {
+        return;
+    }
+    if core.fsm.format() >= Format::V2 && core.raft.has_removed(node) {
         core.send(node, PeerMessage::Removed);
     }
 }

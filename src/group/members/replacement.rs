@@ -73,7 +73,9 @@ fn take_step(
 ) -> Step {
     let is_learner = !core.raft.membership().is_voter(new);
     let is_heard = core.raft.heard_lately(old, now);
-    if is_learner && is_heard && !is_requested && !mutants::on(Mutant::ReturnedMemberReplaced) {
+    let is_requested =
+        if mutants::on(Mutant::ReturnedMemberReplaced) { true } else { is_requested };
+    if is_learner && is_heard && !is_requested {
         // The old member wasn't lost after all, so two machines have got the same name.
         let name = core.raft.name_of(old);
         let step = removal.advance(core, now, new);
@@ -82,11 +84,14 @@ fn take_step(
         }
         return step;
     }
-    if !core.raft.keeps_up(new, now) && !mutants::on(Mutant::ReplacedBeforeCatchUp) {
+    let keeps_up = core.raft.keeps_up(new, now);
+    let keeps_up = if mutants::on(Mutant::ReplacedBeforeCatchUp) { true } else { keeps_up };
+    if !keeps_up {
         return Step::Wait;
     }
     let lives = is_heard && core.raft.durable_at(old).is_some();
-    if is_learner && lives != mutants::on(Mutant::ReplacedInWrongOrder) {
+    let lives = if mutants::on(Mutant::ReplacedInWrongOrder) { !lives } else { lives };
+    if is_learner && lives {
         propose_change(core, now, &Change::Promote(new))
     } else {
         removal.advance(core, now, old)

@@ -142,7 +142,10 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     }
     let mut obstacles: Vec<_> =
         members().filter_map(|node| obstacle(core, now, node, to, index)).collect();
-    if !obstacles.is_empty() && !mutants::on(Mutant::NewRecordTooEarly) {
+    if mutants::on(Mutant::NewRecordTooEarly) {
+        obstacles.clear();
+    }
+    if !obstacles.is_empty() {
         obstacles.sort();
         return refused(obstacles.join("; "));
     }

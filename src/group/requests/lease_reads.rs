@@ -65,7 +65,8 @@ impl Group {
         let is_valid = self.core.fsm.check(batch).is_ok()
             && batch.format() <= self.core.fsm.format()
             && claim.check_batch(self.core.users(), batch).is_ok();
-        if (waits && !mutants::on(Mutant::ReadsWaitForNothing)) || !is_valid {
+        let waits = if mutants::on(Mutant::ReadsWaitForNothing) { false } else { waits };
+        if waits || !is_valid {
             return None;
         }
         self.core.evictions.note_use(&batch.commands, &self.core.fsm, now.time);

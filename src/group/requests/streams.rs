@@ -86,7 +86,9 @@ impl Streams {
         // A stale read must not overtake a linearizable one, so it gets a read index as well.
         stream.needs_read_index = level == Consistency::Linearizable
             || (stream.needs_read_index && stream.pending_reads > 1);
-        let uses_read_index = stream.needs_read_index && !mutants::on(Mutant::ReadsAskNobody);
+        let uses_read_index = stream.needs_read_index;
+        let uses_read_index =
+            if mutants::on(Mutant::ReadsAskNobody) { false } else { uses_read_index };
         let after = stream.last_write;
         let read_id = uses_read_index.then(|| core.raft.read());
         let bytes = batch.size_bytes();

@@ -284,10 +284,11 @@ impl Group {
     /// Whether this node executes the requests that were forwarded to the leader of this term. A
     /// node that refuses writes also refuses reads, because they may follow such a write.
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
-        let is_right_term =
-            self.core.raft.term() == term || mutants::on(Mutant::ForwardTermIgnored);
-        let leads = self.core.leads && is_right_term && !self.refuses_writes();
-        (leads || mutants::on(Mutant::ForwardedOn)) && self.core.fault.is_none()
+        let term =
+            if mutants::on(Mutant::ForwardTermIgnored) { self.core.raft.term() } else { term };
+        let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
+        let leads = if mutants::on(Mutant::ForwardedOn) { true } else { leads };
+        leads && self.core.fault.is_none()
     }
 
     /// Whether the messages of a node are ignored, because its program is too old.

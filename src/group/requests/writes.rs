@@ -80,8 +80,11 @@ impl Writes {
         let is_taken = |(other, _): &mut (EntryId, PendingWrite)| other.index <= entry.index;
         while let Some((other, write)) = self.by_entry.pop_front_if(is_taken) {
             self.deduct(&write);
-            let by_index = other.index == entry.index && mutants::on(Mutant::OutcomeByIndexAlone);
-            if other == entry || by_index {
+            if mutants::on(Mutant::OutcomeByIndexAlone) && other.index == entry.index {
+                settled.done = Some(write.ticket);
+                continue;
+            }
+            if other == entry {
                 settled.done = Some(write.ticket);
             } else {
                 settled.replaced.push(write.ticket);

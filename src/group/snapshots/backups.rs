@@ -114,9 +114,15 @@ impl Backups {
     pub fn advance(&mut self, core: &mut Core, own: &mut OwnSnapshots, confirmed: Option<ReadId>) {
         let failure = own.failure.take();
         own.backup_since = Index(0);
+        let is_confirmed = |read| {
+            if mutants::on(Mutant::BackupWithoutReadIndex) {
+                return true;
+            }
+            Some(read) <= confirmed
+        };
         for backup in self.0.values_mut() {
             if let Stage::CatchingUp(read) = backup.stage
-                && (Some(read) <= confirmed || mutants::on(Mutant::BackupWithoutReadIndex))
+                && is_confirmed(read)
                 && let Some(PendingRequest { ticket, request, claim, .. }) = backup.pending.take()
             {
                 // Like a read, a backup is judged by the rights in the state that it copies.

@@ -247,8 +247,9 @@ impl Snapshots {
     ) {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
-                let refuses = self.refusal.is_some_and(|it| now.time < it.since + it.length)
-                    && !mutants::on(Mutant::SnapshotNeverRefused);
+                let refuses = self.refusal.is_some_and(|it| now.time < it.since + it.length);
+                let refuses =
+                    if mutants::on(Mutant::SnapshotNeverRefused) { false } else { refuses };
                 if needs_offered(core, now.time, from, last, is_wrong) && !refuses {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
                 }
@@ -420,5 +421,8 @@ fn needs_offered(core: &mut Core, now: Time, from: NodeId, last: EntryId, is_wro
     }
     let repairs_state = is_wrong && last.index >= core.applied.index;
     let is_later = core.raft.snapshot_offered(now, last);
-    repairs_state || is_later || mutants::on(Mutant::OlderSnapshotInstalled)
+    if mutants::on(Mutant::OlderSnapshotInstalled) {
+        return true;
+    }
+    repairs_state || is_later
 }

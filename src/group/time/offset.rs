@@ -73,10 +73,12 @@ impl WallClocks {
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
         core.clock.wall_error_ms =
             if error_ms.unsigned_abs() > AGREEMENT_MS { error_ms } else { 0 };
+        if mutants::on(Mutant::OffsetNeverChanges) {
+            return;
+        }
         let is_far_off = |it: &i64| it.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS;
         if let Some(offset_ms) = agreed.filter(is_far_off)
             && self.proposed <= core.applied
-            && !mutants::on(Mutant::OffsetNeverChanges)
             && let Ok((entry, _)) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
             self.proposed = entry;
@@ -100,8 +102,10 @@ impl WallClocks {
         };
         self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
         let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
-        let trusts_all = has_proved || mutants::on(Mutant::DoubtedClocksCount);
-        if trusts_all { of_all } else { agreed(readings().filter(|it| !it.is_doubted), majority) }
+        if mutants::on(Mutant::DoubtedClocksCount) {
+            return of_all;
+        }
+        if has_proved { of_all } else { agreed(readings().filter(|it| !it.is_doubted), majority) }
     }
 }
 

@@ -54,7 +54,8 @@ pub fn lead(core: &mut Core, now: Now) {
         if a.estimate_ms.or(b.estimate_ms).is_none() && a.wall_ms.abs_diff(b.wall_ms) > AGREEMENT_MS);
     let has_third = core.raft.membership().voters().count() > 2;
     // Only in format 2 do writes wait until the leader has applied an entry of its term.
-    let can_wait = core.latest_format() >= Format::V2 && !mutants::on(Mutant::NoThirdGuess);
+    let can_wait = core.latest_format() >= Format::V2;
+    let can_wait = if mutants::on(Mutant::NoThirdGuess) { false } else { can_wait };
     if !(is_disputed && has_third && can_wait && now.time < until) {
         core.clock.undecided_until = None;
         core.clock.start_leading(now, &readings, core.fsm.log_time_ms());
