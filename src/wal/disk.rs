@@ -162,6 +162,11 @@ impl StdDisk {
         Ok(Self { shared: Arc::new(Shared { root, directory, calls, _lock: lock }) })
     }
 
+    /// The directory.
+    pub(crate) fn root(&self) -> &Path {
+        &self.shared.root
+    }
+
     fn file(&self, file: File) -> StdFile {
         let (direct, content) = (Default::default(), Mutex::new(Content::Unsynced));
         StdFile { file, direct, content, calls: self.shared.calls }
@@ -172,7 +177,12 @@ impl StdDisk {
 fn create_private(root: &Path, name: &str, truncate: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.create(true).truncate(truncate).read(true).write(true).mode(0o600);
-    let (file, directory) = (options.open(root.join(name))?, root.metadata()?);
+    share_with_group(options.open(root.join(name))?, root)
+}
+
+/// Gives a group the rights to a file that it has to the file's directory.
+pub(crate) fn share_with_group(file: File, root: &Path) -> io::Result<File> {
+    let directory = root.metadata()?;
     let of_group = directory.mode() & 0o060;
     if of_group != 0 && file.metadata()?.gid() == directory.gid() {
         // The file may belong to another user of the group, and some file systems have no modes.

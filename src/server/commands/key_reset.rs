@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::Parser;
 
-use super::password_reset::{lock_member, write_private};
+use super::password_reset::lock_member;
 use crate::group::{KeyChange, KeyRing};
+use crate::server::disk::small_file;
 use crate::server::peer_auth::key_file::{self, KeyFile};
 use crate::server::system::os;
 
@@ -37,7 +38,7 @@ impl NewNodeKey {
         // No cluster has this epoch, so the first leader draws a key with the highest stamp.
         ring.change(KeyChange::Draw(u64::MAX), 0, os::random_key());
         let bytes = KeyFile { ring, addresses: Vec::new() }.to_bytes();
-        write_private(&self.data_dir, key_file::NAME, &owner, &bytes)
+        small_file::write(&self.data_dir, key_file::NAME, &bytes, Some(owner))
             .map_err(|error| format!("cannot write {path:?}: {error}"))?;
         Ok(format!("Copy {path:?} to the data directory of each other member, then start all."))
     }

@@ -8,9 +8,9 @@
 //! note | CRC-32 of the change u32 | change |
 //! ```
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,6 +22,7 @@ use crate::format::Format;
 use crate::raft::ClusterId;
 use crate::request::{ErrorKind, Password, Reply, Request, SecurityChange};
 use crate::server::config::credentials::{CredentialFlags, Credentials};
+use crate::server::disk::small_file;
 use crate::server::event_loop::own_requests::OwnRequests;
 use crate::wal::{Identity, StdDisk};
 
@@ -60,15 +61,15 @@ impl ResetPassword {
         };
         let change = credentials.to_change().encoded();
         let note = [&crc32fast::hash(&change).to_le_bytes(), &change[..]].concat();
-        write_private(&self.data_dir, NAME, &owner, &note)
+        small_file::write(&self.data_dir, NAME, &note, Some(owner))
             .map_err(|error| format!("cannot write to {dir}: {error}"))?;
         let user = credentials.user;
         Ok(format!("Start this member. The user {user:?} then gets all rights and this password."))
     }
 }
 
-/// Locks the directory of a stopped member in format 2. The metadata names the owner of its files.
-pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, fs::Metadata), String> {
+/// Locks the directory of a stopped member in format 2. The number is the user who owns its files.
+pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, u32), String> {
     let dir = path.display();
     let owner = fs::metadata(path.join(Identity::NAME))
         .map_err(|error| format!("cannot find a member in {dir} ({error}): check --data-dir"))?;
@@ -76,27 +77,9 @@ pub(super) fn lock_member(path: &Path) -> Result<(StdDisk, ClusterId, fs::Metada
         .map_err(|error| format!("cannot lock {dir} ({error}): stop its node first"))?;
     let identity = Identity::load(&disk).map_err(|error| error.to_string())?;
     match identity.filter(|it| it.format >= Format::V2).and_then(|it| it.cluster) {
-        Some(cluster) => Ok((disk, cluster, owner)),
+        Some(cluster) => Ok((disk, cluster, owner.uid())),
         None => Err(format!("the node of {dir} isn't a member of a cluster with passwords")),
     }
-}
-
-/// Writes a file durably, so that only the owner of the node's files can read it.
-pub(super) fn write_private(
-    dir: &Path,
-    name: &str,
-    owner: &fs::Metadata,
-    bytes: &[u8],
-) -> io::Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    let _ = fs::remove_file(&temporary);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    // Root may run this for a node that runs as another user.
-    fchown(&file, Some(owner.uid()), None)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
 }
 
 fn read_note(path: &Path) -> io::Result<SecurityChange> {

@@ -9,4 +9,5 @@ pub mod evidence_file;
 pub mod journal;
 pub mod permissions;
 pub mod set_aside;
+pub(super) mod small_file;
 mod workers;

@@ -9,8 +9,8 @@ use crate::group::Input;
 use crate::raft::Membership;
 use crate::request::Request;
 use crate::server::StartError;
-use crate::server::disk::set_aside;
-use crate::server::lifecycle::change_cluster::mark_leaving;
+use crate::server::disk::set_aside::{self, LEAVING};
+use crate::server::disk::small_file;
 use crate::server::lifecycle::founding::decision::Holdings;
 use crate::server::lifecycle::founding::holdings;
 use crate::server::lifecycle::rebuild;
@@ -61,7 +61,7 @@ impl EventLoop {
             // A write or an entry has arrived while the node was stopping.
             Holdings::Data => Ok(()),
             _ => match &*self.peers.invitations.accepted.borrow() {
-                Some(address) => mark_leaving(dir, address),
+                Some(address) => small_file::write(dir, LEAVING, address.as_bytes(), None),
                 None => set_aside::put_aside(dir),
             },
         };

@@ -7,10 +7,8 @@
 //! 3. A start that finds `invited` takes its address for `--join`.
 //! 4. The node deletes `invited` when it is a member.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,17 +22,6 @@ use crate::wal::{Disk, StdDisk};
 
 /// The pause between two looks at whether an invited node is a member.
 const MEMBER_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Notes the inviter's address for the next start.
-pub fn mark_leaving(dir: &Path, address: &str) -> io::Result<()> {
-    let temporary = dir.join(LEAVING).with_extension("tmp");
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    file.write_all(address.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, dir.join(LEAVING))?;
-    File::open(dir)?.sync_all()
-}
 
 /// Goes on with a move that an earlier process has begun. Flags and a restore count more than the
 /// inviter's address.

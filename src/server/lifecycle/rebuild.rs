@@ -7,8 +7,8 @@
 //! the mark.
 
 use std::fs::{DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::disk::evidence_file;
 use crate::server::disk::set_aside::{self, REBUILT};
+use crate::server::disk::small_file;
 use crate::server::peer_auth::access::Access;
 use crate::server::peer_auth::key_file::KeyFile;
 use crate::server::peers::Peers;
@@ -103,12 +104,7 @@ fn needs_rebuild(error: &StartError) -> bool {
 pub fn mark(config: &ServerConfig) -> io::Result<()> {
     let dir = &config.data_dir;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-    let mut options = File::options();
-    let mut file =
-        options.write(true).create(true).truncate(true).mode(0o600).open(dir.join(REBUILT))?;
-    file.write_all(config.name.as_bytes())?;
-    file.sync_all()?;
-    File::open(dir)?.sync_all()
+    small_file::write(dir, REBUILT, config.name.as_bytes(), None)
 }
 
 fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {

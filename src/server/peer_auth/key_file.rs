@@ -14,12 +14,12 @@ use std::path::Path;
 
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::group::KeyRing;
-use crate::wal::{Disk, DiskFile, StdDisk};
+use crate::server::disk::small_file;
+use crate::wal::StdDisk;
 
 /// The name of the file.
 pub const NAME: &str = "node-key";
 
-const TEMPORARY: &str = "node-key.tmp";
 const MAGIC: &[u8] = b"RAFTKEYS";
 const LIMIT_BYTES: u64 = 1 << 20;
 
@@ -57,11 +57,7 @@ impl KeyFile {
 
     /// Replaces the file, durably.
     pub fn save(&self, disk: &StdDisk) -> io::Result<()> {
-        let file = disk.create(TEMPORARY)?;
-        file.write_at(0, &self.to_bytes())?;
-        file.sync_data()?;
-        disk.rename(TEMPORARY, NAME)?;
-        disk.sync_dir()
+        small_file::write(disk.root(), NAME, &self.to_bytes(), None)
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
