@@ -35,6 +35,7 @@
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is left open | – |
+//! | [`command_line`] | the rules by which both programs read their arguments and variables | – |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
 //! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` `tls` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
@@ -127,6 +128,7 @@ mod faulty_disk;
 pub mod acl;
 pub mod address;
 pub mod client;
+pub mod command_line;
 pub mod encoding;
 pub mod format;
 pub mod frontend;

@@ -2,10 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use raftcache::server::commands::key_reset::{self, NewNodeKey};
-use raftcache::server::commands::password_reset::{self, ResetPassword};
-use raftcache::server::commands::restore::{Recover, Restore};
+use raftcache::server::commands::CommandLine;
 use raftcache::server::config::EXIT_WITH_STDIN;
 use raftcache::server::system::allocator::Allocator;
 use raftcache::server::system::{logging, os};
@@ -15,16 +12,10 @@ use raftcache::server::{Flags, ServerConfig, run};
 static ALLOCATOR: Allocator = Allocator::unstarted();
 
 fn main() -> ExitCode {
-    let words = || std::env::args_os().skip(1);
-    let offline = match words().next().unwrap_or_default().to_str() {
-        Some(password_reset::NAME) => Some(ResetPassword::parse_from(words()).run()),
-        Some(key_reset::NAME) => Some(NewNodeKey::parse_from(words()).run()),
-        Some("restore") => Some(Restore::parse_from(words()).run()),
-        Some("recover") => Some(Recover::parse_from(words()).run()),
-        _ => None,
-    };
-    if let Some(outcome) = offline {
-        match outcome {
+    let args: Vec<_> = std::env::args_os().collect();
+    let CommandLine { command, flags } = CommandLine::read(&args).unwrap_or_else(|it| it.exit());
+    if let Some(command) = command {
+        match command.run() {
             Ok(next_step) => println!("{next_step}"),
             Err(reason) => return fail(&reason),
         }
@@ -33,7 +24,6 @@ fn main() -> ExitCode {
     os::return_freed_blocks();
     ALLOCATOR.start();
     os::survive_signals();
-    let flags = Flags::of_process();
     end_with_stdin();
     let log_file = flags.log_file.clone();
     if let Err(error) = logging::start(flags.log_level, log_file.clone()) {

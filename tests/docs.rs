@@ -95,9 +95,21 @@ fn readme_is_short() {
     assert!(lines <= README_LINES, "README.md has {lines} lines; move details to src/docs");
 }
 
-fn help(program: &str) -> String {
-    let output = Command::new(program).arg("--help").output().unwrap();
+fn help(program: &str, flag: &str) -> String {
+    let output = Command::new(program).arg(flag).env("COLUMNS", "100").output().unwrap();
     String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_short_help_has_one_line_of_a_terminal_for_each_flag_and_command() {
+    for program in [env!("CARGO_BIN_EXE_cached"), env!("CARGO_BIN_EXE_cachecli")] {
+        let help = help(program, "-h");
+        assert!(help.lines().filter(|line| line.ends_with(':')).count() >= 5, "{help}");
+        for line in help.lines() {
+            let is_continued = line.starts_with("        ");
+            assert!(line.chars().count() <= 80 && !is_continued, "shorten this line:\n{line}");
+        }
+    }
 }
 
 /// The value behind `[name: ` in a line of the help.
@@ -107,11 +119,12 @@ fn note<'a>(line: &'a str, name: &str) -> Option<&'a str> {
 
 #[test]
 fn every_flag_is_in_the_manual_with_its_variable_and_default() {
-    let (help, manual) = (help(env!("CARGO_BIN_EXE_cached")), read("src/docs/configuration.md"));
+    let (help, manual) =
+        (help(env!("CARGO_BIN_EXE_cached"), "--help"), read("src/docs/configuration.md"));
     let (mut count, mut row) = (0, String::new());
     for line in help.lines() {
         let mut words = line.split_whitespace();
-        let is_flag = line.trim_start().starts_with('-') && line.starts_with(' ');
+        let is_flag = line.starts_with("      --") || line.starts_with("  -");
         if let Some(flag) = words.find(|word| is_flag && word.starts_with("--")) {
             count += 1;
             let is_about_it =
@@ -130,10 +143,11 @@ fn every_flag_is_in_the_manual_with_its_variable_and_default() {
 
 #[test]
 fn every_command_of_cachecli_is_in_the_manual() {
-    let (help, manual) = (help(env!("CARGO_BIN_EXE_cachecli")), read("src/docs/cachecli.md"));
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = commands.map_while(|line| line.split_whitespace().next());
-    let names: Vec<&str> = names.filter(|name| *name != "help").collect();
+    let (help, manual) =
+        (help(env!("CARGO_BIN_EXE_cachecli"), "--help"), read("src/docs/cachecli.md"));
+    let commands = help.lines().take_while(|line| *line != "Options:");
+    let names: Vec<&str> =
+        commands.filter_map(|it| it.strip_prefix("  ")?.split(' ').next()).collect();
     assert!(names.len() > 10, "only {names:?} were found in:\n{help}");
     let has =
         |name: &str| manual.contains(&format!("`{name}`")) || manual.contains(&format!("`{name} "));

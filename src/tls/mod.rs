@@ -55,18 +55,21 @@ pub struct TlsError(String);
 /// The flags of `cached` for TLS.
 #[derive(Debug, Clone, clap::Args)]
 pub struct TlsFlags {
-    /// The certificate of this node as PEM, followed by any intermediate ones. With it,
-    /// clients can use TLS on the usual port. It is read again when it changes.
+    /// The certificate of this node, as PEM.
+    ///
+    /// Any intermediate ones follow it in the file. With it, clients can use TLS on the usual port.
+    /// It is read again when it changes.
     #[arg(long, env = "CACHED_TLS_CERT", value_name = "FILE", requires = "tls_key")]
     #[arg(required_if_eq("tls", "only"))]
     pub tls_cert: Option<PathBuf>,
 
-    /// The private key of the certificate as PEM, without a passphrase.
+    /// Its private key, as PEM without a passphrase.
     #[arg(long, env = "CACHED_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
 
-    /// The authorities that issue the certificates of nodes, as PEM. Without it, the
-    /// certificate serves only clients.
+    /// The authorities of the nodes' certificates, as PEM.
+    ///
+    /// Without them, the certificate serves only clients.
     #[arg(long, env = "CACHED_TLS_CA", value_name = "FILE", requires = "tls_cert")]
     pub tls_ca: Option<PathBuf>,
 

@@ -207,6 +207,15 @@ fn a_misspelt_variable_is_reported() {
 }
 
 #[test]
+fn a_subcommand_ignores_the_variables_that_only_a_node_uses() {
+    let (mut command, dir) = (cached(), tempfile::tempdir().expect("a directory"));
+    command.env("CACHED_TLS", "only").env("CACHED_LOG_LEVEL", "loud");
+    command.env("CACHED_DATA_DIR", dir.path()).arg("new-node-key");
+    let stderr = String::from_utf8(run(command).stderr).expect("the error is text");
+    assert!(stderr.contains(&format!("find a member in {}", dir.path().display())), "{stderr}");
+}
+
+#[test]
 fn the_help_names_every_flag() {
     let mut command = cached();
     command.arg("--help");

@@ -19,24 +19,12 @@ use crate::cert::Cert;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
 
-const EXIT_CODES: &str = "\
-Exit codes:
-  0  done
-  1  the key is missing, or a value or a backup is not what was written
-  2  wrong usage
-  3  no node could be reached; nothing took effect
-  4  refused, for example: no leader, out of memory, a wrong password, a failed condition
-  5  outcome unknown: the write may or may not have taken effect
-
-Without a command, cachecli is an interactive prompt that takes the same commands. If it reads
-them from a pipe or a file, the exit code is the highest of theirs.";
-
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
 
 /// Talk to a raftcache cluster.
 #[derive(Debug, Parser)]
-#[command(name = "cachecli", version = LONG_VERSION, after_help = EXIT_CODES)]
+#[command(name = "cachecli", version = LONG_VERSION)]
 pub struct Args {
     #[command(flatten)]
     pub options: Options,
@@ -45,14 +33,10 @@ pub struct Args {
 }
 
 impl Args {
-    /// Reads the command line and the variables. An empty variable counts as not set.
+    /// Reads the command line and the variables.
     pub fn read() -> Result<Self, clap::Error> {
-        let command =
-            Self::command().mut_args(|arg| match arg.get_env().and_then(std::env::var_os) {
-                Some(value) if value.is_empty() => arg.env(None),
-                _ => arg,
-            });
-        Self::from_arg_matches(&command.try_get_matches()?)
+        let args: Vec<_> = std::env::args_os().collect();
+        raftcache::command_line::parse(crate::help::arrange(Self::command()), &args)
     }
 }
 
@@ -88,8 +72,10 @@ fn raw_bytes() -> impl TypedValueParser<Value = Bytes> {
 /// Options that every command has.
 #[derive(Debug, Clone, Group)]
 pub struct Options {
-    /// Client addresses of nodes, separated by commas. Any node serves any command; if one
-    /// fails, the next is tried. Without a port it is 3001; a port alone is on this machine
+    /// Client addresses of nodes, separated by commas
+    ///
+    /// Any node serves any command; if one fails, the next is tried. Without a port it is 3001; a
+    /// port alone is on this machine.
     #[arg(
         long,
         global = true,
@@ -99,11 +85,12 @@ pub struct Options {
         default_value = "127.0.0.1:3001"
     )]
     pub addr: Vec<String>,
-    /// How results are printed
+    /// The form of results: table, json or raw
     #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
     pub output: Output,
-    /// How long to wait for a connection, and for each reply
-    #[arg(long, global = true, default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..))]
+    /// How long to wait for a connection or a reply
+    #[arg(long, global = true, value_name = "MS", default_value_t = 5000,
+          value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
     /// The database, 0 to 15
     #[arg(long, global = true, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..16))]
@@ -111,10 +98,12 @@ pub struct Options {
     /// Keys are given in hexadecimal digits, such as ff00
     #[arg(long, global = true)]
     pub key_hex: bool,
-    /// Use TLS, and trust the authorities of this system. rediss:// or https:// implies it
+    /// Use TLS, and trust the authorities of this system
+    ///
+    /// An address with rediss:// or https:// implies it.
     #[arg(long, global = true, env = "CACHECLI_TLS", value_parser = FalseyValueParser::new())]
     pub tls: bool,
-    /// Use TLS, and trust only the authorities in this PEM file
+    /// Use TLS, and trust only these authorities (PEM)
     #[arg(long, global = true, env = "CACHECLI_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
     /// The authorities that the options above ask for. `None` without TLS.
@@ -247,14 +236,20 @@ pub enum Command {
     },
     #[command(flatten)]
     Operation(Words),
-    /// Write many generated keys
-    Seed(Many),
-    /// Read generated keys back and verify them
-    Read(Many),
-    /// Write K_0 to K_9 through the leader
-    Runset,
-    /// Read K_0 to K_9 from a follower
-    Runget,
+    /// Show the state of every node
+    Status,
+    /// List the members
+    Members,
+    /// Copy all data into a file while writes go on, or check such a file
+    ///
+    /// The backup holds every write that was acknowledged before the command began. `cached
+    /// restore` founds a new cluster from it.
+    Backup(Backup),
+    /// Hand leadership to another node
+    Transfer {
+        /// The next leader. By default it is the voter whose log is most complete
+        to: Option<String>,
+    },
     /// Add a node to the cluster
     Join {
         /// The node's name
@@ -276,7 +271,9 @@ pub enum Command {
         /// The address at which the other nodes reach the new node
         peer_address: String,
     },
-    /// Found the cluster that a node waits for, without nodes of its --join list that don't answer
+    /// Found a cluster without the nodes that don't answer
+    ///
+    /// This is for a node that waits for the other nodes of its --join list.
     Found {
         /// Addresses of that list, separated by commas. Their nodes must never have held data
         #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
@@ -285,40 +282,36 @@ pub enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// List the members
-    Members,
-    /// Show the state of every node
-    Status,
-    /// Hand leadership to another node
-    Transfer {
-        /// The next leader. By default it is the voter whose log is most complete
-        to: Option<String>,
-    },
-    /// Raise the cluster format once all nodes run the new version. This can't be undone
+    /// Raise the cluster format for good, once all nodes are new
+    ///
+    /// All nodes have to run the new version. This can't be undone.
     Upgrade {
         /// Tell whether the upgrade is possible, and change nothing
         #[arg(long)]
         check: bool,
     },
-    /// Copy all data into a file while writes go on, or check such a file
-    ///
-    /// The backup holds every write that was acknowledged before the command began. `cached
-    /// restore` founds a new cluster from it.
-    Backup(Backup),
-    /// Measure throughput and latency, and verify the values that are read
-    Bench(Bench),
-    /// Make an authority and TLS certificates for nodes, or add and renew certificates
-    Cert(Cert),
-    /// Close an open cluster in two steps, or change a password without downtime
+    /// Close an open cluster, or change a password without downtime
     ///
     /// On an open cluster, this sets a password that is still optional, and shows the clients that
     /// lack it. Run it again to see them again. Then --require closes the cluster. On a closed
     /// cluster, this adds a password to your user, and --retire removes the older ones.
     Passwd(Passwd),
+    /// Make or renew TLS certificates for nodes, and their authority
+    Cert(Cert),
     /// Set whether nodes must use TLS with each other
     Tls { policy: TlsPolicy },
     /// Replace the key by which the members recognise each other
     NodeKey,
+    /// Measure throughput and latency, and verify the values that are read
+    Bench(Bench),
+    /// Write many generated keys
+    Seed(Many),
+    /// Read generated keys back and verify them
+    Read(Many),
+    /// Write K_0 to K_9 through the leader
+    Runset,
+    /// Read K_0 to K_9 from a follower
+    Runget,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

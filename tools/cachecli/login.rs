@@ -13,11 +13,13 @@ use crate::commands::Failure;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct LoginFlags {
-    /// The user to log in as; without this, it is `default`
+    /// The user to log in as, instead of `default`
     #[arg(long, global = true, env = "CACHECLI_USER", value_name = "NAME")]
     user: Option<String>,
-    /// A file with the password. Without one, the password comes from CACHECLI_PASSWORD, or else
-    /// from the variables of a node: CACHED_PASSWORD_FILE or CACHED_PASSWORD, with CACHED_USER
+    /// A file with the password; or set CACHECLI_PASSWORD
+    ///
+    /// Without either, the password comes from the variables of a node: CACHED_PASSWORD_FILE or
+    /// CACHED_PASSWORD, with CACHED_USER.
     #[arg(long, global = true, env = "CACHECLI_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Ask for the password on the terminal

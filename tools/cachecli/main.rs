@@ -12,6 +12,7 @@ mod cert;
 mod commands;
 mod diagnosis;
 mod failover;
+mod help;
 mod load;
 mod login;
 mod memory;

@@ -13,11 +13,10 @@ use crate::server::system::os;
 /// The name of the command.
 pub const NAME: &str = "new-node-key";
 
-/// Draws a node key for a cluster in which no member has the file node-key.
+/// Draw a node key if no member has the file node-key.
 ///
 /// Stop all members, run this on one of them, and copy the file to the other members.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cached new-node-key")]
 pub struct NewNodeKey {
     /// The data directory of the stopped member.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]

@@ -6,3 +6,97 @@
 pub mod key_reset;
 pub mod password_reset;
 pub mod restore;
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, Parser, Subcommand};
+
+use super::Flags;
+use crate::command_line;
+
+/// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.
+const USAGE_TIP: &str = "cached starts a node if it gets only flags. There is no configuration \
+                         file: each flag is also an environment variable, such as CACHED_LISTEN";
+
+/// The arguments of `cached`.
+#[derive(Debug, Parser)]
+pub struct CommandLine {
+    /// The subcommand. Without one, the process runs a node.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+    /// The flags of that node.
+    #[command(flatten)]
+    pub flags: Flags,
+}
+
+impl CommandLine {
+    /// Reads the arguments and the variables. A request for help is returned as an error.
+    pub fn read(args: &[OsString]) -> Result<Self, clap::Error> {
+        let command = Command::augment_subcommands(Flags::command())
+            .args_conflicts_with_subcommands(true)
+            .disable_help_subcommand(true)
+            .subcommand_help_heading("Commands for a stopped node");
+        command_line::parse(command, args).map_err(|mut error| {
+            use ErrorKind::{ArgumentConflict, InvalidSubcommand, UnknownArgument};
+            let is_unknown = match error.kind() {
+                ArgumentConflict => error.get(ContextKind::InvalidSubcommand).is_some(),
+                kind => matches!(kind, UnknownArgument | InvalidSubcommand),
+            };
+            if is_unknown && error.get(ContextKind::SuggestedArg).is_none() {
+                let tip = ContextValue::StyledStrs(vec![USAGE_TIP.into()]);
+                error.insert(ContextKind::Suggested, tip);
+            }
+            error
+        })
+    }
+}
+
+#[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "clap would show a comment in place of the commands' own help")]
+pub enum Command {
+    Restore(restore::Restore),
+    Recover(restore::Recover),
+    ResetPassword(password_reset::ResetPassword),
+    NewNodeKey(key_reset::NewNodeKey),
+}
+
+impl Command {
+    /// Runs the command. Returns what the operator has to do next, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        match self {
+            Self::Restore(command) => command.run(),
+            Self::Recover(command) => command.run(),
+            Self::ResetPassword(command) => command.run(),
+            Self::NewNodeKey(command) => command.run(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(line: &str) -> Result<CommandLine, clap::Error> {
+        CommandLine::read(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn an_argument_that_is_no_flag_is_explained() {
+        for line in ["cached start", "cached --id a start", "cached --config cached.conf"] {
+            let error = read(line).unwrap_err();
+            assert_eq!(error.exit_code(), 2);
+            assert!(error.to_string().contains("There is no configuration file"), "{error}");
+        }
+        let error = read("cached --listn x").unwrap_err().to_string();
+        assert!(error.contains("'--listen'") && !error.contains("configuration file"), "{error}");
+    }
+
+    #[test]
+    fn only_the_first_argument_can_be_a_subcommand() {
+        assert!(matches!(read("cached restore -").unwrap().command, Some(Command::Restore(_))));
+        assert!(read("cached --data-dir restore").unwrap().command.is_none());
+        // If this were accepted, the command would work on the default directory.
+        assert_eq!(read("cached --data-dir a new-node-key").unwrap_err().exit_code(), 2);
+    }
+}

@@ -31,12 +31,11 @@ pub const NAME: &str = "reset-password";
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Gives a user all rights and a new password, once this member is started again.
+/// Give a user all rights and a new password.
 ///
-/// Stop one member, and run this on its data directory. The new password comes from
-/// --password-file or CACHED_PASSWORD. Without them, it is asked for.
+/// Stop one member, run this on its data directory, and start it again. The new password comes
+/// from --password-file or CACHED_PASSWORD. Without them, it is asked for.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cached reset-password")]
 pub struct ResetPassword {
     /// The data directory of the stopped member.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]

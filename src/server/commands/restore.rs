@@ -19,12 +19,11 @@ use crate::server::lifecycle::old_members;
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Disk, Identity, StdDisk, Wal};
 
-/// Prepares a new cluster with the data of a backup.
+/// Prepare a new cluster with the data of a backup.
 ///
 /// Then start a node with this data directory, and let the others join it with empty ones. Keys
 /// whose deadline has passed since the backup are gone.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cached restore")]
 pub struct Restore {
     /// A file of `cachecli backup`, or - for standard input.
     file: PathBuf,
@@ -69,12 +68,11 @@ impl Restore {
     }
 }
 
-/// Prepares a new cluster from what is left of one whose majority is lost for good.
+/// Prepare a new cluster after a majority is lost for good.
 ///
 /// Writes that only the lost nodes had are lost, although they were acknowledged. Stop one member
 /// that is left, and run this on it. If others still run, the command names the one that knows most.
 #[derive(Debug, Parser)]
-#[command(bin_name = "cached recover")]
 pub struct Recover {
     /// Confirms that the other members will never run again with their data.
     #[arg(long, required = true)]

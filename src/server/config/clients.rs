@@ -14,29 +14,38 @@ const MAX_CHOSEN_THREADS: usize = 8;
 /// The flags for the connections of clients.
 #[derive(Debug, Clone, Args)]
 pub struct ClientFlags {
-    /// Maximum number of connected clients. A further one gets an error.
+    /// Maximum number of connected clients.
+    ///
+    /// A further one gets an error.
     #[arg(long, env = "CACHED_MAX_CONNECTIONS", default_value_t = 10_000, value_name = "COUNT",
           value_parser = value_parser!(u32).range(1..))]
     max_connections: u32,
 
-    /// Seconds after which a connection without requests is closed. 0 means never.
+    /// Time until an idle connection is closed.
+    ///
+    /// 0 means never.
     #[arg(long, env = "CACHED_IDLE_TIMEOUT_S", default_value_t = 0, value_name = "SECONDS")]
     idle_timeout_s: u32,
 
-    /// Seconds of silence after which the system checks that a client's machine is still
-    /// there. 0 means never.
+    /// Silence until TCP probes a client's machine.
+    ///
+    /// 0 means never.
     #[arg(long, env = "CACHED_TCP_KEEPALIVE_S", default_value_t = 300, value_name = "SECONDS",
           value_parser = value_parser!(u16).range(..=32_767))]
     tcp_keepalive_s: u16,
 
-    /// The protocol of a connection that sends only plain lines that both the text protocol
-    /// and Redis know, such as `SET k v EX 60`. To `text`, the value is `v EX 60`.
+    /// The protocol of plain lines: text or redis.
+    ///
+    /// It applies to a connection that sends only lines that both the text protocol and Redis know,
+    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`.
     #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL", default_value = "text",
           value_parser = ["text", "redis"])]
     plain_lines: String,
 
-    /// Number of threads that read requests and write replies. With 1, the thread that orders
-    /// requests does that too. Default: two less than the cores, from 1 to 8.
+    /// Number of threads that serve connections.
+    ///
+    /// They read requests and write replies. With 1, the thread that orders requests does that too.
+    /// Default: two less than the cores, from 1 to 8.
     #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,

@@ -18,8 +18,9 @@ pub const PASSWORD_VARIABLE: &str = "CACHED_PASSWORD";
 /// The flags that name a user and a password.
 #[derive(Debug, Clone, Args)]
 pub struct CredentialFlags {
-    /// A file with the password; the variable CACHED_PASSWORD can hold it instead. A new
-    /// cluster requires it of all clients, and a new node joins with it.
+    /// A file with the password; or set CACHED_PASSWORD.
+    ///
+    /// A new cluster requires it of all clients, and a new node joins with it.
     #[arg(long, env = "CACHED_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 

@@ -7,276 +7,25 @@
 pub(super) mod addresses;
 mod clients;
 pub mod credentials;
+mod flags;
 mod peer_limits;
 
-use std::ffi::OsString;
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::builder::{FalseyValueParser, PossibleValuesParser, Resettable, TypedValueParser};
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, CommandFactory, FromArgMatches, Parser, ValueEnum};
-
 use super::system::{memory, os};
-use crate::format::LONG_VERSION;
 use crate::frontend::ClientLimits;
 use crate::group::Run;
 use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
-use crate::request::{EvictionPolicy, MemoryLimit, SMALLEST_MEMORY_BYTES};
-use crate::tls::{Tls, TlsFlags};
-use crate::units;
+use crate::request::MemoryLimit;
+use crate::tls::Tls;
 use addresses::{listen_and_advertise, parse_addresses, parse_join_address};
 pub use clients::ClientFlags;
-use credentials::{CredentialFlags, Credentials, PASSWORD_VARIABLE};
+use credentials::Credentials;
+pub use flags::{BootstrapFlag, EXIT_WITH_STDIN, Flags, ReadModeFlag};
 pub use peer_limits::PeerLimits;
-
-const ENVIRONMENT: &str = "\
-Each flag can also be set by the environment variable that is named beside it. The
-flag takes precedence. An empty variable counts as not set. There is no configuration file.
-
-BYTES is a number of bytes, or a number with a unit, such as 512mb or 1gb.";
-
-/// Shown when an argument isn't a flag, for example `cached start` or `--config FILE`.
-const USAGE_TIP: &str = "cached starts a node and takes only flags. There is no configuration \
-                         file: each flag is also an environment variable, such as CACHED_LISTEN";
-
-/// Ends the process when its standard input is closed; see `main.rs`.
-pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
-
-/// Runs one node of a replicated cache that never loses an acknowledged write.
-///
-/// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
-/// replies to a write once the write is on disk. Clients can connect to any node.
-///
-/// Without a password, the cluster is open to every client that reaches it. Set
-/// CACHED_PASSWORD on all nodes to close it. `cached reset-password` replaces a lost
-/// password, and `cached new-node-key` a node key that no member has any more.
-///
-/// `cached restore` founds a new cluster from a backup, and `cached recover` from what is
-/// left after a majority is lost. Each of these commands has its own --help.
-#[derive(Debug, Clone, Parser)]
-#[command(name = "cached", version = LONG_VERSION, max_term_width = 100, after_help = ENVIRONMENT)]
-pub struct Flags {
-    /// The name of this node. Each member of a cluster needs a different one. Default:
-    /// the name in the data directory. A new node is called by its address in --join if
-    /// that names it and others, and otherwise node1.
-    #[arg(long, env = "CACHED_ID", value_name = "NAME")]
-    pub id: Option<String>,
-
-    /// The address for clients. Can be given several times. `:3001` listens on all
-    /// addresses of this machine.
-    #[arg(
-        long,
-        env = "CACHED_LISTEN",
-        default_value = "127.0.0.1:3001",
-        value_name = "HOST:PORT",
-        value_delimiter = ','
-    )]
-    pub listen: Vec<String>,
-
-    /// An address for the clients of Cashe, whose DEL, HAS, JOIN and LEAVE have codes that
-    /// mean something else at --listen. Can be given several times.
-    #[arg(long, env = "CACHED_LISTEN_CASHE", value_name = "HOST:PORT", value_delimiter = ',')]
-    pub listen_cashe: Vec<String>,
-
-    /// The address at which clients on other machines reach this node. Default: the
-    /// first --listen.
-    #[arg(long, env = "CACHED_ADVERTISE", value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
-
-    /// The address for the other nodes. Can be given several times.
-    #[arg(
-        long,
-        env = "CACHED_PEER_LISTEN",
-        default_value = "127.0.0.1:4001",
-        value_name = "HOST:PORT",
-        value_delimiter = ','
-    )]
-    pub peer_listen: Vec<String>,
-
-    /// The address at which the other nodes reach this one. Default: the first
-    /// --peer-listen.
-    #[arg(long, env = "CACHED_PEER_ADVERTISE", value_name = "HOST:PORT")]
-    pub peer_advertise: Option<String>,
-
-    /// The client addresses of the nodes, separated by commas. Give all nodes the same
-    /// list: if all are empty, they found one cluster, and otherwise the empty ones join
-    /// the cluster of the others. A list that doesn't name this node only joins.
-    #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
-    pub join: Vec<String>,
-
-    /// Replaces the data of this node by a fresh copy from the cluster of --join, once its
-    /// leader agrees. The old data is moved aside, not deleted. This works once, and then
-    /// again after a start without the flag.
-    #[arg(long, env = "CACHED_REBUILD", value_parser = FalseyValueParser::new())]
-    pub rebuild: bool,
-
-    /// Whether a node that finds its data damaged gets a fresh copy by itself, if all other
-    /// voters work. The old data is moved aside. Otherwise the node refuses to start.
-    #[arg(long, env = "CACHED_REPAIR", value_name = "WHEN", default_value = "auto",
-          value_parser = ["auto", "never"])]
-    pub repair: String,
-
-    /// Whether a node with an empty data directory may found a cluster: alone if it
-    /// has no --join, or together with the other nodes of its list.
-    #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
-    pub bootstrap: BootstrapFlag,
-
-    /// The directory for the log, the snapshots and the identity of this node. It is
-    /// created if it doesn't exist.
-    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
-    pub data_dir: PathBuf,
-
-    /// How the leader makes sure that reads are linearizable. `lease` needs no message,
-    /// but relies on clocks that run within 10 % of each other and don't stop while a
-    /// machine is suspended. `read-index` asks a majority for each read and relies on no
-    /// clock, if all nodes use it.
-    #[arg(long, env = "CACHED_READ_MODE", value_name = "MODE", default_value = "lease")]
-    pub read_mode: ReadModeFlag,
-
-    /// Maximum time in milliseconds until a request is answered. If its outcome isn't
-    /// known by then, the reply says so.
-    #[arg(long, env = "CACHED_REQUEST_TIMEOUT_MS", default_value_t = 3000, value_name = "MS",
-          value_parser = clap::value_parser!(u64).range(1..=600_000))]
-    pub request_timeout_ms: u64,
-
-    /// Maximum size of the data set in memory. At this size, keys are evicted as
-    /// --max-memory-policy says, or writes that need more memory are refused. The cluster
-    /// takes over this flag and the policy once all members have the same new value.
-    /// Default: half of the memory of the smallest machine or container.
-    #[arg(long, env = "CACHED_MAX_MEMORY_BYTES", value_name = "BYTES",
-          value_parser = size(SMALLEST_MEMORY_BYTES..=u64::MAX))]
-    pub max_memory_bytes: Option<u64>,
-
-    /// Which keys are evicted when the data set has reached its maximum size: none by
-    /// default, any key with `allkeys-…`, or keys with a TTL with `volatile-…`. `lru`
-    /// evicts the keys that were unused for longest, `lfu` the least used ones, `ttl`
-    /// those that expire first.
-    #[arg(long, env = "CACHED_MAX_MEMORY_POLICY", value_name = "POLICY",
-          default_value = "noeviction", ignore_case = true, value_parser = eviction_policy())]
-    pub max_memory_policy: EvictionPolicy,
-
-    /// The limits for the connections of clients.
-    #[command(flatten)]
-    pub clients: ClientFlags,
-
-    /// The size that a segment, which is one file of the log, grows to. The log needs the disk
-    /// space of at least two segments. From 64kb to 1gb.
-    #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
-          value_parser = size(64 << 10..=1 << 30))]
-    pub segment_bytes: u64,
-
-    /// The size of the log at which a new snapshot is taken, so that the log can be deleted.
-    /// The log also has to exceed the size of the last snapshot, or half of
-    /// --max-memory-bytes if that is less.
-    #[arg(long, env = "CACHED_SNAPSHOT_LOG_BYTES", default_value = "64mb",
-          value_name = "BYTES", value_parser = size(1..=u64::MAX))]
-    pub snapshot_log_bytes: u64,
-
-    /// The certificate, and whether clients have to use TLS.
-    #[command(flatten)]
-    pub tls: TlsFlags,
-
-    /// The user and the password.
-    #[command(flatten)]
-    pub credentials: CredentialFlags,
-
-    /// Whether /metrics and /ready are open to all, or need a login like other routes.
-    #[arg(long, env = "CACHED_MONITORING", value_name = "ACCESS", default_value = "closed",
-          value_parser = ["open", "closed"])]
-    pub monitoring: String,
-
-    /// A name under which browsers may reach this node over loopback, such as that of a
-    /// reverse proxy. Can be given several times.
-    #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
-    pub http_host: Vec<String>,
-
-    /// The least important messages that are logged.
-    #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
-          ignore_case = true, value_parser = log_level())]
-    pub log_level: log::LevelFilter,
-
-    /// A file to append the log to, instead of standard error. SIGHUP opens it anew.
-    #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
-    pub log_file: Option<PathBuf>,
-}
-
-impl Flags {
-    /// Reads the flags and variables of this process. Ends the process if they ask for help or
-    /// can't be understood.
-    pub fn of_process() -> Self {
-        Self::parse_with_tips(std::env::args_os()).unwrap_or_else(|error| error.exit())
-    }
-
-    fn parse_with_tips<T: Into<OsString> + Clone>(
-        args: impl IntoIterator<Item = T>,
-    ) -> Result<Self, clap::Error> {
-        let unless_empty = |flag: Arg| match flag.get_env().and_then(std::env::var_os) {
-            Some(value) if value.is_empty() => flag.env(Resettable::Reset),
-            _ => flag,
-        };
-        let matches = Self::command().mut_args(unless_empty).try_get_matches_from(args);
-        let mut matches = matches.map_err(|mut error| {
-            let has_tip = error.get(ContextKind::SuggestedArg).is_some();
-            if error.kind() == ErrorKind::UnknownArgument && !has_tip {
-                let tip = ContextValue::StyledStrs(vec![USAGE_TIP.into()]);
-                error.insert(ContextKind::Suggested, tip);
-            }
-            error
-        })?;
-        Self::from_arg_matches_mut(&mut matches)
-    }
-
-    /// Returns the variables among `names` that look like flags but aren't, such as `CACHED_LISTN`.
-    pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
-        let command = Self::command();
-        let known: Vec<_> = command.get_arguments().filter_map(Arg::get_env).collect();
-        // Kubernetes sets these in every container if a service is called "cached".
-        let is_of_kubernetes =
-            |name: &str| name.starts_with("CACHED_SERVICE_") || name.starts_with("CACHED_PORT");
-        let is_known = |name: &str| {
-            [EXIT_WITH_STDIN, PASSWORD_VARIABLE].contains(&name)
-                || is_of_kubernetes(name)
-                || known.iter().any(|&env| env == name)
-        };
-        names.filter(|name| name.starts_with("CACHED_") && !is_known(name)).collect()
-    }
-}
-
-/// Reads a number of bytes, with or without a unit.
-fn size(
-    range: RangeInclusive<u64>,
-) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| {
-        let bytes = units::bytes(text).map_err(|error| error.to_string())?;
-        match range.contains(&bytes) {
-            true => Ok(bytes),
-            false if bytes < *range.start() => Err(format!("the minimum is {}", range.start())),
-            false => Err(format!("the maximum is {}", range.end())),
-        }
-    }
-}
-
-/// How reads are made linearizable; see [`ReadMode`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum ReadModeFlag {
-    /// The leader relies on the lease that a majority has granted it.
-    Lease,
-    /// The leader asks a majority for each read.
-    ReadIndex,
-}
-
-/// Whether a node may create a new cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum BootstrapFlag {
-    /// The node founds a cluster, or takes part in a founding.
-    Auto,
-    /// The node only joins a cluster, and refuses to start if it is to join none.
-    Never,
-}
 
 /// All settings of a node.
 #[derive(Debug, Clone)]
@@ -417,19 +166,12 @@ pub(super) fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn log_level() -> impl TypedValueParser<Value = log::LevelFilter> {
-    let names = ["off", "error", "warn", "info", "debug", "trace"];
-    PossibleValuesParser::new(names).try_map(|name| name.parse::<log::LevelFilter>())
-}
-
-fn eviction_policy() -> impl TypedValueParser<Value = EvictionPolicy> {
-    let find = |name: String| EvictionPolicy::find(&name).ok_or("no such policy");
-    PossibleValuesParser::new(EvictionPolicy::ALL.map(EvictionPolicy::name)).try_map(find)
-}
-
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::request::EvictionPolicy;
 
     fn parse(args: &[&str]) -> Result<ServerConfig, String> {
         let args = std::iter::once("cached").chain(args.iter().copied());
@@ -537,19 +279,6 @@ mod tests {
             let error = parse(&["--max-memory-bytes", wrong]).unwrap_err();
             assert!(error.contains(wrong) && error.contains(reason), "{error}");
         }
-    }
-
-    #[test]
-    fn an_argument_that_is_no_flag_is_explained() {
-        for args in [&["start"][..], &["--config", "cached.conf"]] {
-            let args = std::iter::once("cached").chain(args.iter().copied());
-            let error = Flags::parse_with_tips(args).unwrap_err();
-            assert_eq!(error.exit_code(), 2);
-            let error = error.to_string();
-            assert!(error.contains("There is no configuration file"), "{error}");
-        }
-        let error = Flags::parse_with_tips(["cached", "--listn", "x"]).unwrap_err().to_string();
-        assert!(error.contains("'--listen'") && !error.contains("configuration file"), "{error}");
     }
 
     #[test]

@@ -1,0 +1,289 @@
+//! The flags of a node. `-h` shows the first paragraph of each comment, and `--help` all of it.
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
+use clap::{Arg, CommandFactory, Parser, ValueEnum};
+
+use super::clients::ClientFlags;
+use super::credentials::{CredentialFlags, PASSWORD_VARIABLE};
+use crate::format::LONG_VERSION;
+use crate::request::{EvictionPolicy, SMALLEST_MEMORY_BYTES};
+use crate::tls::TlsFlags;
+use crate::{command_line, units};
+
+const ENVIRONMENT: &str = "\
+Each flag can also be set by the environment variable that is named beside it. The
+flag takes precedence. An empty variable counts as not set. There is no configuration file.
+
+BYTES is a number of bytes, or a number with a unit, such as 512mb or 1gb.";
+
+/// Ends the process when its standard input is closed; see `main.rs`.
+pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
+
+/// Runs one node of a replicated cache that never loses an acknowledged write.
+///
+/// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
+/// replies to a write once the write is on disk. Clients can connect to any node.
+///
+/// Without a password, the cluster is open to every client that reaches it. Set
+/// CACHED_PASSWORD on all nodes to close it.
+#[derive(Debug, Clone, Parser)]
+#[command(name = "cached", version = LONG_VERSION, after_long_help = ENVIRONMENT)]
+#[command(after_help = "--help explains each flag, with its default and its environment variable.")]
+pub struct Flags {
+    /// The name of this node.
+    ///
+    /// Each member of a cluster needs a different one. Default: the name in the data directory. A
+    /// new node is called by its address in --join if that names it and others, and otherwise
+    /// node1.
+    #[arg(long, env = "CACHED_ID", value_name = "NAME")]
+    #[arg(help_heading = "Node")]
+    pub id: Option<String>,
+
+    /// The address for clients.
+    ///
+    /// Can be given several times. `:3001` listens on all addresses of this machine.
+    #[arg(
+        long,
+        env = "CACHED_LISTEN",
+        default_value = "127.0.0.1:3001",
+        value_name = "HOST:PORT",
+        value_delimiter = ','
+    )]
+    #[arg(help_heading = "Node")]
+    pub listen: Vec<String>,
+
+    /// The address for the other nodes.
+    ///
+    /// Can be given several times.
+    #[arg(
+        long,
+        env = "CACHED_PEER_LISTEN",
+        default_value = "127.0.0.1:4001",
+        value_name = "HOST:PORT",
+        value_delimiter = ','
+    )]
+    #[arg(help_heading = "Node")]
+    pub peer_listen: Vec<String>,
+
+    /// The client addresses of all nodes, with commas.
+    ///
+    /// Give all nodes the same list: if all are empty, they found one cluster, and otherwise the
+    /// empty ones join the cluster of the others. A list that doesn't name this node only joins.
+    #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(help_heading = "Node")]
+    pub join: Vec<String>,
+
+    /// The directory for the data of this node.
+    ///
+    /// It holds the log, the snapshots and the identity, and is created if it doesn't exist.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    #[arg(help_heading = "Node")]
+    pub data_dir: PathBuf,
+
+    /// Maximum size of the data set in memory.
+    ///
+    /// At this size, keys are evicted as --max-memory-policy says, or writes that need more memory
+    /// are refused. The cluster takes over this flag and the policy once all members have the same
+    /// new value. Default: half of the memory of the smallest machine or container.
+    #[arg(long, env = "CACHED_MAX_MEMORY_BYTES", value_name = "BYTES",
+          value_parser = size(SMALLEST_MEMORY_BYTES..=u64::MAX))]
+    #[arg(help_heading = "Memory and disk")]
+    pub max_memory_bytes: Option<u64>,
+
+    /// Which keys are evicted when memory is full.
+    ///
+    /// None by default, any key with `allkeys-…`, or keys with a TTL with `volatile-…`. `lru`
+    /// evicts the keys that were unused for longest, `lfu` the least used ones, `ttl` those that
+    /// expire first.
+    #[arg(long, env = "CACHED_MAX_MEMORY_POLICY", value_name = "POLICY",
+          default_value = "noeviction", ignore_case = true, value_parser = eviction_policy())]
+    #[arg(help_heading = "Memory and disk")]
+    pub max_memory_policy: EvictionPolicy,
+
+    /// The size of the log that causes a snapshot.
+    ///
+    /// The snapshot allows the log to be deleted. The log also has to exceed the size of the last
+    /// snapshot, or half of --max-memory-bytes if that is less.
+    #[arg(long, env = "CACHED_SNAPSHOT_LOG_BYTES", default_value = "64mb",
+          value_name = "BYTES", value_parser = size(1..=u64::MAX))]
+    #[arg(help_heading = "Memory and disk")]
+    pub snapshot_log_bytes: u64,
+
+    /// The size of one file of the log.
+    ///
+    /// The log needs the disk space of at least two such segments. From 64kb to 1gb.
+    #[arg(long, env = "CACHED_SEGMENT_BYTES", default_value = "64mb", value_name = "BYTES",
+          value_parser = size(64 << 10..=1 << 30))]
+    #[arg(help_heading = "Memory and disk")]
+    pub segment_bytes: u64,
+
+    /// The user and the password.
+    #[command(flatten, next_help_heading = "Security")]
+    pub credentials: CredentialFlags,
+
+    /// The certificate, and whether clients have to use TLS.
+    #[command(flatten, next_help_heading = "Security")]
+    pub tls: TlsFlags,
+
+    /// Whether /metrics and /ready need a login.
+    #[arg(long, env = "CACHED_MONITORING", value_name = "ACCESS", default_value = "closed",
+          value_parser = ["open", "closed"])]
+    #[arg(help_heading = "Security")]
+    pub monitoring: String,
+
+    /// A host name that browsers may use over loopback.
+    ///
+    /// An example is the name of a reverse proxy. Can be given several times.
+    #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
+    #[arg(help_heading = "Security")]
+    pub http_host: Vec<String>,
+
+    /// The least important messages that are logged.
+    #[arg(long, env = "CACHED_LOG_LEVEL", value_name = "LEVEL", default_value = "info",
+          ignore_case = true, value_parser = log_level())]
+    #[arg(help_heading = "Logging")]
+    pub log_level: log::LevelFilter,
+
+    /// A file for the log, instead of standard error.
+    ///
+    /// The node appends to it, and opens it anew on SIGHUP.
+    #[arg(long, env = "CACHED_LOG_FILE", value_name = "FILE")]
+    #[arg(help_heading = "Logging")]
+    pub log_file: Option<PathBuf>,
+
+    /// The address that clients are told.
+    ///
+    /// Clients on other machines have to reach this node there. Default: the first --listen.
+    #[arg(long, env = "CACHED_ADVERTISE", value_name = "HOST:PORT")]
+    #[arg(help_heading = "Cluster")]
+    pub advertise: Option<String>,
+
+    /// The address that other nodes are told.
+    ///
+    /// They have to reach this node there. Default: the first --peer-listen.
+    #[arg(long, env = "CACHED_PEER_ADVERTISE", value_name = "HOST:PORT")]
+    #[arg(help_heading = "Cluster")]
+    pub peer_advertise: Option<String>,
+
+    /// Whether an empty node may found a cluster.
+    ///
+    /// It founds one alone if it has no --join, or together with the other nodes of its list.
+    #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
+    #[arg(help_heading = "Cluster")]
+    pub bootstrap: BootstrapFlag,
+
+    /// Replace this node's data by a fresh copy.
+    ///
+    /// The copy comes from the cluster of --join, once its leader agrees. The old data is moved
+    /// aside, not deleted. This works once, and then again after a start without the flag.
+    #[arg(long, env = "CACHED_REBUILD", value_parser = FalseyValueParser::new())]
+    #[arg(help_heading = "Cluster")]
+    pub rebuild: bool,
+
+    /// Whether a damaged node rebuilds itself.
+    ///
+    /// It gets a fresh copy if all other voters work, and moves the old data aside. Otherwise it
+    /// refuses to start.
+    #[arg(long, env = "CACHED_REPAIR", value_name = "WHEN", default_value = "auto",
+          value_parser = ["auto", "never"])]
+    #[arg(help_heading = "Cluster")]
+    pub repair: String,
+
+    /// How the leader makes reads linearizable.
+    ///
+    /// `lease` needs no message, but relies on clocks that run within 10 % of each other and don't
+    /// stop while a machine is suspended. `read-index` asks a majority for each read and relies on
+    /// no clock, if all nodes use it.
+    #[arg(long, env = "CACHED_READ_MODE", value_name = "MODE", default_value = "lease")]
+    #[arg(help_heading = "Cluster")]
+    pub read_mode: ReadModeFlag,
+
+    /// Maximum time until a request is answered.
+    ///
+    /// If its outcome isn't known after this many milliseconds, the reply says so.
+    #[arg(long, env = "CACHED_REQUEST_TIMEOUT_MS", default_value_t = 3000, value_name = "MS",
+          value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    #[arg(help_heading = "Clients")]
+    pub request_timeout_ms: u64,
+
+    /// The limits for the connections of clients.
+    #[command(flatten, next_help_heading = "Clients")]
+    pub clients: ClientFlags,
+
+    /// An address for the clients of Cashe.
+    ///
+    /// Their DEL, HAS, JOIN and LEAVE have codes that mean something else at --listen. Can be given
+    /// several times.
+    #[arg(long, env = "CACHED_LISTEN_CASHE", value_name = "HOST:PORT", value_delimiter = ',')]
+    #[arg(help_heading = "Clients")]
+    pub listen_cashe: Vec<String>,
+}
+
+impl Flags {
+    /// Reads the flags and variables of this process. Ends the process if they ask for help or
+    /// can't be understood.
+    pub fn of_process() -> Self {
+        let args: Vec<_> = std::env::args_os().collect();
+        command_line::parse(Self::command(), &args).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Returns the variables among `names` that look like flags but aren't, such as `CACHED_LISTN`.
+    pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
+        let command = Self::command();
+        let known: Vec<_> = command.get_arguments().filter_map(Arg::get_env).collect();
+        // Kubernetes sets these in every container if a service is called "cached".
+        let is_of_kubernetes =
+            |name: &str| name.starts_with("CACHED_SERVICE_") || name.starts_with("CACHED_PORT");
+        let is_known = |name: &str| {
+            [EXIT_WITH_STDIN, PASSWORD_VARIABLE].contains(&name)
+                || is_of_kubernetes(name)
+                || known.iter().any(|&env| env == name)
+        };
+        names.filter(|name| name.starts_with("CACHED_") && !is_known(name)).collect()
+    }
+}
+
+/// Reads a number of bytes, with or without a unit.
+fn size(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
+    move |text| {
+        let bytes = units::bytes(text).map_err(|error| error.to_string())?;
+        match range.contains(&bytes) {
+            true => Ok(bytes),
+            false if bytes < *range.start() => Err(format!("the minimum is {}", range.start())),
+            false => Err(format!("the maximum is {}", range.end())),
+        }
+    }
+}
+
+/// How reads are made linearizable; see [`ReadMode`](crate::raft::ReadMode).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReadModeFlag {
+    /// The leader relies on the lease that a majority has granted it.
+    Lease,
+    /// The leader asks a majority for each read.
+    ReadIndex,
+}
+
+/// Whether a node may create a new cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum BootstrapFlag {
+    /// The node founds a cluster, or takes part in a founding.
+    Auto,
+    /// The node only joins a cluster, and refuses to start if it is to join none.
+    Never,
+}
+
+fn log_level() -> impl TypedValueParser<Value = log::LevelFilter> {
+    let names = ["off", "error", "warn", "info", "debug", "trace"];
+    PossibleValuesParser::new(names).try_map(|name| name.parse::<log::LevelFilter>())
+}
+
+fn eviction_policy() -> impl TypedValueParser<Value = EvictionPolicy> {
+    let find = |name: String| EvictionPolicy::find(&name).ok_or("no such policy");
+    PossibleValuesParser::new(EvictionPolicy::ALL.map(EvictionPolicy::name)).try_map(find)
+}
