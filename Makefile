@@ -83,7 +83,7 @@ mutants: ## break every rule on purpose, one at a time, and check that a test no
 	$(SIM) every_mutant -- --nocapture --test-threads=1
 
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
-	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/clients/run.sh $(ONLY)
+	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
 
 upgrades: ## run this version beside the last release: forward, back, and upgraded
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)'

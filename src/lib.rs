@@ -42,7 +42,8 @@
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |
 //!
-//! `tests/tidy.rs` checks these rules, and that the central folders have no import circles.
+//! `tests/repository/tidy.rs` checks these rules, and that the central folders have no import
+//! circles.
 //!
 //! # The way of a SET
 //!
@@ -122,7 +123,7 @@
 extern crate self as raftcache;
 #[cfg(test)]
 #[expect(dead_code, reason = "other tests use the rest")]
-#[path = "../tests/faulty_disk/mod.rs"]
+#[path = "../tests/support/faulty_disk.rs"]
 mod faulty_disk;
 
 pub mod acl;

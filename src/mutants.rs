@@ -13,8 +13,8 @@
 //! ```
 //!
 //! Some mutants are not about this program, but about a disk, a clock or a network that doesn't do
-//! what it should. They live in the simulated disk (`tests/faulty_disk`) and in `tests/sim`, so they
-//! have no effect in a real node.
+//! what it should. They live in the simulated disk (`tests/support/faulty_disk.rs`) and in
+//! `tests/sim`, so they have no effect in a real node.
 //!
 //! Mutants exist only with the cargo feature `mutants`, which is off by default. Without it, [`on`]
 //! is the constant `false`, so the compiler removes all of them. With it, at most one mutant is

@@ -1,5 +1,5 @@
 //! Tests of the front end, with fake sockets and a clock that only the test advances.
-//! `tests/connections.rs` has those that need real sockets.
+//! `tests/protocols/client_limits.rs` has those that need real sockets.
 
 mod closing;
 mod encrypted;

@@ -26,7 +26,7 @@
 //! | `effects`, `messages`, `config` | the inputs and effects of a turn, messages between nodes, settings |
 //!
 //! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
-//! imports is one of files, not of folders; `tests/tidy.rs` lists it.
+//! imports is one of files, not of folders; `tests/repository/tidy.rs` lists it.
 //!
 #![doc = include_str!("../docs/design.md")]
 

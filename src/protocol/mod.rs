@@ -20,7 +20,7 @@
 //! memory, never executes a truncated request, and ends the connection with a [`ProtocolError`] if
 //! it can't tell where the next request begins.
 //!
-//! `tests/protocols.rs` runs one suite of requests and replies through every protocol. A new
+//! `tests/protocols` runs one suite of requests and replies through every protocol. A new
 //! protocol takes part by implementing `Client` in `tests/protocols/client.rs`.
 
 pub mod binary;

@@ -1,7 +1,8 @@
 //! The facts about a command that are known without running it: name, arity, keys and categories.
 //!
 //! Each command has one [`Declaration`], beside its code. The terms are those of Redis' COMMAND and
-//! ACL, and `tests/redis.rs` compares all declarations with those of a `redis-server`.
+//! ACL, and `tests/compatibility/differential` compares all declarations with those of a
+//! `redis-server`.
 
 /// The description of a command, or of a subcommand such as CLIENT ID.
 #[derive(Debug, Clone, Copy)]

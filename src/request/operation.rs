@@ -9,7 +9,7 @@
 //! Add a definition to the list of its value type, such as `operation/strings.rs`. Redis clients,
 //! MULTI, COMMAND, `POST /v1/commands/…`, the binary protocol and `cachecli` need no further code.
 //! Describe it in `redis.md`, `cachecli.md` and `binary.md` of `src/docs`. Then `cargo test --lib
-//! operation` checks the definition, and `cargo test --test docs` checks the first two pages.
+//! operation` checks the definition, and `cargo test --test repository` checks the first two pages.
 //!
 //! ```
 //! # use raftcache::format::Format;

@@ -1,7 +1,8 @@
 //! The file operations that the journal uses, on one flat directory.
 //!
 //! They are two small traits, so that tests can run the journal on a disk in memory that crashes,
-//! tears writes, fails, and fills up (`tests/faulty_disk`). The journal relies on these rules:
+//! tears writes, fails, and fills up (`tests/support/faulty_disk.rs`). The journal relies on these
+//! rules:
 //!
 //! - A write is durable when `sync_data` of the same open file has returned. Before that, a power
 //!   cut may keep or lose any of its sectors.

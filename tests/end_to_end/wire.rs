@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 
-use crate::cluster::{Cluster, Node, PATIENCE, eventually};
+use crate::support::processes::{Cluster, Node, PATIENCE, eventually};
 
 /// A plain connection for raw bytes.
 pub struct Wire(pub TcpStream);

@@ -30,7 +30,7 @@ mod clock;
 mod damage;
 mod faults;
 #[expect(dead_code, reason = "the tests of the journal use the rest")]
-#[path = "../faulty_disk/mod.rs"]
+#[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
 mod handshakes;
 mod invariants;

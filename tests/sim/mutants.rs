@@ -96,7 +96,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::OldLeaderObeyed, "raft", "forged"),
     (Mutant::AppendCommitUnbounded, "raft", "forged"),
     (Mutant::TwoChangesAtOnce, "raft", "stories"),
-    (Mutant::VoteLostWithSegment, "wal_damage", ""),
+    (Mutant::VoteLostWithSegment, "wal", "damage::"),
     (Mutant::ReadsWaitForNothing, "replicas", "lease_reads"),
     (Mutant::BackupWithoutReadIndex, "replicas", "backups"),
     (Mutant::ClockNoteIgnored, "replicas", "clocks"),

@@ -2,7 +2,8 @@
 //! and asks for the upgrade, whether or not the cluster is ready for it.
 //!
 //! An old node runs today's code and names version 0.1. The checks here make sure that it never
-//! finds anything on its disk that the real one couldn't read; `tests/upgrade.rs` runs that one.
+//! finds anything on its disk that the real one couldn't read; `tests/end_to_end/upgrades/mod.rs`
+//! runs that one.
 
 use raftcache::format::{Format, Program};
 use raftcache::group::{Effects, SnapshotJob, Ticket};

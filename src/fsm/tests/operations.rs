@@ -1,4 +1,5 @@
-//! Operations in the state machine. `tests/redis/increx.txt` has the replies of INCREX.
+//! Operations in the state machine. `tests/compatibility/differential/increx.txt` has the replies
+//! of INCREX.
 
 use super::*;
 use crate::request::declaration::{Access, Category, Declaration};

@@ -9,4 +9,5 @@ pub mod deadline;
 pub mod exactly_once;
 pub mod linearizability;
 pub mod stale;
+mod tests;
 pub mod ttl;

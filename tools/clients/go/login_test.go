@@ -1,6 +1,6 @@
 package raftcache
 
-// Tests logins and TLS. tests/clients.rs starts the nodes that the variables name.
+// Tests logins and TLS. tests/own_clients/other_languages.rs starts the nodes that the variables name.
 
 import (
 	"crypto/tls"

@@ -3,7 +3,7 @@
     python3 selftest.py                      # without a node
     python3 selftest.py --live HOST:PORT     # also with a running node, to which it writes
 
-With CLOSED_NODE and CLOSED_NODE_CA, which tests/clients.rs sets, it also tests logins and TLS.
+With CLOSED_NODE and CLOSED_NODE_CA, which tests/own_clients/other_languages.rs sets, it also tests logins and TLS.
 
 Every line of binary_golden.txt must have an entry here, and every entry a line, so neither
 can change without the other.

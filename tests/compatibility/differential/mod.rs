@@ -1,0 +1,267 @@
+//! Sends the same commands to a node and to Redis, and compares the replies.
+//!
+//! A follower of three nodes and a `redis-server` get the same random streams of valid and invalid
+//! commands, in pipelines. The replies have to be the same byte for byte, except for the
+//! differences in [`matches_redis`]. Without a `redis-server` on the machine, the tests are
+//! skipped.
+//!
+//! `COMMANDS=200000` makes the streams longer, and `SEED=7` chooses the first one.
+
+mod acl;
+mod declared;
+mod scripts;
+mod stream;
+
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use bytes::BytesMut;
+use raftcache::protocol::resp::RespCodec;
+use raftcache::protocol::{Codec, Decoded, Limits};
+use stream::Stream;
+
+use crate::support::processes::{Cluster, eventually};
+use crate::support::resp_client::{Reply, RespClient, command};
+use crate::support::tools::skip;
+
+/// Number of commands in a stream. Each stream begins with empty databases.
+const COMMANDS_PER_STREAM: u64 = 2000;
+
+/// A `redis-server` without persistence.
+struct Redis {
+    process: Child,
+    address: String,
+    /// Its working directory, because commands such as SAVE write files all the same.
+    _directory: tempfile::TempDir,
+}
+
+impl Redis {
+    /// Returns `None` if the machine has no `redis-server`.
+    fn start() -> Option<Self> {
+        // Each test process has an address of its own, so that all its ports are free. Its clusters
+        // use the addresses that end in 1 to 254.
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(7001);
+        let id = std::process::id();
+        let host = format!("127.{}.{}.255", 16 + id / 256 % 224, id % 256);
+        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let directory = tempfile::tempdir().unwrap();
+        let process = Command::new("redis-server")
+            .current_dir(&directory)
+            .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
+            // The limit for values is the same as that of a node.
+            .args(["--proto-max-bulk-len", "16777216"])
+            .stdout(Stdio::null())
+            .spawn()
+            .inspect_err(|error| skip(&format!("redis-server cannot be run: {error}")))
+            .ok()?;
+        let redis = Self { process, address: format!("{host}:{port}"), _directory: directory };
+        eventually("redis-server answers", || {
+            std::net::TcpStream::connect(&redis.address).map_err(|error| error.to_string())
+        });
+        Some(redis)
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// Whether a reply is the same as that of Redis, or differs only in an allowed way.
+fn matches_redis(words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+    if ours == theirs {
+        return true;
+    }
+    let name = String::from_utf8_lossy(&words[0]).to_uppercase();
+    match (name.as_str(), ours, theirs) {
+        // Both servers have their own clock.
+        ("TTL" | "EXPIRETIME", ..) => is_close(ours, theirs, 2),
+        ("PTTL" | "PEXPIRETIME", ..) => is_close(ours, theirs, 2000),
+        // A node refuses LCS for long values.
+        ("LCS", Reply::Line(b'-', ours), _) if ours.starts_with(b"ERR the product of both") => true,
+        // An error can quote bytes that aren't text. Redis shows them up to the first zero, a node
+        // shows U+FFFD.
+        (_, Reply::Line(b'-', ours), Reply::Line(b'-', theirs)) => {
+            let fits = |(ours, theirs): (&u8, &u8)| ours == theirs;
+            let same = ours.iter().zip(theirs).take_while(|pair| fits(*pair)).count();
+            ours.starts_with(b"ERR ") && same > 20 && !theirs[same..].is_ascii()
+        }
+        // Each server has its own slow requests.
+        ("SLOWLOG" | "LATENCY", Reply::Many(..), Reply::Many(..)) => true,
+        // With a pattern, each server lists its own settings.
+        ("CONFIG", Reply::Many(..), Reply::Many(..)) => words[2].contains(&b'*'),
+        // These replies depend on the server, on the place of a key in memory, or on chance.
+        (
+            "CLIENT" | "COMMAND" | "INFO" | "LOLWUT" | "MEMORY" | "OBJECT" | "RANDOMKEY" | "ROLE"
+            | "TIME",
+            ..,
+        ) => has_same_kind(ours, theirs),
+        ("SCAN", Reply::Many(_, ours), Reply::Many(_, theirs)) => match (&ours[..], &theirs[..]) {
+            ([ours, Reply::Many(_, names)], [theirs, Reply::Many(_, others)]) => {
+                ours == theirs && sorted(names) == sorted(others)
+            }
+            _ => false,
+        },
+        // The keys are in no particular order.
+        ("KEYS", Reply::Many(_, ours), Reply::Many(_, theirs)) => sorted(ours) == sorted(theirs),
+        _ => false,
+    }
+}
+
+/// Whether both replies are of the same kind, and neither is an error.
+fn has_same_kind(ours: &Reply, theirs: &Reply) -> bool {
+    match (ours, theirs) {
+        (Reply::Line(b'-', _), _) | (_, Reply::Line(b'-', _)) => false,
+        (Reply::Line(ours, _), Reply::Line(theirs, _))
+        | (Reply::Bulk(ours, _), Reply::Bulk(theirs, _))
+        | (Reply::Many(ours, _), Reply::Many(theirs, _)) => ours == theirs,
+        _ => false,
+    }
+}
+
+fn is_close(ours: &Reply, theirs: &Reply, within: i64) -> bool {
+    match (ours.integer(), theirs.integer()) {
+        (Some(ours), Some(theirs)) if ours > within => (ours - theirs).abs() <= within,
+        _ => false,
+    }
+}
+
+fn sorted(replies: &[Reply]) -> Vec<String> {
+    let mut texts: Vec<_> = replies.iter().map(Reply::text).collect();
+    texts.sort();
+    texts
+}
+
+/// The commands of a transaction. They are needed to compare the replies within that of EXEC.
+#[derive(Default)]
+struct QueuedCommands(Vec<Vec<Vec<u8>>>);
+
+impl QueuedCommands {
+    fn compare(&mut self, words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+        let is_queued = |reply: &Reply| reply.text() == "+QUEUED";
+        if is_queued(theirs) {
+            self.0.push(words.to_vec());
+            return is_queued(ours);
+        }
+        let is_word = |word: &str| words[0].eq_ignore_ascii_case(word.as_bytes());
+        match (ours, theirs) {
+            (Reply::Many(_, ours), Reply::Many(_, theirs)) if is_word("EXEC") => {
+                let queued = std::mem::take(&mut self.0);
+                ours.len() == theirs.len()
+                    && queued.len() == ours.len()
+                    && (queued.iter().zip(ours).zip(theirs))
+                        .all(|((w, o), t)| matches_redis(w, o, t))
+            }
+            _ => {
+                let ends = ["EXEC", "DISCARD", "RESET"].into_iter().any(is_word);
+                if ends && !theirs.text().starts_with("-ERR") {
+                    self.0.clear();
+                }
+                matches_redis(words, ours, theirs)
+            }
+        }
+    }
+}
+
+/// Whether only the node has executed a transaction. For Redis, a watched key has changed if it was
+/// absent, was set and deleted, and is absent again.
+fn is_watch_deviation(words: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
+    words[0].eq_ignore_ascii_case(b"EXEC")
+        && matches!(ours, Reply::Many(..))
+        && theirs.text() == "*-1"
+}
+
+/// Sends a stream to both servers and panics at the first reply that differs. Returns false if the
+/// stream ended early, because the databases differ after an allowed difference.
+fn compare(seed: u64, ours: &str, theirs: &str) -> bool {
+    let (mut ours, mut theirs) = (RespClient::to(ours), RespClient::to(theirs));
+    for client in [&mut ours, &mut theirs] {
+        assert_eq!(client.ask(&["FLUSHALL"]).text(), "+OK");
+    }
+    let (mut stream, mut queue, mut before) =
+        (Stream::new(seed), QueuedCommands::default(), Vec::new());
+    for _ in 0..COMMANDS_PER_STREAM / 20 {
+        let commands: Vec<_> = (0..20).map(|_| stream.next()).collect();
+        let pipeline: Vec<u8> = commands.iter().flat_map(|words| command(words)).collect();
+        ours.send(&pipeline);
+        theirs.send(&pipeline);
+        // Take all replies first. If the stream ends early, none of its writes may still be under
+        // way, or they would be applied after the FLUSHALL of the next stream.
+        let replies: Vec<_> = commands.iter().map(|_| (ours.receive(), theirs.receive())).collect();
+        for (words, (our, their)) in commands.into_iter().zip(replies) {
+            let shown: Vec<_> = words.iter().map(|word| word.escape_ascii().to_string()).collect();
+            before.push(format!("{} -> {}", shown.join(" "), their.text()));
+            if is_watch_deviation(&words, &our, &their) {
+                return false;
+            }
+            if !queue.compare(&words, &our, &their) {
+                let tail = before.len().saturating_sub(40);
+                panic!("seed {seed}:\n{}\nours: {}", before[tail..].join("\n"), our.text());
+            }
+        }
+    }
+    true
+}
+
+#[test]
+fn random_commands_get_the_replies_of_redis() {
+    let Some(redis) = Redis::start() else { return };
+    let commands = std::env::var("COMMANDS").map_or(20_000, |count| count.parse().unwrap());
+    let cluster = Cluster::of(3, &[]);
+    let leader = cluster.wait_leader();
+    let follower = (0..3).find(|&i| i != leader).unwrap();
+    let ours = cluster.nodes[follower].address.clone();
+    let first = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seeds = first..first + commands / COMMANDS_PER_STREAM;
+    let finished = seeds.clone().filter(|&seed| compare(seed, &ours, &redis.address)).count();
+    assert!(finished * 4 >= seeds.count() * 3, "only {finished} streams were compared completely");
+}
+
+#[test]
+fn scripts_have_the_same_effect_as_in_redis() {
+    let Some(redis) = Redis::start() else { return };
+    let cluster = Cluster::of(3, &[]);
+    let leader = cluster.wait_leader();
+    let follower = (0..3).find(|&i| i != leader).unwrap();
+    scripts::compare(&cluster.nodes[follower].address, &redis.address);
+}
+
+/// The groups of commands in the documentation of Redis that raftcache doesn't have.
+const MISSING_GROUPS: [&str; 9] =
+    ["bitmap", "geo", "hash", "hyperloglog", "list", "pubsub", "set", "sorted-set", "stream"];
+
+/// The codec has a list of these commands. The test finds those that are missing from it.
+#[test]
+fn every_command_for_a_missing_type_gets_a_hint() {
+    let Some(redis) = Redis::start() else { return };
+    let Reply::Many(_, docs) = RespClient::to(&redis.address).ask(&["COMMAND", "DOCS"]) else {
+        panic!("the reply to COMMAND DOCS is a list")
+    };
+    for pair in docs.chunks(2) {
+        let [Reply::Bulk(_, name), Reply::Many(_, fields)] = pair else { panic!("{pair:?}") };
+        let group = fields.chunks(2).find(|field| field[0].text() == "$group").unwrap()[1].text();
+        let is_missing = MISSING_GROUPS.contains(&&group[1..]) || name.starts_with(b"sort");
+        let mut codec = RespCodec::new(Limits::default(), 1, 1);
+        let decoded = codec.decode(&mut BytesMut::from(&command(&[name.clone(), b"k".into()])[..]));
+        let has_hint = match decoded.unwrap() {
+            Some(Decoded::EncodedReply(reply)) => {
+                reply.starts_with(b"-ERR unknown command") && reply.ends_with(b")\r\n")
+            }
+            _ => false,
+        };
+        assert_eq!(has_hint, is_missing, "{}", name.escape_ascii());
+    }
+}
+
+/// The load generator can also fill and measure a Redis.
+#[test]
+fn cachecli_bench_measures_a_redis() {
+    let Some(redis) = Redis::start() else { return };
+    let bench = ["bench", "--protocol", "resp", "--keys", "500", "--duration", "200ms"];
+    let mut cachecli = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let output = cachecli.args(["--addr", &redis.address]).args(bench).output().unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success() && stdout.contains("GET ") && !stdout.contains("missing"));
+}

@@ -1,0 +1,10 @@
+//! Tests that programs keep working: those written for Redis, and those written for our releases.
+//!
+//! `third_party` has clients by other authors. `make clients` runs them.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+mod differential;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/mod.rs"]
+mod support;

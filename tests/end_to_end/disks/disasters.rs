@@ -1,0 +1,221 @@
+//! Backups, and the ways back after a cluster or its majority is lost.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::Command;
+
+use raftcache::request::Consistency;
+use raftcache::storage::backup;
+use raftcache::wal::{SnapshotWriter, StdDisk};
+
+use crate::support::processes::load::Load;
+use crate::support::processes::{CACHED, Cluster, Node, contents, eventually};
+
+const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
+
+/// Runs a line of the shell in the cluster's directory, and returns all that it prints. `cachecli`
+/// asks the first node, and `$2` and `$3` are the addresses of the others.
+fn shell(cluster: &Cluster, line: &str, exit: i32) -> String {
+    let path = format!("{}:/usr/bin:/bin", Path::new(CACHED).parent().unwrap().display());
+    let mut command = Command::new("bash");
+    command.current_dir(&cluster.dir).env_clear().env("PATH", path);
+    command.env("CACHECLI_ADDR", &cluster.nodes[0].address);
+    command.args(["-o", "pipefail", "-c", line, "bash"]).args(cluster.addresses());
+    let output = command.output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert_eq!(output.status.code(), Some(exit), "{line}: {text}");
+    text
+}
+
+fn lose(node: &mut Node) {
+    node.kill9();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+}
+
+#[test]
+fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
+    let mut cluster = Cluster::of(3, &SMALL);
+    // The backup takes several chunks.
+    cluster.user().set("large", vec![7; 3 << 20]).unwrap();
+    let (before, during) = (Load::start(&cluster, "before", 4), Load::start(&cluster, "during", 2));
+    before.wait_for(300);
+    let before = before.stop();
+    shell(&cluster, "cachecli --addr $3 backup all.backup", 0);
+    during.stop();
+    assert_eq!(cluster.dir.path().join("all.backup").metadata().unwrap().mode() & 0o777, 0o600);
+    let metrics =
+        "exec 3<>/dev/tcp/${3/:/\\/}; printf 'GET /metrics HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3";
+    assert!(shell(&cluster, metrics, 0).contains("\nraftcache_last_backup_timestamp_seconds 1"));
+    assert!(shell(&cluster, "cachecli backup --check all.backup", 0).contains("is intact"));
+    let old = cluster.user().status().unwrap();
+
+    // One member is left, so the restored node waits. Newcomers at old addresses don't hold it up.
+    cluster.nodes[..2].iter_mut().for_each(lose);
+    shell(&cluster, "cached restore all.backup --data-dir node1", 0);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.nodes[0].wait_log("members of the old cluster still answer: \"node3\"");
+    assert!(cluster.nodes[0].user().status().is_err());
+    lose(&mut cluster.nodes[2]);
+    cluster.nodes[2].start();
+    cluster.wait_serving(0);
+    cluster.wait_voter(1);
+    cluster.wait_voter(2);
+
+    // The other nodes have the data too, and a restart doesn't restore the backup again.
+    let version = cluster.user().set("new", "v").unwrap();
+    assert!(version > old.last + (1 << 40) && version < 1 << 53, "{version}");
+    cluster.nodes[0].restart();
+    for number in 0..3 {
+        cluster.wait_serving(number);
+        let mut user = cluster.nodes[number].user();
+        before.verify(&mut user, Consistency::Linearizable);
+        assert_eq!(user.get("large").unwrap().unwrap(), vec![7; 3 << 20]);
+        assert!(user.get("new").unwrap().is_some());
+        assert_ne!(user.status().unwrap().cluster, old.cluster);
+    }
+}
+
+#[test]
+fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
+    let mut cluster = Cluster::empty(&SMALL);
+    (0..3).for_each(|_| _ = cluster.add());
+    let password = cluster.dir.path().join("password");
+    fs::write(&password, "sesame").unwrap();
+    cluster.nodes[0].flags.push(format!("--password-file={}", password.display()));
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_log("the cluster has format");
+    let admin = "cachecli --password-file password";
+    shell(&cluster, &format!("{admin} set k v"), 0);
+    assert!(shell(&cluster, "cachecli backup f", 4).contains("NOAUTH"));
+    assert_eq!(shell(&cluster, "ls -d f f.*", 2).matches("No such file").count(), 2);
+
+    // The original doesn't need a password to say that it still runs.
+    shell(&cluster, &format!("{admin} backup - | cached restore - --data-dir node2"), 0);
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_log("still answer: \"node1\"");
+    // Without its seed, the node must not go on and found an empty cluster.
+    shell(&cluster, "mv node2/restored aside", 0);
+    assert!(!cluster.nodes[1].wait_for_end().success());
+    shell(&cluster, "mv aside node2/restored", 0);
+    cluster.nodes[1].start();
+    shell(&cluster, &format!("{admin} backup - | tee f | cachecli backup --check -"), 0);
+    shell(&cluster, "cached restore f --copy --data-dir node2", 0);
+    shell(&cluster, "cached restore f --copy --without-users --data-dir node3", 0);
+    cluster.nodes[2].start();
+    cluster.wait_serving(2);
+    assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
+    cluster.nodes[1].wait_log("serving on");
+    assert!(shell(&cluster, "cachecli --addr $2 get k", 4).contains("NOAUTH"));
+    assert_eq!(shell(&cluster, &format!("{admin} --addr $2 get k"), 0), "v\n");
+
+    let key = fs::read(cluster.nodes[0].data_dir.join("node-key")).unwrap();
+    let backup = fs::read(cluster.dir.path().join("f")).unwrap();
+    assert!(!backup.windows(32).any(|it| it == &key[48..80]), "the backup has the node key");
+}
+
+#[test]
+fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
+    let mut cluster = Cluster::one(&SMALL);
+    shell(&cluster, "cachecli set k v && cachecli backup good && head -c -1 good >cut", 0);
+    assert!(shell(&cluster, "cachecli backup --check cut", 1).contains("cut is damaged"));
+    assert!(shell(&cluster, "cached restore cut --data-dir new", 1).contains("cut is damaged"));
+    assert_eq!(shell(&cluster, "ls new", 0), "lock\n");
+    shell(&cluster, "echo interrupted >good.tmp && cachecli backup good && test ! -e good.tmp", 0);
+    let unfinished = shell(
+        &cluster,
+        "cp cut new/restoring; cached --data-dir new --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0",
+        1,
+    );
+    assert!(unfinished.contains("hasn't finished"), "{unfinished}");
+    assert!(shell(&cluster, "cachecli backup - >/dev/full", 4).contains("cannot write"));
+    let recover = "cached recover --unsafe-new-cluster --data-dir";
+    assert!(shell(&cluster, &format!("{recover} node1"), 1).contains("in use"));
+    assert!(shell(&cluster, &format!("{recover} new"), 1).contains("holds no member's data"));
+
+    cluster.nodes[0].sigterm();
+    let files = contents(cluster.dir.path());
+    shell(&cluster, "cachecli backup good", 3);
+    assert!(shell(&cluster, "cached restore good --data-dir node1", 1).contains("empty directory"));
+    shell(&cluster, "cached recover --data-dir node1", 2);
+    assert!(files == contents(cluster.dir.path()));
+}
+
+#[test]
+fn the_member_that_knows_most_is_recovered_after_the_majority_is_lost() {
+    let mut cluster = Cluster::of(3, &SMALL);
+    cluster.nodes[1].kill9();
+    let load = Load::start(&cluster, "k", 4);
+    load.wait_for(200);
+    let written = load.stop();
+    // Only the third node has these writes now, and may not know that the last are committed.
+    lose(&mut cluster.nodes[0]);
+
+    let recover = "cached recover --unsafe-new-cluster --data-dir node2";
+    let refusal = shell(&cluster, recover, 1);
+    assert!(refusal.contains("recover \"node3\", which has the latest entry"), "{refusal}");
+    assert!(refusal.contains("they are a majority"), "{refusal}");
+    cluster.nodes[2].kill9();
+    let done = shell(&cluster, &format!("{recover} --data-dir node3"), 0);
+    assert!(done.starts_with("node3, the directory of \"node3\", is recovered"), "{done}");
+
+    cluster.nodes[2].start();
+    cluster.wait_serving(2);
+    assert!(cluster.nodes[2].data_dir.join("old-1/identity").exists());
+    fs::remove_dir_all(&cluster.nodes[1].data_dir).unwrap();
+    for number in [0, 1] {
+        cluster.nodes[number].join = vec![cluster.nodes[2].address.clone()];
+        cluster.nodes[number].start();
+        cluster.wait_voter(number);
+    }
+    lose(&mut cluster.nodes[2]);
+    cluster.wait_serving(0);
+    written.verify(&mut cluster.nodes[0].user(), Consistency::Linearizable);
+}
+
+#[test]
+fn a_backup_with_right_checksums_and_a_wrong_state_hash_fails_the_check() {
+    let cluster = Cluster::one(&SMALL);
+    shell(&cluster, "cachecli set k v && cachecli backup good", 0);
+    let good = fs::read(cluster.dir.path().join("good")).unwrap();
+    let mut reader = backup::open(&good[..], "good").unwrap();
+    let mut head = backup::head_of(&reader).unwrap();
+    head.contents_hash ^= 1;
+    let disk = StdDisk::open(cluster.dir.path().join("bad")).unwrap();
+    let mut writer =
+        SnapshotWriter::create(&disk, reader.cluster(), reader.meta(), &head.encoded()).unwrap();
+    while let Some(block) = reader.next_block().unwrap() {
+        writer.write_block(&block).unwrap();
+    }
+    writer.finish_as("f").unwrap();
+    assert!(shell(&cluster, "cachecli backup --check bad/f", 1).contains("bad/f is damaged"));
+}
+
+#[test]
+fn directories_of_two_clusters_are_not_recovered_together() {
+    let mut cluster = Cluster::one(&SMALL);
+    let other = cluster.add();
+    cluster.nodes[other].start();
+    cluster.wait_serving(other);
+    cluster.nodes.iter_mut().for_each(Node::kill9);
+    let recover = "cached recover --unsafe-new-cluster --data-dir node1 --data-dir node2";
+    assert!(shell(&cluster, recover, 1).contains("belong to different clusters"));
+}
+
+#[test]
+fn a_refused_recovery_names_the_latest_of_all_members_whether_it_runs_or_not() {
+    let mut cluster = Cluster::of(5, &SMALL);
+    cluster.nodes[..2].iter_mut().for_each(Node::kill9);
+    // With only three voters left, each of them has this write.
+    eventually("a write", || cluster.user_from(2).set("k", "v").map_err(|it| it.to_string()));
+    cluster.nodes[2..].iter_mut().for_each(Node::kill9);
+    // One or two of five elect no leader, so the second node stays behind.
+    let recover = "cached recover --unsafe-new-cluster --data-dir";
+    for (started, stopped) in [(1, "node3"), (2, "node1")] {
+        let node = &mut cluster.nodes[started];
+        node.start();
+        eventually("it answers", || node.user().status().map_err(|it| it.to_string()));
+        let refusal = shell(&cluster, &format!("{recover} {stopped}"), 1);
+        assert!(refusal.contains("recover \"node3\", which has the latest entry"), "{refusal}");
+    }
+}

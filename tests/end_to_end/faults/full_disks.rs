@@ -1,0 +1,103 @@
+//! Clusters with full disks.
+
+use raftcache::client::Error;
+use raftcache::request::ErrorKind;
+
+use super::clients::{Clients, PATIENT, seed};
+use super::partitions::{finish_and_check, term, wait_successor};
+use crate::support::processes::disk::is_permitted;
+use crate::support::processes::{Cluster, eventually};
+
+/// The size of a disk. It is enough for everything that a test writes, so the disk is full only
+/// when the test fills it.
+const DISK: &str = "128m";
+
+/// The segments are so small that a node soon notices that its disk is full. But they are large
+/// enough for the entries that arrive until the leader knows it. Otherwise no new leader could
+/// write its first entry. No snapshot is taken, because it could free space.
+const SMALL: [&str; 2] = ["--segment-bytes", "2000000"];
+
+fn on_disks() -> Cluster {
+    Cluster::on_disks(&[Some(DISK); 3], &[&PATIENT[..], &SMALL].concat())
+}
+
+/// Waits until a write succeeds.
+fn wait_written(cluster: &Cluster) {
+    let mut user = cluster.user();
+    eventually("a write succeeds", || {
+        user.set("another", "value").map_err(|error| error.to_string())
+    });
+}
+
+/// Waits until every running node refuses writes because of full disks, and checks that all of them
+/// still serve reads.
+fn wait_only_read(cluster: &Cluster, clients: &Clients) {
+    let running = || cluster.nodes.iter().enumerate().filter(|(_, node)| node.is_running());
+    for (_, node) in running() {
+        let mut user = node.user();
+        eventually(&format!("{} refuses a write", node.name), || {
+            match user.set("another", "value") {
+                Err(Error::Refused(ErrorKind::DiskFull, _)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+    }
+    running().for_each(|(number, _)| clients.wait_at(number, 50));
+}
+
+/// The disk of the leader is filled, two times. The second time, the node is restarted as well.
+/// When it has space again, it is needed for a majority, because another node is killed.
+#[test]
+fn a_leader_with_a_full_disk_is_replaced() {
+    if !is_permitted() {
+        return;
+    }
+    let mut cluster = on_disks();
+    let clients = Clients::start(&cluster, seed());
+    for is_killed in [false, true] {
+        let full = cluster.wait_leader();
+        clients.wait_at(full, 50);
+        let before = term(&cluster.nodes[full]);
+        cluster.nodes[full].disk().fill();
+        let successor = wait_successor(&cluster, full, before);
+        if is_killed {
+            cluster.nodes[full].restart();
+        }
+        clients.wait_at(full, 100);
+        wait_written(&cluster);
+        cluster.nodes[full].disk().make_room();
+        cluster.wait_caught_up();
+        let third = 3 - full - successor;
+        cluster.nodes[third].kill9();
+        wait_written(&cluster);
+        cluster.nodes[third].start();
+        clients.wait_at(third, 50);
+    }
+    finish_and_check(&cluster, clients);
+}
+
+/// The disks of both followers are full, and then those of the leader and a follower. All nodes are
+/// killed, and the two with full disks start first. All acknowledged writes are on their disks.
+#[test]
+fn a_majority_with_full_disks_still_serves_reads() {
+    if !is_permitted() {
+        return;
+    }
+    let mut cluster = on_disks();
+    let clients = Clients::start(&cluster, seed());
+    for distance in [0, 1] {
+        let with_room = (cluster.wait_leader() + distance) % 3;
+        let full = [(with_room + 1) % 3, (with_room + 2) % 3];
+        clients.wait_anywhere(50);
+        full.iter().for_each(|&node| cluster.nodes[node].disk().fill());
+        wait_only_read(&cluster, &clients);
+        cluster.nodes.iter_mut().for_each(|node| node.kill9());
+        full.iter().for_each(|&node| cluster.nodes[node].start());
+        wait_only_read(&cluster, &clients);
+        cluster.nodes[with_room].start();
+        wait_only_read(&cluster, &clients);
+        full.iter().for_each(|&node| cluster.nodes[node].disk().make_room());
+        wait_written(&cluster);
+    }
+    finish_and_check(&cluster, clients);
+}

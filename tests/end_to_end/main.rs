@@ -1,0 +1,18 @@
+//! Tests of the product as users run it: real processes, real sockets and a real disk.
+//!
+//! They kill processes at random moments and check that no acknowledged write is lost. Killing a
+//! process doesn't lose what the system has cached for the disk. `wal/crash.rs` tests that, by
+//! simulating a power failure.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+mod disks;
+mod faults;
+mod members;
+mod operating;
+mod security;
+mod serving;
+#[path = "../support/mod.rs"]
+mod support;
+mod upgrades;
+mod wire;

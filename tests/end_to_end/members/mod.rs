@@ -1,0 +1,6 @@
+//! How nodes found a cluster, join it, leave it, and are rebuilt.
+
+mod founding;
+mod invitations;
+mod membership;
+mod rebuilds;

@@ -1,0 +1,58 @@
+//! The log of a node: its file, the signals that rotate it, and a reader that doesn't read.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::{Command, Stdio};
+
+use crate::support::processes::{Cluster, cached, eventually};
+use crate::support::resp_client::{RespClient, command};
+
+#[test]
+fn sighup_opens_the_log_file_anew_and_other_signals_do_nothing() {
+    let mut cluster = Cluster::empty(&[]);
+    let [file, rotated] = ["log", "log.1"].map(|name| cluster.dir.path().join(name));
+    cluster.add();
+    cluster.nodes[0].flags = vec![format!("--log-file={}", file.display())];
+    cluster.nodes[0].start();
+    cluster.wait_serving(0);
+    let node = &mut cluster.nodes[0];
+    fs::rename(&file, &rotated).expect("the log has a file");
+    ["-USR1", "-USR2", "-HUP"].into_iter().for_each(|signal| node.signal(signal));
+    eventually("the file is opened anew", || file.metadata().map_err(|error| error.to_string()));
+    let mut client = RespClient::to(&node.address);
+    (0..1000).for_each(|_| drop(client.ask(&["DEBUG", "LOG", "again"])));
+    assert!(node.sigterm().success());
+    let [old, new] = [rotated, file].map(|path| fs::read_to_string(path).expect("a log"));
+    assert!(old.contains("serving on") && new.ends_with(": stopped\n"), "{old}\n{new}");
+    assert!(new.matches("again").count() < 10 && new.contains("again (repeated "), "{new}");
+    assert_eq!(node.log(), "", "nothing goes to standard error");
+}
+
+#[test]
+fn a_log_that_is_not_read_loses_lines_but_does_not_stop_the_node() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let node = &cluster.nodes[0];
+    let mut start = cached();
+    start.args(["--listen", &node.address, "--peer-listen", &node.peer_address, "--data-dir"]);
+    start.arg(&node.data_dir).env("CACHED_EXIT_WITH_STDIN", "1");
+    let mut child = start.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a node");
+    cluster.wait_serving(0);
+    // Without a log file, this signal does nothing.
+    let hangup = Command::new("kill").args(["-HUP", &child.id().to_string()]).status();
+    assert!(hangup.expect("kill runs").success());
+    let mut client = RespClient::to(&node.address);
+    for number in 0..2000 {
+        client.send(&command(&["DEBUG".into(), "LOG".into(), format!("{number:1000}").into()]));
+        assert_eq!(client.receive().text(), "+OK");
+    }
+    assert_eq!(client.ask(&["SET", "k", "v"]).text(), "+OK");
+    let lines = BufReader::new(child.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
+    let mut written = 0;
+    let mut lines = lines.inspect(|line| written += usize::from(line.contains("DEBUG LOG")));
+    let report = lines.find(|line| line.contains("lines were dropped")).expect("the node runs");
+    let dropped = report.split(' ').find_map(|word| word.parse::<usize>().ok());
+    assert!(written < 2000 && written + dropped.expect("a number") >= 2000, "{written}: {report}");
+    drop(child.stdin.take());
+    child.wait().expect("the node ends with its input");
+}

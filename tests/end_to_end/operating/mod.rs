@@ -1,0 +1,5 @@
+//! What an operator types and reads: the start of a node, its log, and `cachecli`.
+
+mod logs;
+mod operators;
+pub mod start;

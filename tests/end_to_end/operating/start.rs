@@ -1,0 +1,272 @@
+//! How a node starts, and when it refuses to. It then explains the reason in the last line of its
+//! log, exits with a code other than 0, and changes no file.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+
+use clap::CommandFactory;
+use raftcache::server::Flags;
+
+use crate::support::processes::{Cluster, Node, User, cached, contents, eventually};
+
+/// Runs a command until it ends. If the node keeps running, it ends with this test.
+fn run(mut command: Command) -> Output {
+    let mut child = command
+        .env("CACHED_EXIT_WITH_STDIN", "1")
+        .stdin(std::process::Stdio::piped())
+        .stdout(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::piped())
+        .spawn()
+        .expect("cached can be started");
+    eventually("the process ends", || {
+        child.try_wait().map_err(|error| error.to_string())?.ok_or("it runs".to_owned())
+    });
+    child.wait_with_output().expect("the process has ended")
+}
+
+/// The command of a node, with another name and data directory.
+pub fn command_like(node: &Node, id: &str, data_dir: &Path) -> Command {
+    let mut command = cached();
+    command.args(["--id", id, "--listen", &node.address]).arg("--data-dir").arg(data_dir);
+    // The node's own port may be in use.
+    command.args(["--peer-listen", &node.peer_address.replace(":4", ":5")]);
+    command
+}
+
+/// Checks that a command fails, and that the last line of its log contains all of these words.
+pub fn assert_refuses(command: Command, words: &[&str]) {
+    let output = run(command);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let code = output.status.code();
+    assert!(code.is_some_and(|code| code != 0), "{code:?}: {stderr}");
+    assert!(!stderr.contains("panicked"), "{stderr}");
+    let last = stderr.lines().last().unwrap_or_default();
+    assert!(last.starts_with("cached: "), "{stderr}");
+    for word in words {
+        assert!(last.contains(word), "{word}: {stderr}");
+    }
+}
+
+/// Returns a stopped node with some data, and the contents of its directory.
+fn stopped_node() -> (Cluster, Vec<(std::path::PathBuf, Vec<u8>)>) {
+    let mut cluster = Cluster::one(&["--segment-bytes", "65536"]);
+    let mut user = cluster.user();
+    user.set("first", "the needle in this haystack").expect("the write succeeds");
+    for number in 0..50 {
+        user.set(&format!("key {number}"), "value").expect("the write succeeds");
+    }
+    assert!(cluster.nodes[0].sigterm().success());
+    let before = contents(&cluster.nodes[0].data_dir);
+    (cluster, before)
+}
+
+#[test]
+fn an_address_in_use_is_reported() {
+    let cluster = Cluster::one(&[]);
+    let node = &cluster.nodes[0];
+    let dir = cluster.dir.path().join("another");
+    assert_refuses(
+        command_like(node, "another", &dir),
+        &["cannot listen", &node.address, "in use"],
+    );
+    assert!(!dir.exists(), "no directory is created");
+}
+
+#[test]
+fn a_directory_in_use_is_reported() {
+    let mut cluster = Cluster::one(&[]);
+    let second = cluster.add();
+    let (first, second) = (&cluster.nodes[0], &cluster.nodes[second]);
+    assert_refuses(
+        command_like(second, &first.name, &first.data_dir),
+        &["in use by another process", "node1"],
+    );
+    cluster.user().set("a", "b").expect("the running node still works");
+}
+
+#[test]
+fn a_directory_of_another_node_is_refused() {
+    let (cluster, before) = stopped_node();
+    let node = &cluster.nodes[0];
+    assert_refuses(
+        command_like(node, "node2", &node.data_dir),
+        &["node1", "node2", "right directory"],
+    );
+    assert!(contents(&node.data_dir) == before, "the files are unchanged");
+}
+
+#[test]
+fn a_file_instead_of_a_directory_is_reported() {
+    let mut cluster = Cluster::one(&[]);
+    let second = cluster.add();
+    let file = cluster.dir.path().join("file");
+    fs::write(&file, "text").expect("a file");
+    let words = ["data directory", "file", "not a directory"];
+    assert_refuses(command_like(&cluster.nodes[second], "node2", &file), &words);
+    assert_refuses(command_like(&cluster.nodes[second], "node2", &file.join("below")), &words);
+    assert_eq!(fs::read(&file).expect("a file"), b"text");
+}
+
+/// One bit of an acknowledged write has changed.
+#[test]
+fn a_damaged_journal_is_refused() {
+    let (cluster, _) = stopped_node();
+    let node = &cluster.nodes[0];
+    let needle = b"the needle in this haystack";
+    let damaged = contents(&node.data_dir).into_iter().find_map(|(path, content)| {
+        let at = content.windows(needle.len()).position(|bytes| bytes == needle)?;
+        Some((path, content, at))
+    });
+    let (path, mut content, at) = damaged.expect("the journal holds the value");
+    content[at] ^= 1;
+    fs::write(&path, &content).expect("the journal can be written");
+    let before = contents(&node.data_dir);
+    let file = path.file_name().expect("a name").to_string_lossy().into_owned();
+    let command = || command_like(node, &node.name, &node.data_dir);
+    assert_refuses(command(), &["damaged", &file, "refusing to guess", "--rebuild"]);
+    assert!(contents(&node.data_dir) == before, "the files are unchanged");
+    assert_refuses(command(), &["damaged"]);
+}
+
+/// Without the identity, it is unknown which node the data belongs to. The node must not begin with
+/// a new log beside it. It must not join either, because the cluster would remove the member that
+/// it was.
+#[test]
+fn a_missing_identity_is_reported() {
+    let (cluster, _) = stopped_node();
+    let node = &cluster.nodes[0];
+    fs::remove_file(node.data_dir.join("identity")).expect("the file can be removed");
+    let before = contents(&node.data_dir);
+    let command = || command_like(node, &node.name, &node.data_dir);
+    assert_refuses(command(), &["journal-", "no identity file", "--rebuild"]);
+    let mut joins = command();
+    joins.args(["--join", &node.address]);
+    assert_refuses(joins, &["journal-", "no identity file", "--rebuild"]);
+    assert!(contents(&node.data_dir) == before, "the files are unchanged");
+    // The node doesn't use a directory with files of another program either.
+    let other = cluster.dir.path().join("other");
+    fs::create_dir(&other).expect("a directory");
+    fs::write(other.join("main.rs"), "fn main() {}").expect("a file");
+    let before = contents(&other);
+    assert_refuses(command_like(node, &node.name, &other), &["main.rs", "empty directory"]);
+    assert!(contents(&other) == before, "the node leaves no lock file behind");
+}
+
+/// The other files show that the node has had data, so it must not begin with an empty log.
+#[test]
+fn a_missing_journal_is_reported() {
+    let (cluster, _) = stopped_node();
+    let node = &cluster.nodes[0];
+    for (path, _) in contents(&node.data_dir) {
+        let name = path.file_name().expect("a name").to_string_lossy().into_owned();
+        if name.starts_with("journal-") {
+            fs::remove_file(&path).expect("the file can be removed");
+        }
+    }
+    let before = contents(&node.data_dir);
+    assert_refuses(command_like(node, &node.name, &node.data_dir), &["--rebuild"]);
+    assert!(contents(&node.data_dir) == before, "the files are unchanged");
+}
+
+/// The message names the flag, whether the parser or the node itself refuses it.
+#[test]
+fn errors_name_the_wrong_flag() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for flags in [
+        &["--frobnicate"][..],
+        &["start"],
+        &["--config", "cached.conf"],
+        &["--listen", "nonsense"],
+        &["--id", ""],
+        &["--read-mode", "guess"],
+        &["--request-timeout-ms", "soon"],
+        &["--max-memory-bytes", "all"],
+        &["--segment-bytes", "1"],
+        &["--log-level", "loud"],
+        &["--join", ""],
+    ] {
+        let mut command = cached();
+        command.arg("--data-dir").arg(dir.path().join("data")).args(flags);
+        let output = run(command);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code().is_some_and(|code| code != 0), "{flags:?}: {stderr}");
+        assert!(stderr.contains(flags[0]), "{flags:?}: {stderr}");
+        assert!(!stderr.contains("panicked"), "{flags:?}: {stderr}");
+    }
+    assert!(!dir.path().join("data").exists(), "no directory is created");
+}
+
+#[test]
+fn a_misspelt_variable_is_reported() {
+    let mut command = cached();
+    // The node stops after the warning, because its name is invalid.
+    command.env("CACHED_LISTN", ":3001").args(["--id", ""]);
+    let stderr = String::from_utf8(run(command).stderr).expect("the log is text");
+    assert!(stderr.contains("CACHED_LISTN is ignored"), "{stderr}");
+}
+
+#[test]
+fn a_subcommand_ignores_the_variables_that_only_a_node_uses() {
+    let (mut command, dir) = (cached(), tempfile::tempdir().expect("a directory"));
+    command.env("CACHED_TLS", "only").env("CACHED_LOG_LEVEL", "loud");
+    command.env("CACHED_DATA_DIR", dir.path()).arg("new-node-key");
+    let stderr = String::from_utf8(run(command).stderr).expect("the error is text");
+    assert!(stderr.contains(&format!("find a member in {}", dir.path().display())), "{stderr}");
+}
+
+#[test]
+fn the_help_names_every_flag() {
+    let mut command = cached();
+    command.arg("--help");
+    let output = run(command);
+    assert!(output.status.success());
+    let help = String::from_utf8_lossy(&output.stdout);
+    let mut flags = 0;
+    for argument in Flags::command().get_arguments() {
+        let Some(long) = argument.get_long() else { continue };
+        assert!(help.contains(&format!("--{long}")), "--{long}");
+        if matches!(long, "help" | "version") {
+            continue;
+        }
+        let variable = format!("CACHED_{}", long.replace('-', "_").to_uppercase());
+        assert!(help.contains(&variable), "{variable}");
+        assert!(argument.get_help().is_some(), "--{long} says what it is for");
+        flags += 1;
+    }
+    assert!(flags >= 9, "only {flags} flags");
+}
+
+/// Each flag has an environment variable, and takes precedence over it.
+#[test]
+fn variables_replace_missing_flags() {
+    let mut cluster = Cluster::one(&[]);
+    let node = cluster.add();
+    let (address, data_dir) =
+        (cluster.nodes[node].address.clone(), cluster.nodes[node].data_dir.clone());
+    let mut command = cached();
+    command
+        .env("CACHED_EXIT_WITH_STDIN", "1")
+        .env("CACHED_ID", "from-the-environment")
+        .env("CACHED_LISTEN", &address)
+        .env("CACHED_PEER_LISTEN", &cluster.nodes[node].peer_address)
+        .env("CACHED_DATA_DIR", "overruled")
+        .env("CACHED_MAX_MEMORY_BYTES", "12345678")
+        // An empty variable counts as not set.
+        .env("CACHED_JOIN", "")
+        .env("CACHED_REQUEST_TIMEOUT_MS", "")
+        .arg("--data-dir")
+        .arg(&data_dir)
+        .stdin(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::null());
+    let mut child = command.spawn().expect("cached can be started");
+    let status = eventually("the node serves clients", || {
+        User::new([&address]).status().map_err(|e| e.to_string())
+    });
+    assert_eq!(status.name, "from-the-environment");
+    assert_eq!(status.memory_limit_bytes, 12_345_678);
+    assert!(data_dir.exists());
+    // The tests rely on this: the node ends when its standard input is closed.
+    drop(child.stdin.take());
+    child.wait().expect("the process ends");
+}

@@ -1,0 +1,11 @@
+//! Serving clients: on one node and on many, through a failover, and at the limits.
+
+mod bad_input;
+mod eviction;
+mod failover;
+mod io_threads;
+mod large_requests;
+pub mod many_nodes;
+mod memory;
+mod one_node;
+pub mod text_and_http;

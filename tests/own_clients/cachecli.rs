@@ -1,0 +1,530 @@
+//! Runs `cachecli` as a shell does, against fake nodes.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+
+use raftcache::request::ErrorKind;
+
+use crate::fake_node::{Fake, Mode, cluster, unused_address};
+
+/// The exit code and output of one run.
+#[derive(Debug)]
+struct Ran {
+    code: i32,
+    stdout: String,
+    stderr: String,
+}
+
+fn command(addresses: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    command.env_clear().env("CACHECLI_ADDR", addresses).args(["--timeout-ms", "500"]).args(args);
+    command
+}
+
+fn run_with(mut command: Command, input: &[u8]) -> Ran {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    child.stdin.take().unwrap().write_all(input).unwrap();
+    let output = child.wait_with_output().unwrap();
+    Ran {
+        code: output.status.code().unwrap(),
+        stdout: String::from_utf8(output.stdout).unwrap(),
+        stderr: String::from_utf8(output.stderr).unwrap(),
+    }
+}
+
+/// Runs `cachecli` with the addresses of all these nodes.
+fn run(fakes: &[Fake], args: &[&str]) -> Ran {
+    let addresses: Vec<_> = fakes.iter().map(|fake| fake.address.as_str()).collect();
+    run_with(command(&addresses.join(","), args), b"")
+}
+
+/// Runs `cachecli`, checks its exit code, and returns its standard output.
+fn prints(fakes: &[Fake], args: &[&str], code: i32) -> String {
+    let ran = run(fakes, args);
+    assert_eq!(ran.code, code, "{args:?}: {ran:?}");
+    ran.stdout
+}
+
+#[test]
+fn commands_print_their_results() {
+    let fakes = cluster(1);
+    let ok = |args: &[&str], stdout: &str| assert_eq!(prints(&fakes, args, 0), stdout, "{args:?}");
+    ok(&["set", "a", "1"], "OK\n");
+    ok(&["get", "a"], "1\n");
+    ok(&["get", "a", "--stale"], "1\n");
+    ok(&["get", "a", "--output", "raw"], "1");
+    ok(&["get", "a", "--output", "json"], "{\"value\":\"1\",\"version\":2}\n");
+    ok(&["incr", "a"], "2\n");
+    ok(&["incr", "a", "-5"], "-3\n");
+    ok(&["ttl", "a"], "no deadline\n");
+    ok(&["expire", "a", "1500ms"], "OK\n");
+    ok(&["ttl", "a"], "1500 ms\n");
+    ok(&["persist", "a"], "OK\n");
+    ok(&["persist", "a"], "it had no deadline\n");
+    ok(&["set", "b", "two words", "--ttl", "2"], "OK\n");
+    ok(&["set", "minus", "-7", "--ttl", "1h"], "OK\n");
+    ok(&["incr", "minus"], "-6\n");
+    ok(&["ttl", "b", "--output", "json"], "{\"ttl_ms\":2000}\n");
+    ok(&["cas", "a", "4", "--old", "-3"], "OK\n");
+    ok(&["cas", "new", "1", "--version", "0"], "OK\n");
+    ok(&["mget", "a", "b"], "key  value\na    4\nb    two words\n");
+    ok(&["mget", "a", "b", "--output", "raw"], "a\t4\nb\ttwo words\n");
+    ok(&["exists", "a"], "yes\n");
+    ok(&["--db", "1", "set", "a", "other"], "OK\n");
+    ok(&["del", "a", "b", "c"], "2 removed\n");
+    ok(&["--db", "1", "get", "a"], "other\n");
+}
+
+#[test]
+fn exit_codes_are_as_documented_in_the_help() {
+    let fakes = cluster(1);
+    let code = |args: &[&str], code| prints(&fakes, args, code);
+    for args in [
+        &["get", "no"][..],
+        &["ttl", "no"],
+        &["expire", "no", "1s"],
+        &["persist", "no"],
+        &["mget", "no"],
+        &["exists", "no"],
+        &["del", "no"],
+        &["runget"],
+    ] {
+        code(args, 1);
+    }
+    for args in [
+        &["frobnicate"][..],
+        &["get"],
+        &["set", "a", "b", "--nx", "--xx"],
+        &["--db", "16", "get", "a"],
+        &["expire", "a", "soon"],
+        &["cas", "a", "1"],
+        &["seed", "--value-bytes", "3"],
+    ] {
+        code(args, 2);
+    }
+    code(&["set", "text", "x"], 0);
+    for args in [
+        &["incr", "text"][..],
+        &["set", "text", "y", "--nx"],
+        &["set", "no", "y", "--xx"],
+        &["cas", "text", "y", "--old", "z"],
+        &["leave", "missing"],
+    ] {
+        code(args, 4);
+    }
+    fakes[0].set_mode(Mode::Refuse(ErrorKind::OutOfMemory));
+    code(&["set", "a", "1"], 4);
+    // The node executes the request, but its reply is lost.
+    fakes[0].set_mode(Mode::SwallowReplies);
+    code(&["join", "n9", "127.0.0.1:1"], 5);
+    let (_socket, dead_address) = unused_address();
+    let ran = run_with(command(&dead_address, &["set", "a", "1"]), b"");
+    assert_eq!(ran.code, 3, "{ran:?}");
+    assert!(ran.stderr.contains("cachecli: unreachable: 127.0.0.1:"), "{ran:?}");
+    assert!(prints(&fakes, &["--help"], 0).contains("outcome unknown"));
+}
+
+#[test]
+fn a_result_that_could_not_be_written_is_a_failure() {
+    let fakes = cluster(1);
+    prints(&fakes, &["set", "a", "1"], 0);
+    let code = |args: &[&str]| {
+        let full = std::fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
+        command(&fakes[0].address, args).stdout(full).status().unwrap().code()
+    };
+    assert_eq!(code(&["get", "a", "--output", "raw"]), Some(4));
+    assert_eq!(code(&["get", "no", "--output", "json"]), Some(1));
+}
+
+/// A stored value may be the text `(missing)`. Programs must be able to tell the difference.
+#[test]
+fn a_missing_key_differs_from_every_value() {
+    let fakes = cluster(1);
+    prints(&fakes, &["set", "a", "(missing)"], 0);
+    let mget = |output| prints(&fakes, &["mget", "no", "a", "--output", output], 1);
+    assert_eq!(mget("raw"), "a\t(missing)\n");
+    assert_eq!(mget("table"), "key  value\nno   (missing)\na    (missing)\n");
+    assert!(mget("json").contains("\"no\":null"));
+}
+
+#[test]
+fn errors_are_json_for_programs() {
+    let fakes = cluster(1);
+    let stdout = prints(&fakes, &["--output", "json", "get", "no"], 1);
+    assert_eq!(stdout, "{\"error\":\"missing\",\"message\":\"no such key: no\"}\n");
+}
+
+#[test]
+fn a_value_from_standard_input_is_printed_unchanged() {
+    let fakes = cluster(1);
+    let input = "line\nwithout end ä\0".as_bytes();
+    let ran = run_with(command(&fakes[0].address, &["set", "a", "-"]), input);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let stdout = prints(&fakes, &["get", "a", "--output", "raw"], 0);
+    assert_eq!(stdout.as_bytes(), input);
+}
+
+/// The first node opens a session for the write, but its reply is lost. The tool opens a session at
+/// the next node instead, and sends the write only there.
+#[test]
+fn a_write_goes_to_the_next_address_if_no_session_can_be_opened() {
+    let fakes = cluster(2);
+    fakes[0].set_mode(Mode::SwallowReplies);
+    prints(&fakes, &["incr", "a"], 0);
+    fakes[0].set_mode(Mode::Serve);
+    assert_eq!(prints(&fakes, &["get", "a"], 0), "1\n");
+}
+
+#[test]
+fn status_is_one_table_over_all_nodes() {
+    let fakes = cluster(3);
+    prints(&fakes, &["set", "a", "1"], 0);
+    fakes[2].set_mode(Mode::Hang);
+    let table = prints(&fakes[..1], &["status"], 0);
+    let rows: Vec<Vec<_>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+    assert_eq!(
+        rows[0].join(" "),
+        "id client peer role term commit applied log keys memory lag version format"
+    );
+    let row = |number: usize, rest: &str| {
+        let address = &fakes[number - 1].address;
+        let expected = format!("n{number} {address} 127.0.0.1:400{number} {rest}");
+        assert_eq!(rows[number].join(" "), expected, "{table}");
+    };
+    row(1, "leader 3 100 100 3.0 MiB 1 2.0 KiB 0 0.2.7 1");
+    row(2, "follower 3 100 97 3.0 MiB 1 2.0 KiB 3 0.2.7 1");
+    row(3, "unreachable - - - - - - - - -");
+    assert!(
+        table.contains(&format!("warning: n3: unreachable: {}: ", fakes[2].address)),
+        "{table}"
+    );
+    let json = prints(&fakes[..1], &["status", "--output", "json"], 0);
+    assert!(json.contains("\"lag\":3") && json.contains("\"role\":\"unreachable\""), "{json}");
+    let members = prints(&fakes[..1], &["members"], 0);
+    assert!(members.lines().nth(1).unwrap().ends_with("voter  leader  0.2.7    1"), "{members}");
+    for (command, columns) in [("status", 11), ("members", 5)] {
+        let raw = prints(&fakes[..1], &[command, "--output", "raw"], 0);
+        assert!(raw.lines().all(|line| line.split('\t').count() == columns), "{raw}");
+    }
+}
+
+#[test]
+fn upgrade_tells_scripts_whether_it_has_changed_the_format() {
+    let fakes = cluster(1);
+    let check = prints(&fakes, &["upgrade", "--check", "--output", "json"], 0);
+    assert_eq!(check.trim(), r#"{"changed":false,"from":1,"to":2}"#);
+    let done = prints(&fakes, &["upgrade", "--output", "json"], 0);
+    assert_eq!(done.trim(), r#"{"changed":true,"from":1,"to":2}"#);
+}
+
+/// A node that lost its data may have founded a cluster of its own at its old address. `status`
+/// must neither show it as a second leader nor compare its log with the others'.
+#[test]
+fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
+    let fakes = cluster(3);
+    fakes[0].set_cluster(0xabc);
+    let table = prints(&fakes[1..2], &["status"], 0);
+    let lag =
+        |number: usize| table.lines().nth(number).unwrap().split_whitespace().nth_back(2).unwrap();
+    assert_eq!([lag(1), lag(2), lag(3)], ["-", "3", "3"], "{table}");
+    let warning = format!("warning: n1: belongs to another cluster ({:032x})\n", 0xabc);
+    assert!(table.ends_with(&warning) && table.matches("warning").count() == 1, "{table}");
+    let json = prints(&fakes[1..2], &["status", "--output", "json"], 0);
+    assert!(json.contains("\"lag\":null"), "{json}");
+    let ran = run(&fakes[1..2], &["runset"]);
+    assert_eq!(ran.code, 4, "the leader of another cluster is not used: {ran:?}");
+    // A node that hasn't joined a cluster yet gets no warning.
+    fakes[0].set_cluster(0);
+    assert!(!prints(&fakes[1..2], &["status"], 0).contains("warning"));
+}
+
+#[test]
+fn a_node_that_knows_no_members_shows_its_own_status() {
+    let fakes = cluster(1);
+    fakes[0].state.lock().unwrap().members.clear();
+    let table = prints(&fakes, &["status"], 0);
+    assert!(table.lines().nth(1).unwrap().starts_with("n1"), "{table}");
+}
+
+#[test]
+fn members_are_added_and_removed() {
+    let fakes = cluster(2);
+    assert_eq!(prints(&fakes, &["join", "n9", "127.0.0.1:4009"], 0), "n9 joins\n");
+    assert_eq!(
+        prints(&fakes, &["leave", "n2"], 0),
+        "n2 is removed; to bring it back, start it with an empty data directory and --join\n"
+    );
+    assert_eq!(prints(&fakes, &["transfer"], 0), "leadership is handed over\n");
+    assert_eq!(prints(&fakes, &["transfer", "n2"], 0), "leadership is handed over\n");
+}
+
+#[test]
+fn a_founding_without_a_node_has_to_be_confirmed() {
+    let fakes = cluster(1);
+    let ran = run(&fakes, &["found", "--without", "127.0.0.1:3009"]);
+    assert!(ran.code == 2 && ran.stderr.contains("Only if that node never held data."), "{ran:?}");
+    prints(&fakes, &["found", "--without", "127.0.0.1:3009", "--yes"], 0);
+}
+
+fn ten_lines() -> String {
+    (0..10).map(|number| format!("K_{number} = V_{number}\n")).collect()
+}
+
+/// `runset` knows only a follower's address, and finds the leader through it.
+#[test]
+fn runset_writes_through_the_leader_and_runget_reads_from_a_follower() {
+    let fakes = cluster(3);
+    let ran = run(&fakes[1..2], &["runset"]);
+    assert_eq!((ran.code, ran.stdout), (0, ten_lines()));
+    let leader = format!("written through the leader n1 at {}\n", fakes[0].address);
+    assert_eq!(ran.stderr, leader);
+    fakes[1].set_mode(Mode::Hang);
+    let ran = run(&fakes[..1], &["runget"]);
+    assert_eq!((ran.code, ran.stdout), (0, ten_lines()));
+    assert_eq!(ran.stderr, format!("read from n3 at {}\n", fakes[2].address));
+}
+
+#[test]
+fn runset_and_runget_work_with_a_single_node() {
+    let fakes = cluster(1);
+    assert_eq!(prints(&fakes, &["runset"], 0), ten_lines());
+    assert_eq!(prints(&fakes, &["runget"], 0), ten_lines());
+}
+
+#[test]
+fn many_keys_are_written_and_verified() {
+    let fakes = cluster(1);
+    let many = ["--keys", "2345", "--value-bytes", "40"];
+    let seeded = prints(&fakes, &[&["seed"], &many[..]].concat(), 0);
+    assert!(seeded.starts_with("2345 keys written"), "{seeded}");
+    assert!(prints(&fakes, &[&["read"], &many[..]].concat(), 0).starts_with("2345 keys verified"));
+    // The values are intact, but have another size than expected.
+    let shorter = prints(&fakes, &["read", "--keys", "2345", "--value-bytes", "39"], 1);
+    assert!(shorter.contains("2345 wrong"), "{shorter}");
+    prints(&fakes, &["set", "key:000000000007", "not what was written"], 0);
+    prints(&fakes, &["del", "key:000000000008"], 0);
+    let read = prints(&fakes, &[&["read"], &many[..]].concat(), 1);
+    assert!(
+        read.starts_with("2343 keys verified") && read.contains("1 missing, 1 wrong"),
+        "{read}"
+    );
+}
+
+const BENCH: [&str; 9] =
+    ["bench", "--duration", "300ms", "--clients", "3", "--pipeline", "4", "--keys", "50"];
+
+#[test]
+fn bench_prints_latencies_and_a_histogram() {
+    let fakes = cluster(1);
+    let ran = run(&fakes, &BENCH);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    let header: Vec<_> = ran.stdout.lines().next().unwrap().split_whitespace().collect();
+    assert_eq!(header, ["ops/s", "min", "p50", "p99", "p99.9", "max"]);
+    assert!(ran.stdout.contains("\nGET latency\n") && ran.stdout.contains('█'), "{ran:?}");
+    assert!(!ran.stdout.contains("wrong"), "{ran:?}");
+    assert_eq!(ran.stderr, "", "the progress bar needs a terminal");
+    let json = prints(&fakes, &[&BENCH[..], &["--output", "json"]].concat(), 0);
+    assert!(json.contains("\"wrong\":0") && json.contains("\"p99.9_us\":"), "{json}");
+}
+
+/// Values that `bench` didn't write count as wrong.
+#[test]
+fn bench_verifies_the_values_that_it_reads() {
+    let fakes = cluster(1);
+    for number in 0..50 {
+        let key = format!("bench:{number:012}");
+        prints(&fakes, &["set", &key, "something else"], 0);
+    }
+    let only_reads = ["--read-share", "1", "--no-prepare"];
+    let printed = prints(&fakes, &[&BENCH[..], &only_reads].concat(), 1);
+    assert!(printed.contains("wrong values: "), "{printed}");
+}
+
+/// `bench` used to write over the keys of `seed`, which `read` then reported as damaged.
+#[test]
+fn bench_has_keys_of_its_own_and_removes_them() {
+    let fakes = cluster(1);
+    prints(&fakes, &["seed", "--keys", "50"], 0);
+    for (more, exit) in [(&["--keep-keys"][..], 0), (&[], 1)] {
+        prints(&fakes, &[&BENCH[..], more].concat(), 0);
+        prints(&fakes, &["exists", "bench:000000000049"], exit);
+    }
+    prints(&fakes, &["read", "--keys", "50"], 0);
+}
+
+#[test]
+fn bench_fails_if_no_request_succeeds() {
+    let fakes = cluster(1);
+    fakes[0].set_mode(Mode::Refuse(ErrorKind::Busy));
+    let ran = run(&fakes, &[&BENCH[..], &["--read-share", "0"]].concat());
+    assert_eq!(ran.code, 4, "no request succeeded: {ran:?}");
+    fakes[0].set_mode(Mode::Serve);
+    prints(&fakes, &[&BENCH[..], &["--read-share", "0"]].concat(), 0);
+}
+
+/// Only the connections to the dead address fail.
+#[test]
+fn bench_continues_if_one_address_is_dead() {
+    let fakes = cluster(1);
+    let (_socket, dead_address) = unused_address();
+    let ran = run_with(command(&format!("{dead_address},{}", fakes[0].address), &BENCH), b"");
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert!(ran.stdout.contains("unreachable: 2\n"), "connections 0 and 2 of 3: {ran:?}");
+    let ran = run_with(command(&dead_address, &[&BENCH[..], &["--no-prepare"]].concat()), b"");
+    assert_eq!(ran.code, 3, "{ran:?}");
+}
+
+/// Shells pass keys as bytes, and other clients may have stored keys that are no UTF-8.
+#[test]
+fn a_key_may_be_any_bytes() {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+    let fakes = cluster(1);
+    let key = OsStr::from_bytes(b"\xff\xfe");
+    let run = |args: &[&OsStr]| {
+        let mut command = command(&fakes[0].address, &[]);
+        command.args(args);
+        run_with(command, b"")
+    };
+    assert_eq!(run(&["set".as_ref(), key, "1".as_ref()]).code, 0);
+    assert_eq!(run(&["get".as_ref(), key]).stdout, "1\n");
+    assert_eq!(run(&["mget".as_ref(), key]).stdout, "key       value\n\\xff\\xfe  1\n");
+    assert_eq!(prints(&fakes, &["get", "--key-hex", "ffFE"], 0), "1\n");
+    for wrong in ["fff", "+f", "zz"] {
+        prints(&fakes, &["get", "--key-hex", wrong], 2);
+    }
+    let lines = b"set \xff\x01 2\nget --key-hex ff01\nget ff01\n";
+    let ran = run_with(command(&fakes[0].address, &[]), lines);
+    assert_eq!((ran.code, &*ran.stdout), (1, "OK\n2\n"));
+}
+
+#[test]
+fn common_mistakes_get_a_tip() {
+    let fakes = cluster(1);
+    let says = |args: &[&str], text: &str| {
+        let ran = run(&fakes, args);
+        assert!(ran.stderr.contains(text), "{args:?}: {ran:?}");
+    };
+    says(&["set", "greeting", "hello", "world"], "put a key or value with spaces in quotes");
+    says(&["set", "greeting", "hello", "--ttl", "60 seconds"], "like 500ms, 10s, 5m, 2h or 1d");
+    says(&["set", "greeting", "hello", "--ttl", "0"], "it has to be longer than 0");
+    says(&["set", "", "hello"], "warning: the key is empty");
+}
+
+/// Answers each connection with `reply` and closes it, as a server for another protocol does.
+fn stranger(reply: &'static [u8]) -> String {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            let received = std::io::Read::read(&mut stream, &mut [0; 64]).unwrap_or(0);
+            if received > 0 {
+                stream.write_all(reply).unwrap();
+            }
+        }
+    });
+    address
+}
+
+#[test]
+fn another_server_at_the_address_is_recognised() {
+    let says = |address: &str, text: &str| {
+        let ran = run_with(command(address, &["get", "a"]), b"");
+        assert!(ran.code == 3 && ran.stderr.contains(text), "{ran:?}");
+    };
+    says(&stranger(b"-ERR unknown command\r\n"), "is a Redis server");
+    // A port for nodes closes the connection. In version 0.1, it gives no reason.
+    for reply in [raftcache::protocol::peer::NOT_FOR_CLIENTS, ""] {
+        says(&stranger(reply.as_bytes()), "use the one for clients (--listen)");
+    }
+    says(&stranger(b"-ERR go \x1b[2Jaway\r\nmore"), "it answers \"ERR go \\x1b[2Jaway\"");
+}
+
+/// Editors on Windows put an invisible byte order mark in front of a file.
+#[test]
+fn a_file_of_commands_may_begin_with_a_byte_order_mark() {
+    let fakes = cluster(1);
+    let home = tempfile::tempdir().unwrap();
+    let mut command = command(&fakes[0].address, &[]);
+    command.env("HOME", home.path());
+    let ran = run_with(command, "\u{feff}set a 1\r\nget a\r\n".as_bytes());
+    assert!(ran.stdout.contains("OK\n") && ran.stdout.contains("1\n"), "{ran:?}");
+}
+
+#[test]
+fn the_prompt_takes_the_same_commands() {
+    let fakes = cluster(1);
+    let home = tempfile::tempdir().unwrap();
+    let mut command = command(&fakes[0].address, &[]);
+    command.env("HOME", home.path());
+    let ran = run_with(
+        command,
+        b"set a 'two words'\n\nget a\nhelp\nget no\nset \"\nget a\nquit\ndel a\n",
+    );
+    assert!(ran.stdout.contains("OK\n") && ran.stdout.contains("two words\n"), "{ran:?}");
+    assert!(ran.stdout.contains("Remove a member for good"), "{ran:?}");
+    assert!(ran.stderr.contains("no such key: no"), "{ran:?}");
+    assert!(ran.stderr.contains("a quote is not closed"), "{ran:?}");
+    assert!(ran.stderr.contains("line 5 has ended with exit code 1\n"), "{ran:?}");
+    assert_eq!(ran.code, 2, "the highest exit code");
+    assert!(!home.path().join(".cachecli_history").exists(), "piped lines have no history");
+    prints(&fakes, &["get", "a"], 0);
+}
+
+#[test]
+fn the_prompt_goes_on_with_another_member_of_the_same_cluster() {
+    let fakes = cluster(3);
+    let mut prompt = command(&fakes[0].address, &[]);
+    let mut child = prompt.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let (mut stdin, stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut lines = BufReader::new(stdout).lines();
+    stdin.write_all(b"set a 1\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "OK");
+    fakes[0].set_mode(Mode::Hang);
+    fakes[1].set_cluster(0xabc);
+    // A node that hangs shows only when a command gets no reply.
+    stdin.write_all(b"get a\nget a\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "1");
+    fakes[1].set_mode(Mode::Refuse(ErrorKind::Busy));
+    stdin.write_all(b"incr a\nquit\n").unwrap();
+    assert_eq!(lines.next().unwrap().unwrap(), "2");
+    assert_eq!(child.wait().unwrap().code(), Some(3));
+}
+
+#[test]
+fn version_0_1_has_a_status_but_no_logins() {
+    let fakes = cluster(2);
+    fakes[0].set_mode(Mode::FirstVersion);
+    for args in [&["status"][..], &["status", "--user", "app"]] {
+        let table = prints(&fakes[..1], args, 0);
+        assert!(table.contains(" 0.1") && !table.contains("unreachable"), "{table}");
+    }
+    for args in [&["passwd"][..], &["get", "a", "--user", "app"]] {
+        let ran = run(&fakes[..1], args);
+        assert!(ran.code == 3 && ran.stderr.contains("version 0.1"), "{ran:?}");
+    }
+    prints(&fakes, &["set", "a", "1", "--user", "app"], 0);
+}
+
+#[test]
+fn the_history_is_private_and_has_no_passwords() {
+    use std::os::unix::fs::PermissionsExt;
+    let (fakes, home) = (cluster(1), tempfile::tempdir().unwrap());
+    let file = home.path().join(".cachecli_history");
+    std::fs::write(&file, "").unwrap();
+    // Only typed lines have a history, so `script` gives the prompt a terminal.
+    let mut prompt = Command::new("script");
+    prompt.args(["--quiet", "--command", env!("CARGO_BIN_EXE_cachecli"), "/dev/null"]);
+    prompt.env_clear().env("CACHECLI_ADDR", &fakes[0].address).env("TERM", "dumb");
+    prompt.env("HOME", home.path());
+    let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
+                 get a --password pw\nget a\nstatus -a pw\nquit\n";
+    run_with(prompt, lines.as_bytes());
+    let mut piped = command(&fakes[0].address, &[]);
+    piped.env("HOME", home.path());
+    assert!(run_with(piped, b"passwd\nget b\n").stderr.contains("standard input holds commands"));
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\nget a\n");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+}

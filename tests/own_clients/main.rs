@@ -1,0 +1,13 @@
+//! Tests of our own clients: `cachecli`, and the libraries for Rust, Python, Go and JavaScript.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+mod cachecli;
+#[path = "../support/fake_node.rs"]
+mod fake_node;
+mod logins;
+mod other_languages;
+mod rust;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/mod.rs"]
+mod support;

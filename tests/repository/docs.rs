@@ -1,0 +1,204 @@
+//! Checks that the README and the manual in `src/docs` agree with the programs and with each other.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use raftcache::protocol::resp::RespCodec;
+use raftcache::protocol::{Codec, Decoded, Limits};
+
+/// A longer README hides the first commands from a new user.
+const README_LINES: usize = 150;
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn read(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+/// The README and every page of the manual, by their paths.
+fn pages() -> Vec<PathBuf> {
+    let entries = fs::read_dir(root().join("src/docs")).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    [root().join("README.md")].into_iter().chain(pages).collect()
+}
+
+/// The lines that aren't in a fenced code block.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_code = false;
+    text.lines().filter(move |line| {
+        let is_fence = line.trim_start().starts_with("```");
+        is_code ^= is_fence;
+        !is_code && !is_fence
+    })
+}
+
+/// The anchors that a code host gives to the headings of a page.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let headings = prose(text).filter(|line| line.starts_with('#'));
+    let anchor = |heading: &str| {
+        let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+/// The targets of all links in a page: `](target)`.
+fn links(text: &str) -> Vec<&str> {
+    let targets = |line| str::split(line, "](").skip(1).filter_map(|rest| rest.split(')').next());
+    prose(text).flat_map(targets).collect()
+}
+
+/// Returns why a link in this page is broken, if it is. Links to other sites aren't checked.
+fn problem(page: &Path, link: &str) -> Option<String> {
+    if link.contains("://") {
+        return None;
+    }
+    let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+    let target = match file {
+        "" => page.to_owned(),
+        file => page.parent().unwrap().join(file),
+    };
+    if !target.exists() {
+        return Some("there is no such file".to_owned());
+    }
+    let has_anchor = || anchors(&fs::read_to_string(&target).unwrap()).contains(anchor);
+    (!anchor.is_empty() && !has_anchor()).then(|| "there is no such heading".to_owned())
+}
+
+#[test]
+fn links_lead_to_files_and_headings_that_exist() {
+    let (mut count, mut broken) = (0, Vec::new());
+    for page in pages() {
+        let text = fs::read_to_string(&page).unwrap();
+        for link in links(&text) {
+            count += 1;
+            if let Some(problem) = problem(&page, link) {
+                broken.push(format!("{}: {link}: {problem}", page.display()));
+            }
+        }
+    }
+    assert!(count > 50, "only {count} links were found");
+    assert!(broken.is_empty(), "\n{}\n", broken.join("\n"));
+}
+
+#[test]
+fn readme_is_short() {
+    let lines = read("README.md").lines().count();
+    assert!(lines <= README_LINES, "README.md has {lines} lines; move details to src/docs");
+}
+
+fn help(program: &str, flag: &str) -> String {
+    let output = Command::new(program).arg(flag).env("COLUMNS", "100").output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_short_help_has_one_line_of_a_terminal_for_each_flag_and_command() {
+    for program in [env!("CARGO_BIN_EXE_cached"), env!("CARGO_BIN_EXE_cachecli")] {
+        let help = help(program, "-h");
+        assert!(help.lines().filter(|line| line.ends_with(':')).count() >= 5, "{help}");
+        for line in help.lines() {
+            let is_continued = line.starts_with("        ");
+            assert!(line.chars().count() <= 80 && !is_continued, "shorten this line:\n{line}");
+        }
+    }
+}
+
+/// The value behind `[name: ` in a line of the help.
+fn note<'a>(line: &'a str, name: &str) -> Option<&'a str> {
+    line.trim().strip_prefix(&format!("[{name}: "))?.strip_suffix(']')
+}
+
+#[test]
+fn every_flag_is_in_the_manual_with_its_variable_and_default() {
+    let (help, manual) =
+        (help(env!("CARGO_BIN_EXE_cached"), "--help"), read("src/docs/configuration.md"));
+    let (mut count, mut row) = (0, String::new());
+    for line in help.lines() {
+        let mut words = line.split_whitespace();
+        let is_flag = line.starts_with("      --") || line.starts_with("  -");
+        if let Some(flag) = words.find(|word| is_flag && word.starts_with("--")) {
+            count += 1;
+            let is_about_it =
+                |row: &&str| row.starts_with('|') && row.contains(&format!("`{flag}`"));
+            let found = manual.lines().find(is_about_it);
+            // The manual writes large numbers with commas.
+            row = found.unwrap_or_else(|| panic!("configuration.md lacks {flag}")).replace(',', "");
+        }
+        let variable = note(line, "env").map(|variable| variable.split('=').next().unwrap());
+        for text in variable.into_iter().chain(note(line, "default")) {
+            assert!(row.contains(text), "configuration.md lacks {text} in this row:\n{row}");
+        }
+    }
+    assert!(count > 10, "only {count} flags were found in:\n{help}");
+}
+
+#[test]
+fn every_command_of_cachecli_is_in_the_manual() {
+    let (help, manual) =
+        (help(env!("CARGO_BIN_EXE_cachecli"), "--help"), read("src/docs/cachecli.md"));
+    let commands = help.lines().take_while(|line| *line != "Options:");
+    let names: Vec<&str> =
+        commands.filter_map(|it| it.strip_prefix("  ")?.split(' ').next()).collect();
+    assert!(names.len() > 10, "only {names:?} were found in:\n{help}");
+    let has =
+        |name: &str| manual.contains(&format!("`{name}`")) || manual.contains(&format!("`{name} "));
+    let missing: Vec<&str> = names.into_iter().filter(|name| !has(name)).collect();
+    assert!(missing.is_empty(), "cachecli.md lacks {missing:?}");
+}
+
+/// The commands that COMMAND describes, such as `GET` and `CLIENT LIST`.
+fn redis_commands() -> Vec<String> {
+    let decoded = RespCodec::new(Limits::default(), 1, 1).decode(&mut "COMMAND\r\n".into());
+    let Ok(Some(Decoded::EncodedReply(reply))) = decoded else { panic!("{decoded:?}") };
+    let reply = String::from_utf8_lossy(&reply).replace('|', " ").to_uppercase();
+    // Each description has ten fields, of which the first is the name.
+    let names = reply.split("*10\r\n$").skip(1).filter_map(|fields| fields.lines().nth(1));
+    let has_subcommands = |name: &str| reply.contains(&format!("\n{name} HELP\r"));
+    names.filter(|name| !has_subcommands(name)).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_redis_command_is_in_the_manual() {
+    let (commands, manual) = (redis_commands(), read("src/docs/redis.md"));
+    assert!(commands.len() > 100, "only {commands:?} were found");
+    // The page has one sentence for HELP of every command, and one for all of CLUSTER.
+    let is_told = |command: &str| command.ends_with(" HELP") || command.starts_with("CLUSTER ");
+    let has = |command: &String| is_told(command) || manual.contains(&format!("`{command}`"));
+    let missing: Vec<String> = commands.into_iter().filter(|command| !has(command)).collect();
+    assert!(missing.is_empty(), "redis.md lacks {missing:?}");
+}
+
+/// Writes the block of this language from `deploying.md` into a file, and lets a program check it.
+/// The check is skipped if the program isn't installed.
+fn check_block(language: &str, file: &str, checker: &str) {
+    let (page, folder) = (read("src/docs/deploying.md"), tempfile::tempdir().unwrap());
+    let block = page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next();
+    let block = block
+        .unwrap()
+        .replace("=/usr/local/bin/cached", concat!("=", env!("CARGO_BIN_EXE_cached")));
+    fs::write(folder.path().join(file), block).unwrap();
+    let mut words = checker.split(' ');
+    let mut command = Command::new(words.next().unwrap());
+    let Ok(output) = command.args(words).current_dir(folder.path()).output() else {
+        return crate::tools::skip(&format!("{checker} is not installed"));
+    };
+    // systemd only warns about a setting that it doesn't know, and names the file then.
+    let complaints = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && !complaints.contains(file), "{complaints}");
+}
+
+#[test]
+fn systemd_accepts_the_service_file() {
+    check_block("ini", "cached.service", "systemd-analyze verify ./cached.service");
+}
+
+#[test]
+fn the_compose_file_fits_its_schema() {
+    check_block("yaml", "compose.yaml", "docker-compose --file compose.yaml config --quiet");
+}

@@ -1,0 +1,431 @@
+//! Checks the rules for the source code that the compiler can't check.
+//!
+//! The pure layers get time, randomness and the disk as values, so that tests can run a whole
+//! cluster from one seed. A single `SystemTime::now()` would end that, so this test reads the
+//! sources and finds it. Each message says what to do instead.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Layers that must be functions of their inputs.
+const PURE: [&str; 13] = [
+    "src/encoding.rs",
+    "src/units.rs",
+    "src/format.rs",
+    "src/request",
+    "src/acl",
+    "src/raft",
+    "src/fsm",
+    "src/wal",
+    "src/group",
+    "src/router",
+    "src/protocol",
+    "src/storage",
+    "tests/support/faulty_disk.rs",
+];
+
+/// Names that the pure layers must not use, and what to do instead.
+const FORBIDDEN: [(&str, &str); 12] = [
+    ("tokio", "only `server` and `client` may wait; return what is to be done as a value"),
+    ("std::net", "sockets belong to `server`; take the bytes as a value"),
+    ("std::fs", "go through the `Disk` seam; only `wal/disk.rs` implements it on files"),
+    ("std::thread", "threads belong to `server`"),
+    ("Instant::now", "take `now: Time` as a parameter; the server reads the clock"),
+    ("SystemTime::now", "take the wall clock as a value; the server reads it"),
+    ("rand::rng()", "use a generator seeded from `Config`"),
+    ("thread_rng", "use a generator seeded from `Config`"),
+    ("rand::random", "use a generator seeded from `Config`"),
+    (
+        "std::collections::HashMap",
+        "its order differs from run to run; use BTreeMap, or hashbrown with a fixed hasher and no iteration",
+    ),
+    ("std::collections::HashSet", "its order differs from run to run; use BTreeSet"),
+    ("RandomState", "hash with fixed keys, so that runs repeat"),
+];
+
+/// For each layer, the modules that it may import besides `mutants`.
+const LAYERS: [(&str, &str); 13] = [
+    ("mutants.rs", ""),
+    ("encoding.rs", ""),
+    ("format.rs", "encoding"),
+    ("request", "encoding format"),
+    ("acl", "encoding request"),
+    ("raft", "encoding format"),
+    ("fsm", "encoding format request acl"),
+    ("wal", "encoding format raft"),
+    ("group", "encoding format request acl raft fsm old_paths"),
+    ("router", "format request acl raft group"),
+    ("protocol", "encoding format units request acl"),
+    ("storage", "encoding format request raft fsm wal group"),
+    ("frontend", "address format request acl group protocol tls"),
+];
+
+/// The files of a folder, from the bottom up. A file may import only those before it, and not the
+/// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
+/// unless its files are listed.
+const FOLDERS: [(&str, &str); 5] = [
+    (
+        "group",
+        "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
+         requests/pending snapshots/jobs messages effects capacity/key_usage capacity/eviction \
+         requests/reads requests/writes requests/large_entry auth/early_users core \
+         auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
+         capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
+         members/replacement members/joining members/rebuild members/upgrade members/tasks \
+         integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
+         capacity/admission requests/streams time/ticks requests/apply group status \
+         requests/lease_reads requests/submit",
+    ),
+    ("router", "peers path monitor queue forward_ids receipts clients forward router"),
+    (
+        "frontend",
+        "limits metrics pause worker listener sockets refusal replies gate host client common \
+         shared context codecs pipeline encryption connection rounds",
+    ),
+    (
+        "protocol/resp",
+        "parse write pending_commands unknown lcs format scripts session call strings keys eval \
+         connection clients server info settings config slow acl table transaction",
+    ),
+    ("protocol/resp/scripts", "lua reply known"),
+];
+
+fn root() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Returns all Rust files of the project.
+fn all_sources() -> impl Iterator<Item = PathBuf> {
+    ["src", "tools/cachecli", "tools/bench/src", "tests"].into_iter().flat_map(sources)
+}
+
+/// Returns every Rust file at or below a path of the project.
+fn sources(path: &str) -> Vec<PathBuf> {
+    let path = root().join(path);
+    if path.is_file() {
+        return vec![path];
+    }
+    let mut found = Vec::new();
+    let mut folders = vec![path];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                folders.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "rs") {
+                found.push(path);
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+/// Returns the lines of code, without comments and without the tests at the end.
+fn code(path: &Path) -> Vec<(usize, String)> {
+    if path.file_name().is_some_and(|name| name == "tests.rs") {
+        return Vec::new();
+    }
+    let text = fs::read_to_string(path).unwrap();
+    let lines = text.lines().enumerate().map(|(i, line)| (i + 1, line));
+    lines
+        .take_while(|(_, line)| line.trim() != "#[cfg(test)]" || !is_last_item(&text))
+        .map(|(i, line)| (i, line.split("//").next().unwrap_or_default().to_owned()))
+        .collect()
+}
+
+/// Whether the first `#[cfg(test)]` begins the tests at the end of the file.
+fn is_last_item(text: &str) -> bool {
+    let Some((_, rest)) = text.split_once("#[cfg(test)]\n") else { return false };
+    rest.starts_with("mod tests {")
+}
+
+fn short(path: &Path) -> String {
+    path.strip_prefix(root()).unwrap().display().to_string()
+}
+
+#[test]
+fn pure_layers_are_functions_of_their_inputs() {
+    let mut wrong = Vec::new();
+    for file in PURE.iter().flat_map(|layer| sources(layer)) {
+        for (line, text) in code(&file) {
+            for (word, instead) in FORBIDDEN {
+                let allowed = word == "std::fs" && short(&file) == "src/wal/disk.rs";
+                if text.contains(word) && !allowed {
+                    wrong.push(format!("{}:{line}: `{word}`: {instead}", short(&file)));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+/// Reads the path or the tree of paths at the start of `text`: `a/C` and `b` from `{a::C, b}`.
+fn take_paths(text: &mut &str) -> Vec<String> {
+    *text = text.trim_start();
+    if text.starts_with('{') {
+        let mut paths = Vec::new();
+        while text.starts_with(['{', ',']) {
+            *text = &text[1..];
+            paths.extend(take_paths(text));
+            *text = text.trim_start_matches(|c| !",}".contains(c));
+        }
+        *text = &text[1..];
+        return paths;
+    }
+    let rest = text.trim_start_matches(|c: char| c.is_alphanumeric() || "_*".contains(c));
+    let name = &text[..text.len() - rest.len()];
+    let goes_on = rest.starts_with("::") && !rest.starts_with("::<");
+    *text = rest.trim_start_matches(':');
+    match name {
+        "" => Vec::new(),
+        _ if goes_on => take_paths(text).iter().map(|path| format!("{name}/{path}")).collect(),
+        _ => vec![name.to_owned()],
+    }
+}
+
+/// Returns all that a file names through `crate` and `super`, as paths such as `raft/log/Log`.
+fn imports(file: &str, code: &str) -> Vec<String> {
+    let module = file.trim_start_matches("src/").trim_end_matches(".rs").trim_end_matches("/mod");
+    let resolve = |path: String| {
+        let mut names: Vec<&str> = module.split('/').collect();
+        for name in path.split('/') {
+            match name {
+                "crate" => names.clear(),
+                "super" => _ = names.pop(),
+                _ => names.push(name),
+            }
+        }
+        names.join("/")
+    };
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let starts = starts.filter(|&(at, _)| !code[..at].ends_with("::"));
+    starts.flat_map(|(at, _)| take_paths(&mut &code[at..])).map(resolve).collect()
+}
+
+/// Returns the files of the product at or below a path in `src`, with their code.
+fn product_code(path: &str) -> impl Iterator<Item = (String, String)> {
+    let files = sources(&format!("src/{path}")).into_iter();
+    let text = |file: &Path| code(file).into_iter().map(|(_, line)| line + "\n").collect();
+    files.map(move |file| (short(&file), text(&file))).filter(|(file, _)| !file.contains("/tests"))
+}
+
+#[test]
+fn layers_import_only_what_lies_below() {
+    let mut wrong = Vec::new();
+    for (layer, below) in LAYERS {
+        for (file, code) in product_code(layer) {
+            // The codec for messages between nodes has to know those messages.
+            let more = if file.starts_with("src/protocol/peer") { "raft group" } else { "" };
+            let allowed = format!("mutants {} {below} {more}", layer.trim_end_matches(".rs"));
+            for name in imports(&file, &code) {
+                if !allowed.split_whitespace().any(|module| Path::new(&name).starts_with(module)) {
+                    wrong.push(format!("{file} must not import `{name}`; see src/lib.rs"));
+                }
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+/// Returns what a file imports from its folder against the `order` of the files. `inner` is the
+/// file's path in the folder, without `.rs`.
+fn imports_from_above(folder: &str, order: &str, inner: &str, code: &str) -> Vec<String> {
+    let place = |path: &str| order.split(' ').position(|name| Path::new(path).starts_with(name));
+    let own = place(inner).unwrap_or_else(|| panic!("add `{inner}` of {folder} to FOLDERS"));
+    let imports = imports(&format!("{folder}/{inner}"), code);
+    let within = imports.iter().filter_map(|path| path.strip_prefix(&format!("{folder}/")));
+    within.filter(|path| place(path).is_none_or(|it| it > own)).map(str::to_owned).collect()
+}
+
+#[test]
+fn the_files_of_a_folder_import_in_no_circle() {
+    let mut wrong = Vec::new();
+    for (folder, order) in FOLDERS {
+        for (file, code) in product_code(folder).filter(|(file, _)| !file.ends_with("/mod.rs")) {
+            let inner = file[format!("src/{folder}/").len()..].trim_end_matches(".rs");
+            for name in imports_from_above(folder, order, inner, &code) {
+                wrong.push(format!("{file} imports `{name}`, which is not below it in FOLDERS"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn circles_are_found() {
+    let found = |inner, code| imports_from_above("a/b", "low middle high", inner, code);
+    assert_eq!(found("middle", "use super::{\n low::{X, Y},\n high,\n};"), ["high"]);
+    assert_eq!(found("middle", "let x = crate::a::b::high::f(super::low::X, y);"), ["high/f"]);
+    assert_eq!(found("high", "use super::FromTheModule; use super::*;"), ["FromTheModule", "*"]);
+    assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle/Y"]);
+    let found = |code| imports_from_above("a", "part/low core part/high", "core", code);
+    assert_eq!(found("use super::part::{low::X as Y, high::{self}};"), ["part/high/self"]);
+}
+
+#[test]
+fn code_for_single_operating_systems_is_in_one_file() {
+    let mut wrong = Vec::new();
+    for file in sources("src").iter().filter(|file| short(file) != "src/server/system/os.rs") {
+        for (line, text) in code(file) {
+            let names_a_system = ["unix", "windows", "target_"].iter().any(|s| text.contains(s));
+            if text.contains("cfg") && names_a_system {
+                wrong.push(format!("{}:{line}: belongs in src/server/system/os.rs", short(file)));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn no_hook_of_a_mutant_is_part_of_a_rule() {
+    let mut wrong = Vec::new();
+    for file in sources("src") {
+        for (line, text) in code(&file) {
+            let hook = text.split_once("mutants::on(").or(text.split_once("mutants::any("));
+            let Some((before, after)) = hook else { continue };
+            let comes_first = [" if ", " while ", " = "].iter().any(|it| before.ends_with(it));
+            if !comes_first || after.contains(" || ") {
+                wrong.push(format!("{}:{line}: write the hook as in src/mutants.rs", short(&file)));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn every_file_begins_with_a_summary() {
+    let silent: Vec<String> = all_sources()
+        .filter(|file| !fs::read_to_string(file).unwrap().starts_with("//!"))
+        .map(|file| {
+            format!("{}: begin with `//!`: what it is, the idea, the pitfalls", short(&file))
+        })
+        .collect();
+    assert!(silent.is_empty(), "\n{}\n", silent.join("\n"));
+}
+
+#[test]
+fn no_file_is_too_long() {
+    const LIMIT: usize = 500;
+    let long: Vec<String> = sources("src")
+        .iter()
+        .map(|file| (short(file), code(file).len()))
+        .filter(|&(_, lines)| lines > LIMIT)
+        .map(|(file, lines)| {
+            format!("{file}: {lines} lines without tests; split what is over {LIMIT} by job")
+        })
+        .collect();
+    assert!(long.is_empty(), "\n{}\n", long.join("\n"));
+}
+
+#[test]
+fn lints_are_switched_off_only_with_a_reason() {
+    let mut wrong = Vec::new();
+    for file in all_sources() {
+        if short(&file) == "tests/repository/tidy.rs" {
+            continue;
+        }
+        for (i, line) in fs::read_to_string(&file).unwrap().lines().enumerate() {
+            if line.trim_start().starts_with("#[allow(")
+                || line.trim_start().starts_with("#![allow(")
+            {
+                let at = format!("{}:{}", short(&file), i + 1);
+                wrong.push(format!("{at}: use `#[expect(…, reason = \"…\")]`"));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+/// Words that make a comment a riddle, because the reader has to guess who or what they mean.
+const RIDDLES: [&str; 12] = [
+    "nobody",
+    "somebody",
+    "everybody",
+    "anybody",
+    "whoever",
+    "in vain",
+    "for want of",
+    "what is there",
+    "who asks",
+    "that is all",
+    "makes way",
+    "make way",
+];
+
+/// How a comment begins that names a question in place of a thing: `/// Which.`
+const QUESTIONS: [&str; 10] = [
+    "Which ",
+    "What ",
+    "Who ",
+    "Whose ",
+    "Where ",
+    "When ",
+    "How ",
+    "So many ",
+    "And ",
+    "The same ",
+];
+
+/// Returns what makes a comment hard to understand, if anything does.
+fn riddle(comment: &str) -> Option<String> {
+    let text = comment.trim_start_matches(['/', '!']).trim();
+    let lower = text.to_lowercase();
+    let is_part_of_word = |c: Option<char>| c.is_some_and(|c| c.is_alphanumeric() || c == '_');
+    let contains = |word: &&str| {
+        lower.match_indices(*word).any(|(at, _)| {
+            let (before, after) =
+                (lower[..at].chars().last(), lower[at + word.len()..].chars().next());
+            !is_part_of_word(before) && !is_part_of_word(after)
+        })
+    };
+    if let Some(word) = RIDDLES.iter().find(|word| contains(word)) {
+        return Some(format!("say who or what is meant by `{word}`"));
+    }
+    let is_doc = comment.starts_with("///");
+    let is_question = QUESTIONS
+        .iter()
+        .any(|word| text.starts_with(word) || text.trim_end_matches('.') == word.trim());
+    if is_doc && is_question && text.ends_with('.') && text.len() < 30 {
+        return Some("say what the thing is, as a sentence or a noun phrase".to_owned());
+    }
+    // A story in brackets; links are `[text](target)` and `[Name]`.
+    let story = text.split('[').skip(1).map(|rest| rest.split(']').next().unwrap_or_default());
+    let is_story =
+        |part: &str| part.len() > 25 && part.starts_with(char::is_uppercase) && part.contains(' ');
+    let has_story = !text.contains("](") && story.into_iter().any(is_story);
+    has_story.then(|| "state the reason as a sentence, without brackets".to_owned())
+}
+
+#[test]
+fn comments_can_be_understood_at_first_reading() {
+    let mut wrong = Vec::new();
+    for file in all_sources().filter(|file| short(file) != "tests/repository/tidy.rs") {
+        for (i, line) in fs::read_to_string(&file).unwrap().lines().enumerate() {
+            let comment = line.find("//").filter(|&at| line[..at].trim().is_empty());
+            if let Some(advice) = comment.and_then(|at| riddle(&line[at..])) {
+                wrong.push(format!("{}:{}: {advice}: {}", short(&file), i + 1, line.trim()));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn riddles_are_found() {
+    for comment in [
+        "/// Which.",
+        "/// What was measured.",
+        "// Nobody is asked who they are.",
+        "//! [One node's clock a year ahead kills every key with a deadline.]",
+    ] {
+        assert!(riddle(comment).is_some(), "{comment}");
+    }
+    for comment in [
+        "/// Whether the key exists.",
+        "/// How many connections a client may open is a setting of the node.",
+        "/// See [`Router::turn`] and [the page on formats](../docs/formats.md).",
+    ] {
+        assert_eq!(riddle(comment), None, "{comment}");
+    }
+}

@@ -1,0 +1,257 @@
+//! A fake node: the real codec and the real state machine, without consensus or a disk.
+//!
+//! Several fakes share one state, so that they look like a cluster. Tests set the mode of each, to
+//! make it refuse requests or lose replies. Each runs on a thread of its own, so that tests may wait
+//! for child processes.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use ::bytes::BytesMut;
+use raftcache::format::{Format, Program};
+use raftcache::fsm::{self, Action, Fsm, Proposal};
+use raftcache::protocol::binary::BinaryCodec;
+use raftcache::protocol::{Codec, Decoded};
+use raftcache::request::*;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::Notify;
+
+/// How a fake node treats requests.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Mode {
+    /// Executes requests and replies.
+    Serve,
+    /// Refuses to run batches and to open sessions, with this error.
+    Refuse(ErrorKind),
+    /// Refuses one request, and serves the next.
+    RefuseOne(ErrorKind),
+    /// Executes requests, but closes the connection instead of replying.
+    SwallowReplies,
+    /// Loses one reply in this way, and serves the next request.
+    SwallowOneReply,
+    /// Executes nothing and never replies.
+    Hang,
+    /// Refuses each login.
+    RefuseLogins,
+    /// Serves logins, but loses the replies to batches.
+    SwallowBatchReplies,
+    /// Closes the connection at requests that version 0.1 doesn't know.
+    FirstVersion,
+}
+
+/// The state that the fake nodes of one cluster share.
+pub struct State {
+    data: Fsm,
+    /// The time of the next entry. It stands still unless a test changes it.
+    now_ms: u64,
+    pub members: Vec<MemberInfo>,
+}
+
+/// A fake node.
+#[derive(Clone)]
+pub struct Fake {
+    pub address: String,
+    pub state: Arc<Mutex<State>>,
+    mode: Arc<Mutex<Mode>>,
+    hang_up: Arc<Notify>,
+    name: String,
+    /// The cluster that it claims to belong to: 1, unless a test changes it.
+    cluster: Arc<Mutex<u128>>,
+}
+
+/// Starts `count` fake nodes that share their state. The first one is the leader.
+pub fn cluster(count: usize) -> Vec<Fake> {
+    let state = State { data: Fsm::new(fsm::Limits::default()), now_ms: 1, members: Vec::new() };
+    let state = Arc::new(Mutex::new(state));
+    (1..=count).map(|number| start(&state, number)).collect()
+}
+
+/// Reserves an address at which no server listens. Until the socket is dropped, no other test can
+/// get the port.
+pub fn unused_address() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
+}
+
+fn start(state: &Arc<Mutex<State>>, number: usize) -> Fake {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let name = format!("n{number}");
+    state.lock().unwrap().members.push(MemberInfo {
+        name: name.clone(),
+        node: number as u128,
+        peer_address: format!("127.0.0.1:{}", 4000 + number),
+        client_address: address.clone(),
+        voter: true,
+        leader: number == 1,
+        durable: None,
+    });
+    let mode = Arc::new(Mutex::new(Mode::Serve));
+    let (hang_up, cluster) = (Arc::default(), Arc::new(Mutex::new(1)));
+    let fake = Fake { address, state: state.clone(), mode, hang_up, name, cluster };
+    let serving = fake.clone();
+    std::thread::spawn(move || serve(listener, &serving));
+    fake
+}
+
+fn serve(listener: std::net::TcpListener, fake: &Fake) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        listener.set_nonblocking(true).unwrap();
+        let listener = TcpListener::from_std(listener).unwrap();
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            let fake = fake.clone();
+            tokio::spawn(async move { fake.converse(stream).await });
+        }
+    });
+}
+
+impl Fake {
+    pub fn set_mode(&self, mode: Mode) {
+        *self.mode.lock().unwrap() = mode;
+    }
+
+    /// Makes the node claim to belong to this cluster.
+    pub fn set_cluster(&self, cluster: u128) {
+        *self.cluster.lock().unwrap() = cluster;
+    }
+
+    /// Closes all idle connections.
+    pub fn hang_up(&self) {
+        self.hang_up.notify_waiters();
+    }
+
+    async fn converse(&self, mut stream: TcpStream) -> Option<()> {
+        let mut codec = BinaryCodec::default();
+        let (mut input, mut output) = (BytesMut::new(), BytesMut::new());
+        loop {
+            while let Some(incoming) = codec.decode(&mut input).ok()? {
+                let mode = *self.mode.lock().unwrap();
+                let reply = match incoming {
+                    Decoded::Reply(reply) => reply,
+                    Decoded::EncodedReply(_) | Decoded::DelayedReply(..) | Decoded::NoReply => {
+                        unreachable!("the binary codec returns no such replies")
+                    }
+                    Decoded::Request(_) if mode == Mode::Hang => std::future::pending().await,
+                    Decoded::Request(
+                        Request::Login { .. } | Request::Security | Request::Version,
+                    ) if mode == Mode::FirstVersion => return None,
+                    Decoded::Request(request) => self.answer(request, mode),
+                };
+                match mode {
+                    Mode::SwallowReplies => return None,
+                    Mode::SwallowBatchReplies if matches!(reply, Reply::Answers(_)) => return None,
+                    Mode::SwallowOneReply => {
+                        self.set_mode(Mode::Serve);
+                        return None;
+                    }
+                    _ => {}
+                }
+                codec.encode(&reply, &mut output);
+            }
+            stream.write_all_buf(&mut output).await.ok()?;
+            tokio::select! {
+                read = stream.read_buf(&mut input) => if read.ok()? == 0 { return None },
+                () = self.hang_up.notified() => return None,
+            }
+        }
+    }
+
+    fn answer(&self, request: Request, mode: Mode) -> Reply {
+        let mut state = self.state.lock().unwrap();
+        match (request, mode) {
+            (
+                Request::Run { .. } | Request::OpenSession,
+                Mode::Refuse(kind) | Mode::RefuseOne(kind),
+            ) => {
+                if mode == Mode::RefuseOne(kind) {
+                    self.set_mode(Mode::Serve);
+                }
+                Reply::Error(kind, format!("{} says {kind:?}", self.name))
+            }
+            (Request::Run { batch, session, .. }, _) => state.run(batch, session),
+            (Request::OpenSession, _) => state.apply(Action::OpenSession(0)),
+            (Request::Ping, _) => Reply::Pong,
+            (Request::Version, _) => Reply::Version(Box::new(Version {
+                program: Program { version: "0.2.7".to_owned(), reads: Format::V2 },
+                format: Format::V1,
+            })),
+            (Request::Upgrade { .. }, _) => {
+                Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V2 })
+            }
+            (Request::Login { .. }, Mode::RefuseLogins) => {
+                Reply::Error(ErrorKind::WrongPassword, "wrong".to_owned())
+            }
+            (Request::Login { .. }, _) => Reply::Done,
+            (Request::Security, _) => Reply::Security(Box::default()),
+            (Request::Secure(change), _) => state.apply(Action::Secure { change, by: None }),
+            (Request::Members, _) => Reply::Members(state.members.clone()),
+            (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
+            (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {
+                Reply::Error(ErrorKind::Refused, format!("no member is called {name}"))
+            }
+            (
+                Request::AwaitDurable { .. }
+                | Request::Usage(_)
+                | Request::Rebuild { .. }
+                | Request::Configure(_),
+                _,
+            ) => {
+                unreachable!("the binary protocol has no such request")
+            }
+            (Request::Backup(_), _) => Reply::Error(ErrorKind::Refused, "no backups".to_owned()),
+            (Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. }, _)
+            | (Request::Replace { .. } | Request::Found { .. }, _) => Reply::Done,
+        }
+    }
+
+    fn status(&self, state: &State) -> Status {
+        let leads = self.name == "n1";
+        let cluster = *self.cluster.lock().unwrap();
+        Status {
+            name: self.name.clone(),
+            node: 1,
+            cluster,
+            role: if leads { RoleName::Leader } else { RoleName::Follower },
+            leader: Some("n1".to_owned()),
+            term: 3,
+            last: 100,
+            durable: 100,
+            commit: if cluster == 1 { 100 } else { 900 },
+            applied: if leads { 100 } else { 97 },
+            log_bytes: 3 << 20,
+            keys: state.data.keys(),
+            memory_bytes: 2048,
+            memory_limit_bytes: 1 << 30,
+            state_hash: 0,
+            log_time_ms: 0,
+            clock_offset_ms: 0,
+            members: state.members.clone(),
+            warnings: Vec::new(),
+        }
+    }
+}
+
+impl State {
+    /// Executes a batch as a leader does: a write as the next entry of the log.
+    fn run(&mut self, batch: Batch, session: Option<SessionStamp>) -> Reply {
+        match batch.is_write() {
+            true => self.apply(Action::Run { batch, session }),
+            false => self.data.query(&batch, self.now_ms),
+        }
+    }
+
+    fn apply(&mut self, action: Action) -> Reply {
+        let proposal = Proposal { stamp_ms: self.now_ms, action };
+        self.data.apply(self.data.applied() + 1, &proposal)
+    }
+
+    /// Lets enough time pass for all sessions to expire.
+    pub fn expire_sessions(&mut self) {
+        self.now_ms += Duration::from_secs(365 * 24 * 3600).as_millis() as u64;
+    }
+}

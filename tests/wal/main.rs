@@ -1,0 +1,9 @@
+//! Tests of the journal on a simulated disk that loses, tears and damages writes.
+
+#![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
+
+mod crash;
+mod damage;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/faulty_disk.rs"]
+mod faulty_disk;
