@@ -25,7 +25,7 @@ PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/p
 # The simulator and the mutants share one build. Unless a mutant is chosen, no rule is broken.
 SIM       = $(CARGO) test --locked --profile sim --features mutants --test sim
 # The commit of the release that this version has to run beside, and where its build is kept.
-RELEASE   = d5b30b7
+RELEASE   = a436f22
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
@@ -85,9 +85,9 @@ mutants: ## break every rule on purpose, one at a time, and check that a test no
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
 
-upgrades: ## run this version beside the last release: forward, back, and upgraded
+upgrades: ## run this version beside the last release, or beside RELEASE=d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)'
-	RELEASED='$(RELEASED)' $(CARGO) test --locked --test upgrade -- --ignored --nocapture
+	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture
 
 check: ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked --no-run

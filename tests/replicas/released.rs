@@ -1,8 +1,9 @@
 //! The data that a release has written opens whole in this version.
 //!
-//! `released-d5b30b7.tar.gz` has the data directories `n1` to `n3` of a cluster of version 0.1.
-//! Each has a snapshot, and a journal that goes on behind it with writes and changes of members.
-//! The archive stands for the disks of users, so neither it nor [`DATABASES`] may ever change.
+//! Each archive `released-COMMIT.tar.gz` has the data directories `n1` to `n3` of a cluster. Each
+//! has a snapshot, and a journal that goes on behind it with writes and changes of members. Since
+//! version 0.2 there is also a `backup`. The archives stand for the disks of users, so neither they
+//! nor their [`Release`] may ever change.
 //!
 //! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
 //! clocks are simulated, so the deadlines in the data never pass.
@@ -13,23 +14,52 @@ use std::path::Path;
 use bytes::Bytes;
 use raftcache::format::{Format, Program};
 use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket};
-use raftcache::raft::{self, NodeId, Raft, Time};
+use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
 use raftcache::request::{Answer, Command, Key, Reply, Request, Ttl, Upgrade};
 use raftcache::router::Router;
+use raftcache::server::disk::{clock_file, evidence_file};
+use raftcache::server::peer_auth::key_file::KeyFile;
+use raftcache::storage::backup::{self, Founder, SEED};
 use raftcache::storage::{self, JournalJob, JournalWorker};
-use raftcache::wal::{self, Identity, StdDisk};
+use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
+use tempfile::TempDir;
 
 use crate::together;
 
-const ARCHIVE: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/replicas/released-d5b30b7.tar.gz");
+/// The contents of an archive.
+struct Release {
+    commit: &'static str,
+    format: Format,
+    /// Each database that has keys, with their number and their [digest](Nodes::digest).
+    databases: [(u8, usize, &'static str); 3],
+    /// The users besides `default`, with the hashes of their passwords. Each may only GET `k:*`.
+    users: &'static [(&'static str, &'static str)],
+}
 
-/// Each database that has keys, with their number and their [digest](Nodes::digest).
-const DATABASES: [(u8, usize, &str); 3] = [
-    (0, 3463, "aafcbcbff72f66bd0afd9cfad2f0adb70a53a73e"),
-    (1, 262, "697eb0254a4813fee5e8489fff0d527339cc5029"),
-    (15, 262, "ba3d884af346ae373fc0fbaff8368199f6af1d01"),
-];
+const VERSION_0_1: Release = Release {
+    commit: "d5b30b7",
+    format: Format::V1,
+    databases: [
+        (0, 3463, "aafcbcbff72f66bd0afd9cfad2f0adb70a53a73e"),
+        (1, 262, "697eb0254a4813fee5e8489fff0d527339cc5029"),
+        (15, 262, "ba3d884af346ae373fc0fbaff8368199f6af1d01"),
+    ],
+    users: &[],
+};
+
+const VERSION_0_2: Release = Release {
+    commit: "a436f22",
+    format: Format::V2,
+    databases: [
+        (0, 3470, "d76346505bd662b9ea207519269c65628bd12056"),
+        (1, 262, "697eb0254a4813fee5e8489fff0d527339cc5029"),
+        (15, 262, "ba3d884af346ae373fc0fbaff8368199f6af1d01"),
+    ],
+    users: &[
+        ("shop-early", "c22e9307690112abe780eaddfe7d35702ea16bd936eac95bb507dcf29f16106c"),
+        ("shop-late", "ba4c26dc87d75f7cc4fb86f999ca86c35ace7521c95c46028a1e2e8b6a6d3203"),
+    ],
+};
 
 /// The wall clocks at each start: after the data was written, and before its first deadline.
 const WALL_MS: u64 = 1_800_000_000_000;
@@ -63,7 +93,7 @@ impl Node {
     }
 }
 
-/// The three nodes of the archive, with a network that loses nothing.
+/// The nodes of an archive, with a network that loses nothing.
 struct Nodes {
     nodes: BTreeMap<NodeId, Node>,
     now_ms: u64,
@@ -72,7 +102,11 @@ struct Nodes {
 impl Nodes {
     fn start(dir: &Path, format: Format) -> Self {
         let nodes = ["n1", "n2", "n3"].map(|name| Node::open(&dir.join(name), format));
-        let mut started = Self { nodes: nodes.into(), now_ms: 0 };
+        Self::of(nodes.into())
+    }
+
+    fn of(nodes: BTreeMap<NodeId, Node>) -> Self {
+        let mut started = Self { nodes, now_ms: 0 };
         let ids = started.ids();
         for (id, node) in &mut started.nodes {
             for &peer in ids.iter().filter(|&peer| peer != id) {
@@ -165,35 +199,86 @@ impl Nodes {
         sha.digest().to_string()
     }
 
-    /// Checks that every node has this format, and exactly the keys that the release had.
-    fn assert_whole(&mut self, format: Format) {
+    /// Checks that every node has this format, and exactly the keys and users that the release had.
+    fn assert_whole(&mut self, release: &Release, format: Format) {
         for node in self.ids() {
-            for (db, count, digest) in DATABASES {
+            for (db, count, digest) in release.databases {
                 let names = self.names(node, db);
                 assert_eq!(names.len(), count, "database {db} of {node}");
                 assert_eq!(self.digest(node, db, names), digest, "database {db} of {node}");
             }
             let fsm = self.nodes[&node].router.group().fsm();
-            let keys = DATABASES.iter().map(|&(_, count, _)| count as u64).sum();
+            let keys = release.databases.iter().map(|&(_, count, _)| count as u64).sum();
             assert_eq!((fsm.keys(), fsm.format()), (keys, format), "{node}");
+            assert_eq!(fsm.users().iter().len(), 1 + release.users.len());
+            for (name, hash) in release.users {
+                let user = fsm.users().find(name.as_bytes()).unwrap();
+                let rules: Vec<_> = user.rules().iter().map(|rule| rule.to_word()).collect();
+                let rules = String::from_utf8(rules.join(&b' ')).unwrap();
+                assert_eq!(rules, format!("on #{hash} ~k:* resetchannels -@all +get"));
+            }
         }
     }
 }
 
+impl Release {
+    fn unpack(&self) -> TempDir {
+        let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+        let archive = format!("{root}/tests/replicas/released-{}.tar.gz", self.commit);
+        let tar =
+            std::process::Command::new("tar").args(["-xf", &archive]).current_dir(&dir).status();
+        assert!(tar.is_ok_and(|it| it.success()), "can't unpack {archive}: install tar and gzip");
+        dir
+    }
+}
+
 #[test]
-fn the_data_of_the_first_release_is_whole_before_and_after_the_upgrade() {
-    let dir = tempfile::tempdir().unwrap();
-    let tar = std::process::Command::new("tar").args(["-xf", ARCHIVE]).current_dir(&dir).status();
-    assert!(tar.is_ok_and(|it| it.success()), "can't unpack {ARCHIVE}: install tar and gzip");
-    let (from, to) = (Format::V1, Format::NEWEST);
-    Nodes::start(dir.path(), from).assert_whole(from);
+fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
+    for release in [VERSION_0_1, VERSION_0_2] {
+        let (dir, from, to) = (release.unpack(), release.format, Format::NEWEST);
+        Nodes::start(dir.path(), from).assert_whole(&release, from);
 
-    let mut nodes = Nodes::start(dir.path(), from);
-    nodes.assert_whole(from);
-    let reply = nodes.call(nodes.ids()[0], Request::Upgrade { check: false });
-    assert_eq!(reply, Reply::Upgrade(Upgrade { from, to }));
-    nodes.assert_whole(to);
-    drop(nodes);
+        let mut nodes = Nodes::start(dir.path(), from);
+        nodes.assert_whole(&release, from);
+        let reply = nodes.call(nodes.ids()[0], Request::Upgrade { check: false });
+        assert_eq!(reply, Reply::Upgrade(Upgrade { from, to }));
+        nodes.assert_whole(&release, to);
+        drop(nodes);
 
-    Nodes::start(dir.path(), to).assert_whole(to);
+        Nodes::start(dir.path(), to).assert_whole(&release, to);
+    }
+}
+
+/// A node also starts without its clock note and its evidence, so the keys would not show their loss.
+#[test]
+fn the_small_files_of_version_0_2_are_read() {
+    let dir = VERSION_0_2.unpack();
+    for dir in ["n1", "n2", "n3"].map(|name| dir.path().join(name)) {
+        let keys = KeyFile::load(&dir).unwrap().unwrap();
+        assert!(keys.ring.is_demanded && keys.addresses.len() == 2, "{keys:?}");
+        assert!(clock_file::load(&dir).is_some());
+        assert_ne!(evidence_file::load(&dir).1, Default::default());
+    }
+}
+
+#[test]
+fn a_backup_of_version_0_2_is_restored_whole() {
+    let dir = VERSION_0_2.unpack();
+    let file = std::fs::File::open(dir.path().join("backup")).unwrap();
+    let restored = dir.path().join("restored");
+    let disk = StdDisk::open(&restored).unwrap();
+    backup::plant(&disk, &mut backup::open(file, "backup").unwrap(), false, true).unwrap();
+    let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.to_owned()).unwrap();
+    let [name, peer_address, client_address] = ["new", "new:4001", "new:3001"].map(String::from);
+    let founder = Founder {
+        member: Member { name, peer_address, client_address, voter: true },
+        users: Vec::new(),
+        journal: wal::Config::new(NodeId(1), ClusterId(1)),
+        now_ms: WALL_MS,
+    };
+    let (identity, _) = backup::found(&disk, &mut seed, founder).unwrap();
+    identity.save(&disk).unwrap();
+    drop(disk);
+    let mut nodes = Nodes::of([Node::open(&restored, identity.format)].into());
+    nodes.assert_whole(&VERSION_0_2, identity.format);
 }

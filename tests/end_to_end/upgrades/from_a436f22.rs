@@ -1,0 +1,59 @@
+//! This version beside version 0.2, which has format 2.
+
+use super::*;
+
+const OLD: &str = "0.2.0";
+
+#[test]
+#[ignore = "needs version 0.2: run `make upgrades`"]
+fn a_cluster_under_load_goes_forward_and_back() {
+    let mut rollout = Rollout::start(assert_executes_new_command);
+    let (old, new) = (released("cached"), Path::new(CACHED));
+    let restart = rollout.roll(&old);
+    let forward = rollout.roll(new);
+    rollout.expect([VERSION; 3], 2);
+    for args in ["status", "members", "set a 1", "get a"] {
+        cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
+    }
+    let back = rollout.roll(&old);
+    rollout.expect([OLD; 3], 2);
+    assert_cost_no_more(&restart, &[("forward", forward), ("back", back)]);
+}
+
+#[test]
+#[ignore = "needs version 0.2: run `make upgrades`"]
+fn each_version_rebuilds_a_node_of_the_other() {
+    let mut rollout = Rollout::start(assert_executes_new_command);
+    rollout.rebuild_from_snapshot(0, 1, CACHED.into());
+    rollout.rebuild_from_snapshot(1, 2, released("cached"));
+    rollout.expect([OLD, VERSION, OLD], 2);
+    rollout.verify();
+}
+
+#[test]
+#[ignore = "needs version 0.2: run `make upgrades`"]
+fn both_versions_found_a_closed_cluster_together_and_change_its_node_key() {
+    let mut cluster = Cluster::empty(&[]);
+    let password = cluster.dir.path().join("password");
+    std::fs::write(&password, "sesame").unwrap();
+    let login = format!("--password-file={}", password.display());
+    (0..3).for_each(|_| _ = cluster.add());
+    cluster.nodes[0].program = released("cached");
+    let list = cluster.addresses();
+    for node in &mut cluster.nodes {
+        (node.join, node.flags) = (list.clone(), vec![login.clone()]);
+        node.start();
+    }
+    let write_at = |node: &Node| {
+        let mut user = node.user();
+        user.client = user.client.with_login("default", "sesame");
+        eventually("a write", || user.set("k", "v").map_err(|error| error.to_string()));
+    };
+    cluster.nodes.iter().for_each(write_at);
+    for leader in &cluster.nodes[..2] {
+        cli(CACHECLI, leader, &format!("{login} transfer {}", leader.name), 0);
+        cli(CACHECLI, leader, &format!("{login} node-key"), 0);
+    }
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    cluster.nodes.iter().for_each(write_at);
+}
