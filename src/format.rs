@@ -4,6 +4,7 @@
 //! and `wal/identity.rs` keeps older programs away from newer files.
 //!
 #![doc = include_str!("docs/formats.md")]
+#![doc = include_str!("docs/upgrading.md")]
 
 use std::fmt;
 

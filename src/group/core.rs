@@ -184,6 +184,9 @@ impl Core {
     }
 
     /// Like [`Core::propose`], with the origin of a forwarded write.
+    ///
+    /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
+    /// command would keep its client's whole input buffer in memory.
     pub fn propose_from(
         &mut self,
         now: Now,

@@ -9,6 +9,7 @@
 //! The rest of this text is the reference for programmers of clients, `src/docs/binary.md`.
 //!
 #![doc = include_str!("../docs/binary.md")]
+#![doc = include_str!("../docs/binary-admin.md")]
 
 mod cashe;
 mod decode;

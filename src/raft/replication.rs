@@ -120,6 +120,9 @@ impl Leader {
     }
 
     /// Sends each follower as much as its progress allows.
+    ///
+    /// All followers get new entries at once. Sending to one of them less often gains no
+    /// throughput, and makes each commit depend on one particular follower.
     pub(super) fn replicate(&mut self, core: &mut Core, now: Time, ready: &mut Ready) {
         let has_room = self.majority_has_room(core, now);
         for (&node, progress) in &mut self.progress {

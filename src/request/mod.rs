@@ -432,7 +432,7 @@ pub struct Status {
     pub commit: u64,
     /// The index of the last applied entry.
     pub applied: u64,
-    /// The size of the journal on disk.
+    /// The size of the journal since the last snapshot, in bytes.
     pub log_bytes: u64,
     /// The number of stored keys, including expired keys that are not removed yet.
     pub keys: u64,

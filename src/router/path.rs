@@ -6,6 +6,8 @@
 //! A node that has no leader, or doubts that its messages reach it, asks all members. If the leader
 //! itself answers, the doubt ends. If only a follower answers, that one becomes the relay: it
 //! passes each request and each reply on once, and waits for none. This needs format 2.
+//!
+//! Reads go to the leader by way of the relay too, because no read index arrives.
 
 use std::time::Duration;
 

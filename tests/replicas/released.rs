@@ -249,7 +249,8 @@ fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
     }
 }
 
-/// A node also starts without its clock note and its evidence, so the keys would not show their loss.
+/// A node also starts without its clock note and its evidence, so the keys would not show their
+/// loss.
 #[test]
 fn the_small_files_of_version_0_2_are_read() {
     let dir = VERSION_0_2.unpack();

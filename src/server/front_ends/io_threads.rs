@@ -4,8 +4,10 @@
 //! waits for a round. A front end that is ahead of it runs out of budget, and sleeps until its
 //! inputs are taken.
 //!
-//! Only the ordering thread reads the data. It serves the reads of a mailbox at once if its lease
-//! allows that, and keeps all other inputs for the next turn.
+//! Only the ordering thread reads the data, because items move in place. It reads the clock after
+//! it has taken a mailbox, so that no read is judged by a time before its arrival. It serves the
+//! reads of a mailbox at once if its lease allows that, and keeps all other inputs for the next
+//! turn.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
