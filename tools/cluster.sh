@@ -3,6 +3,7 @@
 # uses it again.
 set -euo pipefail
 source "$(dirname "$0")/nodes.sh"
+TOGETHER=1
 
 # Prints each line of the input with the node's name in front. It ignores Ctrl-C, to show what the
 # node logs while it stops.

@@ -12,6 +12,7 @@
 #
 # node1 creates the cluster and the other nodes join it. If node1 has lost its data while another
 # node still has its own, node1 joins, too. Otherwise it would create a second cluster.
+# A script that starts all nodes at once may set TOGETHER. Then all get the same list.
 
 : "${NODES:?}" "${HOST:?}" "${PORT_BASE:?}" "${PEER_BASE:?}" "${DATA:?}"
 : "${CACHED:?}" "${CACHECLI:?}"
@@ -80,7 +81,11 @@ flags_of() {
     local number=$1
     flags=(--id "node$number" --listen "$(client_address "$number")")
     flags+=(--peer-listen "$(peer_address "$number")" --data-dir "$DATA/node$number")
-    if ! founds "$number"; then flags+=(--join "$(all_addresses "$number")"); fi
+    if [[ -n ${TOGETHER:-} ]] && ((NODES > 1)); then
+        flags+=(--join "$(all_addresses)")
+    elif ! founds "$number"; then
+        flags+=(--join "$(all_addresses "$number")")
+    fi
 }
 
 # pids[number] is the process id of a node that this script has started.
