@@ -114,7 +114,7 @@ bench-build:
 
 bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth or ONLY=stability for long ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
-		RELEASED='$(RELEASED)' RESULTS='$(if $(QUICK)$(filter-out growth,$(ONLY)),$(TARGET)/bench-results,tools/bench/results)' \
+		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 
 instructions: ## count a node's processor instructions per request with valgrind; RECORD=1 saves the figures

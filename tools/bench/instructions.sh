@@ -7,7 +7,7 @@ set -euo pipefail
 NODES=1
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 DATA=$work
-recorded=$(dirname "$0")/results/instructions.txt
+recorded=$(dirname "$0")/instructions.txt
 program=$CACHED
 source "$(dirname "$0")/../nodes.sh"
 trap 'stop_everything; rm -rf "$work"' EXIT
