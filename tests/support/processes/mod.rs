@@ -4,9 +4,8 @@
 //! there. So a restarted node has its old address, and clusters of different tests can't connect to
 //! each other. Linux accepts all addresses of `127.0.0.0/8`; other systems may need configuration.
 //!
-//! Only one cluster runs at a time. It holds a lock on a file in the system's temporary directory,
-//! which all test programs share. Ten clusters at once would only slow each other down on a small
-//! machine.
+//! Only [`CLUSTERS_AT_ONCE`] clusters run at a time. Each locks one of as many files in the system's
+//! temporary directory, which all test programs share.
 //!
 //! No node outlives its test. Each has a pipe as its standard input and ends when the pipe is
 //! closed. The system closes it however the test ends.
@@ -42,6 +41,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Time between two checks whether an event has happened.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
+
+/// Number of clusters that may run at a time. They mostly wait for timeouts, but all share one disk.
+const CLUSTERS_AT_ONCE: usize = 4;
 
 /// Number of clusters that this process has started.
 static CLUSTERS: AtomicU32 = AtomicU32::new(0);
@@ -279,15 +281,12 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster without nodes. Each node will get these flags.
     pub fn empty(flags: &[&str]) -> Self {
-        let lock = std::env::temp_dir().join("raftcache-tests.lock");
-        let lock = File::options().create(true).append(true).open(lock).expect("a lock file");
-        lock.lock().expect("the lock is free when the other cluster has ended");
         Self {
             nodes: Vec::new(),
             dir: tempfile::tempdir().expect("a directory"),
             host: own_host(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
-            _lock: lock,
+            _lock: wait_for_permit(),
         }
     }
 
@@ -460,6 +459,20 @@ impl Drop for Cluster {
             for node in &self.nodes {
                 eprintln!("---- the log of {} ----\n{}", node.name, node.log());
             }
+        }
+    }
+}
+
+/// Waits until one more cluster may run. It may do so for as long as the file is open.
+fn wait_for_permit() -> File {
+    let open = |number| {
+        let path = std::env::temp_dir().join(format!("raftcache-tests-{number}.lock"));
+        File::options().create(true).append(true).open(path).expect("a lock file")
+    };
+    loop {
+        match (0..CLUSTERS_AT_ONCE).map(open).find(|file| file.try_lock().is_ok()) {
+            Some(file) => return file,
+            None => thread::sleep(LOOK_AGAIN),
         }
     }
 }
