@@ -11,11 +11,11 @@ PEER_BASE = 4001
 DATA      = data
 SEEDS     = 1000
 CARGO     = cargo
-# dev builds faster; release runs faster.
+# dev builds fastest and release runs fastest. test reuses the programs of `make test`.
 PROFILE   = dev
 
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
-BIN       = $(TARGET)/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
+BIN       = $(TARGET)/$(if $(filter dev test,$(PROFILE)),debug,$(PROFILE))
 SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_BASE) DATA='$(DATA)' \
             CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' OVERRIDES='$(MAKEOVERRIDES)'
 # The benchmark is a package of its own, so that its dependencies stay out of the product.
@@ -31,7 +31,7 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check lint fix bench bench-build instructions sim mutants clients upgrades
+        clean clean-data check lint fix bench bench-build instructions sim mutants clients upgrades verify
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -40,7 +40,8 @@ demo: build ## start a cluster, kill its leader, and show that nothing is lost
 	@$(SETTINGS) bash tools/demo.sh
 
 test: ## run every test
-	$(CARGO) test --locked
+	@# Tests with real processes mostly wait, so more of them run at once than there are cores.
+	RUST_TEST_THREADS=$${RUST_TEST_THREADS:-$$(($$(getconf _NPROCESSORS_ONLN) + 2))} $(CARGO) test --locked
 
 build: ## build cached and cachecli
 	$(CARGO) build --locked --profile $(PROFILE) --bins
@@ -86,22 +87,26 @@ clients: build ## run the installed Redis and HTTP clients against a cluster; ON
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
 
 upgrades: ## run this version beside the last release, or beside RELEASE=d5b30b7
-	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)'
-	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
+	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
 
-check: ## check format, lints, documentation and tests; changes no file
-	$(CARGO) test --locked --no-run
-	@# The tests mostly wait for clusters, so the rest runs beside them, at a low priority.
-	@$(MAKE) --no-print-directory -j 2 test lint CARGO='env MAKEFLAGS= $(CARGO)'
+check: lint test ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)
 
+verify: ## run the long checks that .ci/run leaves out
+	$(MAKE) sim SEEDS=2000
+	$(MAKE) mutants
+	$(MAKE) upgrades RELEASE=d5b30b7
+	$(MAKE) clients PROFILE=test
+	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
+	$(MAKE) bench QUICK=1
+
 lint: ## check only format, lints and documentation
-	nice -n 19 $(CARGO) fmt --check
-	nice -n 19 $(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
-	nice -n 19 $(CARGO) clippy --locked --all-targets -- -D warnings
-	nice -n 19 $(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
-	RUSTDOCFLAGS='-D warnings' nice -n 19 $(CARGO) doc --locked --no-deps
-	nice -n 19 $(CARGO) test --locked --no-run $(COMPARISON)
+	$(CARGO) fmt --check
+	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
+	$(CARGO) clippy --locked --all-targets -- -D warnings
+	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
+	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
 
 fix: ## format the code, and fix what the lints can fix
 	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds cached and cachecli of an earlier commit into a folder, unless they are there already.
-# Usage: build-release.sh COMMIT FOLDER
+# Usage: build-release.sh COMMIT FOLDER TARGET
 set -euo pipefail
-commit=$1 folder=$2
+commit=$1 folder=$2 target=$3
 
 if [[ -x $folder/cached && -x $folder/cachecli ]]; then exit 0; fi
 if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
@@ -11,6 +11,10 @@ if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
 fi
 mkdir -p "$folder/source"
 git archive "$commit" | tar -x -C "$folder/source"
-"${CARGO:-cargo}" build --locked --bins --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build"
-mv "$folder/build/debug/cached" "$folder/build/debug/cachecli" "$folder"
+# With today's profiles, the build reuses the dependencies that the tests have left in TARGET.
+sed -n '/^\[profile/,$p' "$(dirname "$0")/../Cargo.toml" >"$folder/source/profiles.toml"
+CARGO_BUILD_BUILD_DIR=$target "${CARGO:-cargo}" build --locked --bins --profile test \
+    --config "$folder/source/profiles.toml" \
+    --manifest-path "$folder/source/Cargo.toml" --target-dir "$folder/build"
+cp "$folder/build/debug/cached" "$folder/build/debug/cachecli" "$folder"
 rm -rf "$folder/source" "$folder/build"

@@ -3,6 +3,13 @@
 # end. The servers stop when PROGRAM stops.
 set -euo pipefail
 
+# Valkey stays optional, because Debian 12 has no package of it.
+if [[ ${CI:-} == true ]]; then
+    for tool in redis-server redis-benchmark memcached etcd protoc; do
+        command -v "$tool" >/dev/null || { echo "$tool is not installed, and CI=true" >&2; exit 1; }
+    done
+fi
+
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 export WORK
 bench=
