@@ -20,6 +20,7 @@ pub fn write(dir: &Path, name: &str, bytes: &[u8], owner: Option<u32>) -> io::Re
     }
     file.write_all(bytes)?;
     file.sync_all()?;
+    drop(file);
     let directory = File::open(dir)?;
     fs::rename(temporary, dir.join(name))?;
     directory.sync_all()

@@ -8,7 +8,7 @@
 
 use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -104,6 +104,8 @@ fn needs_rebuild(error: &StartError) -> bool {
 pub fn mark(config: &ServerConfig) -> io::Result<()> {
     let dir = &config.data_dir;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    // An empty mark fits on a full disk, and already keeps the node from founding a cluster.
+    File::options().append(true).create(true).mode(0o600).open(dir.join(REBUILT))?;
     small_file::write(dir, REBUILT, config.name.as_bytes(), None)
 }
 
@@ -181,4 +183,21 @@ async fn keep_asking(
         sleep(ASK_AGAIN).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::server::Flags;
+
+    #[test]
+    fn a_directory_is_marked_even_if_the_name_cannot_be_stored() {
+        let dir = tempfile::tempdir().unwrap();
+        let flags = Flags { data_dir: dir.path().into(), ..Flags::parse_from(["cached"]) };
+        std::fs::create_dir(dir.path().join("rebuilt.tmp")).unwrap();
+        assert!(mark(&flags.try_into().unwrap()).is_err());
+        assert!(dir.path().join(REBUILT).exists());
+    }
 }
