@@ -474,6 +474,56 @@ fn the_prompt_takes_the_same_commands() {
 }
 
 #[test]
+fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
+    let fakes = cluster(1);
+    let list = |line: &str| {
+        let lines = format!("set k 'old one'\n{line}\nget k\n");
+        run_with(command(&fakes[0].address, &[]), lines.as_bytes())
+    };
+    for (line, value) in [
+        (r#"set  k '{"a": "b"}' "#, r#"{"a": "b"}"#),
+        (r#"set k "{\"it's\":\\}""#, r#"{"it's":\}"#),
+        (r"set k 'C:\new\'", r"C:\new\"),
+        (r"set k C:\new", r"C:\new"),
+        ("set k ''", ""),
+        ("set k '-'", "-"),
+        ("set k '-- x' --ttl '1h'", "-- x"),
+        ("set k -- '-h'", "-h"),
+        ("cas k -5 --old='old one'", "-5"),
+    ] {
+        assert_eq!(list(line).stdout, format!("OK\nOK\n{value}\n"), "{line}");
+    }
+    for line in [
+        r#"set k {"a":"b"}"#,
+        r#"set k "C:\new""#,
+        "set k O'Neil's",
+        "set k a='b'",
+        "del 'j''k'",
+        "set k -",
+        "set k -h",
+        "del '--help'",
+        "del k '--'",
+        "backup --check -",
+    ] {
+        let ran = list(line);
+        assert_eq!((ran.code, &*ran.stdout), (2, "OK\nold one\n"), "{line}");
+        assert!(ran.stderr.contains("line 2 "), "{line}: {ran:?}");
+    }
+    assert_eq!(list("set --help").code, 0);
+}
+
+#[test]
+fn endless_input_is_refused_at_a_limit() {
+    let fakes = cluster(1);
+    for (args, code) in [(&[][..], 2), (&["set", "k", "-"], 4)] {
+        let zeros = std::fs::File::open("/dev/zero").unwrap();
+        let ran = command(&fakes[0].address, args).stdin(zeros).output().unwrap();
+        assert_eq!(ran.status.code(), Some(code));
+        assert!(String::from_utf8_lossy(&ran.stderr).contains("over the limit"), "{ran:?}");
+    }
+}
+
+#[test]
 fn the_prompt_goes_on_with_another_member_of_the_same_cluster() {
     let fakes = cluster(3);
     let mut prompt = command(&fakes[0].address, &[]);

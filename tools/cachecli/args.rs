@@ -133,6 +133,9 @@ pub struct Line {
     /// Keys are given in hexadecimal digits, such as ff00
     #[arg(long, global = true)]
     pub key_hex: bool,
+    /// Whether a word is `-` without quotes, which as a value means standard input.
+    #[arg(skip)]
+    pub has_bare_dash: bool,
     #[command(subcommand)]
     pub command: Command,
 }

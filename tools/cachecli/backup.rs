@@ -35,8 +35,11 @@ pub struct Backup {
 }
 
 /// Executes `backup`. It blocks, so it has a thread and a runtime of its own.
-pub fn run(options: &Options, Backup { file, check }: &Backup) -> Outcome {
+pub fn run(options: &Options, Backup { file, check }: &Backup, is_prompt: bool) -> Outcome {
     let work = || match (check, file == Path::new("-")) {
+        (true, true) if is_prompt => {
+            Err(Failure::Usage("standard input holds commands: name a file".to_owned()))
+        }
         (true, true) => load(io::stdin(), "standard input"),
         (true, false) => {
             let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;

@@ -1,6 +1,6 @@
 //! The commands: each sends requests to the cluster and shows the result.
 
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -201,14 +201,14 @@ impl Session {
                     (_, true) => Condition::IfPresent,
                     _ => Condition::Always,
                 };
-                self.set(&key, &value, expiry, condition).await
+                self.set(&key, value, expiry, condition).await
             }
             Command::Cas { key, value, old, version } => {
                 let condition = match old {
                     Some(old) => Condition::IfValue(old),
                     None => Condition::IfVersion(version.unwrap_or_default()),
                 };
-                self.set(&key, &value, Expiry::Keep, condition).await
+                self.set(&key, value, Expiry::Keep, condition).await
             }
             Command::Get { key, stale } => self.get(key, stale).await,
             Command::Mget { keys, stale } => self.mget(keys, stale).await,
@@ -243,7 +243,7 @@ impl Session {
             Command::Runset => seed::run_set(self).await,
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
-            Command::Backup(plan) => backup::run(&self.options, &plan),
+            Command::Backup(plan) => backup::run(&self.options, &plan, self.is_prompt),
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
             Command::Tls { policy } => {
@@ -300,11 +300,10 @@ impl Session {
     async fn set(
         &mut self,
         name: &Bytes,
-        value: &Bytes,
+        value: Bytes,
         expiry: Expiry,
         condition: Condition,
     ) -> Outcome {
-        let value = value_of(value)?;
         if name.is_empty() {
             eprintln!("cachecli: warning: the key is empty; is a shell variable unset?");
         }
@@ -456,20 +455,4 @@ fn key_positions(words: &[Bytes]) -> Vec<usize> {
 
 fn missing(name: &Bytes) -> Failure {
     Failure::Missing(text(name))
-}
-
-/// Returns the argument, or standard input if the argument is `-`.
-fn value_of(argument: &Bytes) -> Result<Bytes, Failure> {
-    if argument != "-" {
-        return Ok(argument.clone());
-    }
-    let mut stdin = std::io::stdin();
-    if stdin.is_terminal() {
-        eprintln!("type the value, then Ctrl-D:");
-    }
-    let mut value = Vec::new();
-    match stdin.read_to_end(&mut value) {
-        Ok(_) => Ok(value.into()),
-        Err(error) => Err(Failure::Usage(format!("cannot read standard input: {error}"))),
-    }
 }

@@ -13,6 +13,7 @@ mod commands;
 mod diagnosis;
 mod failover;
 mod help;
+mod input;
 mod load;
 mod login;
 mod memory;
@@ -42,8 +43,9 @@ fn main() -> ExitCode {
         .build()
         .expect("a runtime with one thread can always be built");
     let mut session = commands::Session::new(&args.options);
-    let Some(command) = args.command else { return prompt::run(&runtime, &mut session).into() };
-    match runtime.block_on(session.run(command)) {
+    let Some(mut command) = args.command else { return prompt::run(&runtime, &mut session).into() };
+    let read = input::read_value(&mut command, false);
+    match read.and_then(|()| runtime.block_on(session.run(command))) {
         Ok(shown) => shown.print(args.options.output).into(),
         Err(failure) => failure.print(args.options.output).into(),
     }

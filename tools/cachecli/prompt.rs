@@ -1,18 +1,16 @@
 //! The interactive prompt. It takes the commands of the command line, one per line, and also
 //! reads them from a file or a pipe.
 
-use std::ffi::OsString;
-use std::io::{BufRead, IsTerminal};
-use std::os::unix::ffi::OsStringExt;
+use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
-use clap::Parser;
+use raftcache::protocol::Limits;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
-use crate::args::{Line, with_tip};
 use crate::commands::Session;
+use crate::input;
 
 /// The exit code for a line that is no valid command.
 const WRONG_USAGE: u8 = 2;
@@ -30,12 +28,19 @@ pub fn run(runtime: &Runtime, session: &mut Session) -> u8 {
 /// Executes the lines of a file or a pipe, and returns the highest exit code. With that of the last
 /// line, a script would miss every earlier failure.
 fn run_list(runtime: &Runtime, session: &mut Session) -> u8 {
-    let mut worst = 0;
+    let (mut worst, limit) = (0, Limits::default().request_bytes);
     for number in 1.. {
         let mut line = Vec::new();
-        // The lock isn't kept, because a command may read its value from standard input.
-        if let Err(error) = std::io::stdin().lock().read_until(b'\n', &mut line) {
+        if let Err(error) =
+            std::io::stdin().lock().take(limit as u64 + 1).read_until(b'\n', &mut line)
+        {
             eprintln!("cachecli: cannot read line {number}: {error}");
+            return worst.max(WRONG_USAGE);
+        }
+        if line.len() > limit {
+            eprintln!(
+                "cachecli: line {number} is over the limit of {limit} bytes; the list ends here"
+            );
             return worst.max(WRONG_USAGE);
         }
         if line.is_empty() || is_quit(&line) {
@@ -91,7 +96,7 @@ fn is_quit(line: &[u8]) -> bool {
 /// No valid command takes a password. But people type Redis' commands such as AUTH, paste a
 /// password by accident, or try `passwd secret` and `status -a secret`.
 fn may_hold_password(line: &str) -> bool {
-    words(line.as_bytes()).is_none_or(|words| Line::try_parse_from(words).is_err())
+    input::parse(line.as_bytes()).is_err()
 }
 
 fn history_file() -> Option<PathBuf> {
@@ -102,18 +107,18 @@ fn history_file() -> Option<PathBuf> {
 fn execute(runtime: &Runtime, session: &mut Session, line: &[u8]) -> u8 {
     let output = session.options.output;
     // Editors on Windows begin a file with an invisible byte order mark.
-    let Some(words) = words(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)) else {
-        eprintln!(
-            "cachecli: a quote is not closed in: {}",
-            String::from_utf8_lossy(line).trim_end()
-        );
-        return WRONG_USAGE;
-    };
-    if words.is_empty() {
+    let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+    if line.trim_ascii().is_empty() {
         return 0;
     }
-    match Line::try_parse_from(words) {
-        Ok(line) => {
+    match input::parse(line) {
+        Ok(mut line) => {
+            if line.has_bare_dash
+                && let Err(failure) =
+                    input::read_value(&mut line.command, !std::io::stdin().is_terminal())
+            {
+                return failure.print(output);
+            }
             let always_hex = session.options.key_hex;
             session.options.key_hex |= line.key_hex;
             let outcome = runtime.block_on(session.run(line.command));
@@ -121,44 +126,8 @@ fn execute(runtime: &Runtime, session: &mut Session, line: &[u8]) -> u8 {
             outcome.map_or_else(|failure| failure.print(output), |shown| shown.print(output))
         }
         Err(error) => {
-            let is_wrong = error.use_stderr();
-            let _ = with_tip(error).print();
-            if is_wrong { WRONG_USAGE } else { 0 }
+            let _ = error.print();
+            if error.use_stderr() { WRONG_USAGE } else { 0 }
         }
-    }
-}
-
-/// Splits a line into words at white space, except inside quotes. Returns `None` if a quote is
-/// not closed.
-fn words(line: &[u8]) -> Option<Vec<OsString>> {
-    let mut words = Vec::new();
-    let mut word: Option<Vec<u8>> = None;
-    let mut quote = None;
-    for &byte in line {
-        match quote {
-            Some(open) if byte == open => quote = None,
-            Some(_) => word.get_or_insert_default().push(byte),
-            None if byte == b'"' || byte == b'\'' => {
-                quote = Some(byte);
-                word.get_or_insert_default();
-            }
-            None if byte.is_ascii_whitespace() => words.extend(word.take()),
-            None => word.get_or_insert_default().push(byte),
-        }
-    }
-    words.extend(word);
-    quote.is_none().then(|| words.into_iter().map(OsString::from_vec).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quotes_protect_white_space() {
-        let split = |line: &str| words(line.as_bytes()).map(|words| words.join("|".as_ref()));
-        assert_eq!(split("set k  v "), Some("set|k|v".into()));
-        assert_eq!(split("set k 'a \"b' \"\""), Some("set|k|a \"b|".into()));
-        assert_eq!(split("set k 'a"), None);
     }
 }

@@ -1,0 +1,121 @@
+//! Turns a line of the prompt into a command, and reads values from standard input.
+//!
+//! People quote as in a shell, as in `redis-cli`, or not at all. A line whose quotes have more than
+//! one such reading is refused, because a guess could store another value than was meant.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Read};
+use std::os::unix::ffi::OsStringExt;
+
+use clap::CommandFactory;
+use clap::error::ErrorKind;
+use raftcache::client::Error;
+use raftcache::protocol::Limits;
+use raftcache::{command_line, request};
+
+use crate::args::{Command, Line, with_tip};
+use crate::commands::Failure;
+
+const OPEN_QUOTE: &str = "a quote is not closed";
+const INNER_QUOTE: &str =
+    r#"a quote is inside a word: quote the whole word, like '{"a":1}' or "it's""#;
+const UNKNOWN_ESCAPE: &str =
+    r#"the only escapes in double quotes are \" and \\: write a backslash as \\"#;
+const LIKE_OPTION: &str =
+    "a key or value looks like an option: put -- before it, and write options without quotes";
+
+struct Word {
+    text: OsString,
+    is_quoted: bool,
+}
+
+/// Reads a line that isn't blank. A request for help is an error too, as on the command line.
+pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
+    let refusal = |reason| clap::Error::raw(ErrorKind::InvalidValue, format!("{reason}\n"));
+    let words = split(line).map_err(refusal)?;
+    let texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
+    let mut quoted_dashes =
+        words.iter().filter(|it| it.is_quoted && it.text.as_encoded_bytes().starts_with(b"-"));
+    match command_line::parse::<Line>(Line::command(), &texts) {
+        Err(error) if error.use_stderr() => Err(with_tip(error)),
+        _ if quoted_dashes.any(|word| !is_value(&word.text, &texts)) => Err(refusal(LIKE_OPTION)),
+        // `set -h` asks for help, but `set k -h` must not succeed without storing anything.
+        Err(_) if words.len() > 2 => Err(refusal(LIKE_OPTION)),
+        Err(help) => Err(help),
+        Ok(line) => {
+            let has_bare_dash = words.iter().any(|word| !word.is_quoted && word.text == "-");
+            Ok(Line { has_bare_dash, ..line })
+        }
+    }
+}
+
+/// Whether the command in `line` gets this word as a value, and not as an option.
+fn is_value(word: &OsString, line: &[OsString]) -> bool {
+    let matches = Line::command().try_get_matches_from(line).unwrap_or_default();
+    matches.subcommand().is_some_and(|(_, given)| {
+        given.ids().filter_map(|id| given.get_raw(id.as_str())).flatten().any(|it| it == word)
+    })
+}
+
+/// Splits a line at white space. Quotes enclose a whole word, or the value in `--option=value`.
+fn split(line: &[u8]) -> Result<Vec<Word>, &'static str> {
+    let (mut words, mut rest) = (Vec::new(), line.trim_ascii());
+    while !rest.is_empty() {
+        let is_plain = |byte: &u8| !byte.is_ascii_whitespace() && !b"\"'".contains(byte);
+        let mut text: Vec<u8> = rest.iter().copied().take_while(is_plain).collect();
+        rest = &rest[text.len()..];
+        let is_quoted = text.is_empty();
+        if let ([] | [b'-', b'-', .., b'='], [quote @ (b'"' | b'\''), inner @ ..]) = (&*text, rest)
+        {
+            rest = unquote(*quote, inner, &mut text)?;
+        }
+        if rest.first().is_some_and(|byte| !byte.is_ascii_whitespace()) {
+            return Err(INNER_QUOTE);
+        }
+        words.push(Word { text: OsString::from_vec(text), is_quoted });
+        rest = rest.trim_ascii_start();
+    }
+    Ok(words)
+}
+
+/// Appends the bytes before the closing quote to `text`, and returns those after it.
+fn unquote<'a>(
+    quote: u8,
+    mut rest: &'a [u8],
+    text: &mut Vec<u8>,
+) -> Result<&'a [u8], &'static str> {
+    loop {
+        let (byte, after) = match (quote, rest) {
+            (_, []) => return Err(OPEN_QUOTE),
+            (_, [byte, after @ ..]) if *byte == quote => return Ok(after),
+            (b'"', [b'\\', byte @ (b'"' | b'\\'), after @ ..]) => (byte, after),
+            (b'"', [b'\\', ..]) => return Err(UNKNOWN_ESCAPE),
+            (_, [byte, after @ ..]) => (byte, after),
+        };
+        text.push(*byte);
+        rest = after;
+    }
+}
+
+/// Replaces the value `-` with standard input, unless that holds a list of commands.
+pub fn read_value(command: &mut Command, is_list: bool) -> Result<(), Failure> {
+    let value = match command {
+        Command::Set { value, .. } | Command::Cas { value, .. } if *value == "-" => value,
+        _ => return Ok(()),
+    };
+    if is_list {
+        let tip = "put the value in the line, or write '-' to store a dash";
+        return Err(Failure::Usage(format!("standard input holds commands: {tip}")));
+    } else if io::stdin().is_terminal() {
+        eprintln!("type the value, then Ctrl-D:");
+    }
+    let (limit, mut bytes) = (Limits::default().value_bytes, Vec::new());
+    let read = io::stdin().take(limit as u64 + 1).read_to_end(&mut bytes);
+    read.map_err(|error| Failure::Usage(format!("cannot read standard input: {error}")))?;
+    if bytes.len() > limit {
+        let reason = format!("the value on standard input is over the limit of {limit} bytes");
+        return Err(Error::Refused(request::ErrorKind::Invalid, reason).into());
+    }
+    *value = bytes.into();
+    Ok(())
+}
