@@ -260,6 +260,15 @@ fn members_are_added_and_removed() {
 }
 
 #[test]
+fn an_address_with_a_password_is_sent_to_no_node() {
+    let (fakes, url) = (cluster(1), "redis://app:secret@127.0.0.1:1");
+    for line in ["join n9", "replace n1", "leave", "transfer", "found --yes --without"] {
+        let ran = run(&fakes, &line.split(' ').chain([url]).collect::<Vec<_>>());
+        assert!(ran.code == 2 && ran.stderr.contains("an address has no login"), "{ran:?}");
+    }
+}
+
+#[test]
 fn a_founding_without_a_node_has_to_be_confirmed() {
     let fakes = cluster(1);
     let ran = run(&fakes, &["found", "--without", "127.0.0.1:3009"]);

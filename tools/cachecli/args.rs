@@ -22,6 +22,8 @@ use crate::passwd::Passwd;
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
 
+const NO_LOGIN: &str = "an address has no login: use --user and CACHECLI_PASSWORD";
+
 /// Talk to a raftcache cluster.
 #[derive(Debug, Parser)]
 #[command(name = "cachecli", version = LONG_VERSION)]
@@ -50,8 +52,8 @@ fn address(text: &str) -> Result<String, String> {
     if let Some(rest) = without_tls_scheme(text) {
         return Ok(format!("rediss://{}", address(rest)?));
     }
-    if text.contains('@') {
-        return Err("an address has no login: use --user and CACHECLI_PASSWORD".to_owned());
+    if text.contains(['@', '?']) {
+        return Err(NO_LOGIN.to_owned());
     }
     let host = without_scheme(text);
     let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
@@ -62,6 +64,12 @@ fn address(text: &str) -> Result<String, String> {
         (_, true) => Ok(format!("{host}:{DEFAULT_PORT}")),
         _ => Err("write HOST:PORT, like 127.0.0.1:3001".to_owned()),
     }
+}
+
+/// Reads the name or address of a node. A password in it would show in replies and in logs.
+fn node(text: &str) -> Result<String, &'static str> {
+    let has_login = text.split_once(':').is_some_and(|(_, rest)| rest.contains(['@', '?']));
+    if has_login { Err(NO_LOGIN) } else { Ok(text.to_owned()) }
 }
 
 /// Keys and values may be any bytes that the shell can pass, not only UTF-8.
@@ -251,18 +259,22 @@ pub enum Command {
     /// Hand leadership to another node
     Transfer {
         /// The next leader. By default it is the voter whose log is most complete
+        #[arg(value_parser = node)]
         to: Option<String>,
     },
     /// Add a node to the cluster
     Join {
         /// The node's name
+        #[arg(value_parser = node)]
         name: String,
         /// The address at which the other nodes reach it
+        #[arg(value_parser = node)]
         peer_address: String,
     },
     /// Remove a member for good
     Leave {
         /// The member's name, or one of its addresses
+        #[arg(value_parser = node)]
         name: String,
     },
     /// Put a waiting node in the place of a member, at once
@@ -270,8 +282,10 @@ pub enum Command {
     /// A member that still runs stays until the new node has caught up.
     Replace {
         /// The member's name, or one of its addresses
+        #[arg(value_parser = node)]
         old: String,
         /// The address at which the other nodes reach the new node
+        #[arg(value_parser = node)]
         peer_address: String,
     },
     /// Found a cluster without the nodes that don't answer
@@ -280,6 +294,7 @@ pub enum Command {
     Found {
         /// Addresses of that list, separated by commas. Their nodes must never have held data
         #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
+        #[arg(value_parser = node)]
         without: Vec<String>,
         /// Don't ask back
         #[arg(long)]
