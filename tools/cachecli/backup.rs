@@ -2,27 +2,23 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, IsTerminal, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use indicatif::{ProgressBar, ProgressStyle};
 use jiff::Timestamp;
-use raftcache::client::{Client, Error};
 use raftcache::fsm::SnapshotHead;
-use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
 use raftcache::storage::{self, backup};
 use raftcache::wal::{DiskFile, SnapshotReader, WalError};
 use serde_json::json;
-use tokio::runtime::Runtime;
 
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};
 use crate::output::{Shown, size};
 
-/// The time after which a node that still prepares the backup is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+mod download;
+
+use download::Target;
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Backup {
@@ -46,6 +42,7 @@ pub fn run(options: &Options, Backup { file, check }: &Backup, is_prompt: bool) 
             load(BufReader::new(source), &file.display().to_string())
         }
         (false, true) => to_standard_output(options),
+        (false, false) if links_to_standard_output(file) => to_standard_output(options),
         (false, false) => to_file(options, file),
     };
     std::thread::scope(|scope| scope.spawn(work).join().expect("a panic ends the process"))
@@ -87,13 +84,18 @@ fn describe<F: DiskFile>(reader: &SnapshotReader<F>, result: &str) -> Result<Sho
     Ok(Shown::text(format!("{result}: {keys} keys in {bytes}, at index {index}{written}"), json))
 }
 
+/// Whether this is a link such as `/dev/stdout`.
+fn links_to_standard_output(path: &Path) -> bool {
+    let stdout = io::stdout().as_fd().try_clone_to_owned().and_then(|it| File::from(it).metadata());
+    let both = stdout.ok().zip(path.metadata().ok());
+    path.is_symlink() && both.is_some_and(|(a, b)| (a.dev(), a.ino()) == (b.dev(), b.ino()))
+}
+
 fn to_standard_output(options: &Options) -> Outcome {
     if io::stdout().is_terminal() {
         return Err(Failure::Usage("a backup isn't text: name a file, or add a pipe".to_owned()));
     }
-    let mut download = Download::begin(options, io::stdout(), Path::new("standard output"))?;
-    let shown = download.copy()?;
-    download.finish();
+    let shown = download::run(options, Target::Stdout, Path::new("standard output"), || Ok(()))?;
     if options.output != Output::Raw {
         // Standard error may be closed, which does the backup no harm.
         let _ = io::stderr().write_all(&shown.to_bytes(options.output));
@@ -106,19 +108,40 @@ fn to_file(options: &Options, file: &Path) -> Outcome {
     if file.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(Failure::Usage(format!("{} isn't a file: name one, or -", file.display())));
     }
+    let file = &follow_links(file).map_err(|it| Failure::Usage(cannot("create", file, it)))?;
     let temporary = file.with_added_extension("tmp");
     let target =
         create(&temporary).map_err(|it| Failure::Usage(cannot("create", &temporary, it)))?;
-    let outcome = Download::begin(options, &target, file).and_then(|mut download| {
-        let shown = download.copy()?;
-        let dir = file.parent().filter(|dir| dir != &Path::new("")).unwrap_or(Path::new("."));
-        let stored = target.sync_all().and_then(|()| fs::rename(&temporary, file));
-        let stored = stored.and_then(|()| File::open(dir)?.sync_all());
-        stored.map_err(|error| Failure::Condition(cannot("write", file, error)))?;
-        download.finish();
-        Ok(shown)
-    });
+    let store = || {
+        target.sync_all()?;
+        keep_other_cluster(file, &temporary)?;
+        fs::rename(&temporary, file)?;
+        File::open(file.with_file_name("."))?.sync_all()
+    };
+    let outcome = download::run(options, Target::File(&target), file, store);
     outcome.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+/// Returns the file that a path leads to, which need not exist yet. The system reports a circle of
+/// links as an error.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let Ok(next) = path.read_link() else { return Ok(path.to_owned()) };
+    if path.try_exists()? { path.canonicalize() } else { follow_links(&path.with_file_name(next)) }
+}
+
+/// Moves the old backup aside if it is of another cluster than the new one. After a total loss, the
+/// nightly backup of an empty cluster would otherwise replace the only copy of the data.
+fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
+    let cluster_of = |path| Some(backup::open(File::open(path).ok()?, "").ok()?.cluster());
+    if let Some(other) = cluster_of(old).filter(|&it| Some(it) != cluster_of(new)) {
+        let aside = old.with_added_extension("other-cluster");
+        fs::rename(old, &aside)?;
+        eprintln!(
+            "cachecli: warning: {old:?} held a backup of another cluster ({other}), which is now \
+             in {aside:?}"
+        );
+    }
+    Ok(())
 }
 
 /// Creates a private file, and locks it. It replaces one that an interrupted backup has left.
@@ -130,91 +153,4 @@ fn create(path: &Path) -> io::Result<File> {
     }
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.try_lock().map_err(in_use).map(|()| file)
-}
-
-/// Reads a backup from a node, and writes all that it reads to a target.
-struct Download<'a, W> {
-    runtime: Runtime,
-    client: Client,
-    target: W,
-    name: &'a Path,
-    /// The number of bytes that have arrived, and those of them that weren't read yet.
-    offset: u64,
-    unread: Bytes,
-    progress: ProgressBar,
-    /// The reason for a failed read.
-    failure: Option<Failure>,
-}
-
-impl<'a, W: Write + Send> Download<'a, W> {
-    /// Begins the backup on the first node that can serve it.
-    fn begin(options: &Options, target: W, name: &'a Path) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("a runtime with one thread can always be built");
-        let mut client = options.client(&options.addr);
-        runtime.block_on(client.call(Request::Backup(BackupStep::Begin)))?;
-        let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
-        let progress = ProgressBar::new(1).with_style(style.expect("the template is valid"));
-        let (offset, unread) = (0, Bytes::new());
-        Ok(Self { runtime, client, target, name, offset, unread, progress, failure: None })
-    }
-
-    /// Copies the backup, and compares its checksums on the way.
-    fn copy(&mut self) -> Outcome {
-        let name = format!("the snapshot of {}", self.client.address());
-        let copied = backup::open(&mut *self, &name).and_then(|mut reader| {
-            while reader.next_block()?.is_some() {}
-            describe(&reader, "the backup is complete")
-        });
-        self.progress.finish_and_clear();
-        match self.failure.take() {
-            Some(failure) => Err(failure),
-            None => copied.map_err(|error| Failure::Damaged(backup::explain(&error))),
-        }
-    }
-
-    /// Tells the node that the backup is stored.
-    fn finish(&mut self) {
-        if let Err(error) = self.step(BackupStep::Finish) {
-            eprintln!("cachecli: warning: the node's metrics won't show this backup: {error}");
-        }
-    }
-
-    /// Takes a step on the connection that has begun the backup. No other knows it.
-    fn step(&mut self, step: BackupStep) -> Result<Reply, Error> {
-        let reply = self.runtime.block_on(async {
-            self.client.send(&Request::Backup(step)).await?;
-            self.client.receive().await
-        });
-        // A backup writes nothing, so its outcome is never unknown.
-        reply.map_err(|it| if let Error::Unknown(why) = it { Error::Unreachable(why) } else { it })
-    }
-
-    /// Gets the next chunk, and writes it to the target. It is empty at the end.
-    fn fetch(&mut self) -> Result<Bytes, Failure> {
-        let BackupChunk { size_bytes, bytes } = loop {
-            match self.step(BackupStep::Read(self.offset))? {
-                Reply::Backup(chunk) if chunk.size_bytes > 0 => break *chunk,
-                _ => self.progress.set_message("the node takes a snapshot"),
-            }
-            std::thread::sleep(ASK_AGAIN);
-        };
-        let written = self.target.write_all(&bytes).and_then(|()| self.target.flush());
-        written.map_err(|error| Failure::Condition(cannot("write", self.name, error)))?;
-        self.offset += bytes.len() as u64;
-        self.progress.set_message("");
-        self.progress.set_length(size_bytes);
-        self.progress.set_position(self.offset);
-        Ok(bytes)
-    }
-}
-
-impl<W: Write + Send> Read for Download<'_, W> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() {
-            let fetched = self.fetch().map_err(|failure| self.failure = Some(failure));
-            self.unread = fetched.map_err(|()| io::ErrorKind::Other)?;
-        }
-        (&mut self.unread).reader().read(into)
-    }
 }

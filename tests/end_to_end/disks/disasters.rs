@@ -1,11 +1,16 @@
 //! Backups, and the ways back after a cluster or its majority is lost.
 
 use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-use raftcache::request::Consistency;
+use bytes::{Bytes, BytesMut};
+use raftcache::protocol::binary::BinaryCodec;
+use raftcache::protocol::{Codec, Decoded};
+use raftcache::request::{BackupChunk, BackupStep, Consistency, ErrorKind, Reply, Request};
 use raftcache::storage::backup;
 use raftcache::wal::{SnapshotWriter, StdDisk};
 
@@ -139,6 +144,94 @@ fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
     assert!(shell(&cluster, "cached restore good --data-dir node1", 1).contains("empty directory"));
     shell(&cluster, "cached recover --data-dir node1", 2);
     assert!(files == contents(cluster.dir.path()));
+}
+
+/// Plays a node for one connection, and returns its address. `read` gives the reply for an offset.
+fn backup_source(mut read: impl FnMut(usize) -> Reply + Send + 'static) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        let (mut stream, mut codec) = (listener.accept().unwrap().0, BinaryCodec::default());
+        let (mut input, mut output, mut byte) = (BytesMut::new(), BytesMut::new(), [0]);
+        while stream.write_all(&output.split()).and_then(|()| stream.read_exact(&mut byte)).is_ok()
+        {
+            input.extend(byte);
+            let reply = match codec.decode(&mut input).unwrap() {
+                Some(Decoded::Request(Request::Backup(BackupStep::Read(at)))) => read(at as usize),
+                Some(_) => Reply::Done,
+                None => continue,
+            };
+            codec.encode(&reply, &mut output);
+        }
+    });
+    address
+}
+
+#[test]
+fn a_backup_comes_from_the_first_node_that_can_serve_it() {
+    let cluster = Cluster::one(&SMALL);
+    shell(&cluster, "cachecli set k v && cachecli backup good", 0);
+    let good = Bytes::from(fs::read(cluster.dir.path().join("good")).unwrap());
+    let size_bytes = good.len() as u64;
+    let chunk = move |bytes| Reply::Backup(Box::new(BackupChunk { size_bytes, bytes }));
+    let full = || backup_source(|_| Reply::Error(ErrorKind::DiskFull, "no room".to_owned()));
+    let damaged = || backup_source(move |_| chunk(vec![7; 9000].into()));
+    let run = |addresses: &[&str], rest: &str, exit| {
+        shell(&cluster, &format!("cachecli --addr {} backup {rest}", addresses.join(",")), exit)
+    };
+    run(&[&full(), &damaged(), "$1"], "f && cachecli backup --check f", 0);
+    run(&[&full(), "$1"], "- | cachecli backup --check -", 0);
+    // A second backup must not follow the bytes that a pipe has got.
+    run(&[&damaged(), "$1"], "- >piped", 1);
+    run(&[&full(), &full()], "f", 4);
+
+    // The first node finishes its snapshot only after the second one was asked, whose disk hangs.
+    let (asked, was_asked) = std::sync::mpsc::channel();
+    let hanging = backup_source(move |_| {
+        let _ = asked.send(());
+        Reply::Backup(Box::default())
+    });
+    let slow = backup_source(move |at| match at > 0 || was_asked.try_recv().is_ok() {
+        true => chunk(good.slice(at..)),
+        false => Reply::Backup(Box::default()),
+    });
+    run(&[&slow, &hanging], "late --timeout-ms 2000 && cmp good late", 0);
+}
+
+#[test]
+fn a_backup_outlasts_a_pipe_that_pauses_beyond_the_idle_timeout() {
+    let cluster = Cluster::one(&["--segment-bytes", "1mb", "--idle-timeout-s", "3"]);
+    cluster.user().set("large", vec![7; 3 << 20]).unwrap();
+    // After its first byte, the pipe waits until the node has closed a newer connection as idle.
+    let pipe = "{ dd bs=1 count=1; cat </dev/tcp/${1/:/\\/} >&2; cat; }";
+    shell(&cluster, &format!("cachecli backup - | {pipe} | cachecli backup --check -"), 0);
+}
+
+#[test]
+fn a_backup_follows_symbolic_links() {
+    let cluster = Cluster::one(&SMALL);
+    shell(&cluster, "mkdir d && ln -s f d/link && ln -s d/link link && ln -s circle circle", 0);
+    for keys in 1..=2 {
+        shell(&cluster, &format!("cachecli set {keys} v && cachecli backup link"), 0);
+        assert!(
+            shell(&cluster, "cachecli backup --check d/f", 0).contains(&format!("{keys} keys"))
+        );
+    }
+    shell(&cluster, "ln -s /dev/fd/1 out && cachecli backup out | cachecli backup --check -", 0);
+    shell(&cluster, "cachecli backup circle", 2);
+}
+
+#[test]
+fn the_backup_of_another_cluster_is_kept() {
+    let mut cluster = Cluster::one(&SMALL);
+    let other = cluster.add();
+    cluster.nodes[other].start();
+    cluster.wait_serving(other);
+    shell(&cluster, "cachecli backup f && cp f first", 0);
+    for warns in [true, false] {
+        let said = shell(&cluster, "cachecli --addr $2 backup f && cmp first f.other-cluster", 0);
+        assert_eq!(said.contains("another cluster"), warns, "{said}");
+    }
 }
 
 #[test]

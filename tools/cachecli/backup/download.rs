@@ -1,0 +1,224 @@
+//! Copies a backup from the first node that can serve it.
+//!
+//! A node that fails is given up. A node that sends no data only goes to the end of the queue, and
+//! keeps its connection, because a large snapshot can't be told from a disk that hangs.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use indicatif::{ProgressBar, ProgressStyle};
+use raftcache::client::{Client, Error};
+use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
+use raftcache::storage::backup;
+use tokio::runtime::Runtime;
+
+use super::{cannot, describe};
+use crate::args::{Options, Output};
+use crate::commands::{Failure, Outcome};
+use crate::output::Shown;
+
+/// The time after which a node that still prepares the backup is asked again.
+const ASK_AGAIN: Duration = Duration::from_millis(20);
+
+/// The time between requests while the target is slow. The shortest idle timeout is one second.
+const KEEP_ALIVE: Duration = Duration::from_millis(250);
+
+/// The place that a backup is written to. Only a file can be emptied for another attempt.
+#[derive(Clone, Copy)]
+pub enum Target<'a> {
+    File(&'a File),
+    Stdout,
+}
+
+/// The reason for which an attempt has ended early.
+enum Stop {
+    /// The node sends no data, but may do so later.
+    Stalled,
+    Node(Failure),
+    Target(io::Error),
+}
+
+/// Copies a backup to the target, which errors call `name`. Then `store` makes it durable.
+pub fn run(
+    options: &Options,
+    target: Target,
+    name: &Path,
+    store: impl FnOnce() -> io::Result<()> + Send,
+) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime with one thread can always be built");
+    let not_written = |error| Failure::Condition(cannot("write", name, error));
+    let mut queue: VecDeque<_> = options.addr.iter().map(|it| options.client(&[it])).collect();
+    let (mut patience, mut refusal) = (options.timeout(), None);
+    loop {
+        let client = queue.pop_front().expect("the failure of the last address ends the loop");
+        let address = client.address().to_owned();
+        let mut attempt = Attempt::new(&runtime, client, target, queue.front().map(|_| patience));
+        match attempt.copy() {
+            Ok(shown) => return attempt.finish(store).map(|()| shown).map_err(not_written),
+            Err(Stop::Target(error)) => return Err(not_written(error)),
+            Err(Stop::Stalled) => {
+                // Without this, slow nodes could take turns at beginning anew for ever.
+                if attempt.offset > 0 {
+                    patience = patience.saturating_mul(2);
+                }
+                queue.push_back(attempt.client);
+            }
+            Err(Stop::Node(failure)) if is_denial(&failure) || !attempt.can_be_undone() => {
+                return Err(failure);
+            }
+            Err(Stop::Node(failure)) if queue.is_empty() => {
+                return Err(refusal.filter(|_| failure.is_unreachable()).unwrap_or(failure));
+            }
+            Err(Stop::Node(failure)) if failure.is_unreachable() => {}
+            Err(Stop::Node(failure)) => {
+                if options.output == Output::Table {
+                    eprintln!("cachecli: warning: {address}: {failure}; trying the next address");
+                }
+                refusal = Some(failure);
+            }
+        }
+        if let Target::File(mut file) = target {
+            file.set_len(0).and_then(|()| file.rewind()).map_err(not_written)?;
+        }
+    }
+}
+
+/// Whether the login or the right is missing. All nodes have the same users.
+fn is_denial(failure: &Failure) -> bool {
+    matches!(failure, Failure::Client(Error::Refused(kind, _)) if kind.denial_word().is_some())
+}
+
+/// Reads a backup from one node, and writes all that it reads to the target.
+struct Attempt<'a> {
+    runtime: &'a Runtime,
+    client: Client,
+    target: Target<'a>,
+    /// The time to wait for a chunk; `None` if no other node is left.
+    patience: Option<Duration>,
+    /// The size of the backup; 0 before the first chunk.
+    size_bytes: u64,
+    /// The number of bytes that have arrived, and those of them that weren't read yet.
+    offset: u64,
+    unread: Bytes,
+    progress: ProgressBar,
+    /// The reason for a failed read.
+    stop: Option<Stop>,
+}
+
+impl<'a> Attempt<'a> {
+    fn new(
+        runtime: &'a Runtime,
+        client: Client,
+        target: Target<'a>,
+        patience: Option<Duration>,
+    ) -> Self {
+        let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
+        let progress = ProgressBar::new(1).with_style(style.expect("the template is valid"));
+        let (size_bytes, offset, unread) = (0, 0, Bytes::new());
+        Self { runtime, client, target, patience, size_bytes, offset, unread, progress, stop: None }
+    }
+
+    fn can_be_undone(&self) -> bool {
+        self.offset == 0 || matches!(self.target, Target::File(_))
+    }
+
+    /// Copies the backup, and compares its checksums on the way.
+    fn copy(&mut self) -> Result<Shown, Stop> {
+        if !self.client.is_connected() {
+            self.step(BackupStep::Begin).map_err(Stop::Node)?;
+        }
+        let name = format!("the snapshot of {}", self.client.address());
+        let copied = backup::open(&mut *self, &name).and_then(|mut reader| {
+            while reader.next_block()?.is_some() {}
+            describe(&reader, "the backup is complete")
+        });
+        self.progress.finish_and_clear();
+        match self.stop.take() {
+            Some(stop) => Err(stop),
+            None => copied.map_err(|error| Stop::Node(Failure::Damaged(backup::explain(&error)))),
+        }
+    }
+
+    /// Stores the backup, and tells the node.
+    fn finish(&mut self, store: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+        self.keep_alive_during(store)?;
+        if let Err(error) = self.step(BackupStep::Finish) {
+            eprintln!("cachecli: warning: the node's metrics won't show this backup: {error}");
+        }
+        Ok(())
+    }
+
+    /// Takes a step on the connection that has begun the backup. No other knows it.
+    fn step(&mut self, step: BackupStep) -> Result<Reply, Failure> {
+        let reply = self.runtime.block_on(async {
+            self.client.send(&Request::Backup(step)).await?;
+            self.client.receive().await
+        });
+        match reply {
+            // A backup writes nothing, so its outcome is never unknown.
+            Err(Error::Unknown(why)) => Err(Error::Unreachable(why).into()),
+            reply => Ok(reply?),
+        }
+    }
+
+    /// Reads the empty chunk at the end of the backup again and again while `work` runs. The node
+    /// would otherwise close the connection as idle, or end the backup because it stands still.
+    fn keep_alive_during<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> T {
+        let (sender, result) = mpsc::channel();
+        std::thread::scope(|scope| {
+            scope.spawn(move || drop(sender.send(work())));
+            loop {
+                match result.recv_timeout(KEEP_ALIVE) {
+                    // If the backup has ended, the next step says so.
+                    Err(RecvTimeoutError::Timeout) => {
+                        _ = self.step(BackupStep::Read(self.size_bytes))
+                    }
+                    result => return result.expect("a panic ends the process"),
+                }
+            }
+        })
+    }
+
+    /// Gets the next chunk, and writes it to the target. It is empty at the end.
+    fn fetch(&mut self) -> Result<Bytes, Stop> {
+        let asked_at = Instant::now();
+        let BackupChunk { size_bytes, bytes } = loop {
+            match self.step(BackupStep::Read(self.offset)).map_err(Stop::Node)? {
+                Reply::Backup(chunk) if chunk.size_bytes > 0 => break *chunk,
+                _ => self.progress.set_message("the node takes a snapshot"),
+            }
+            if self.can_be_undone() && self.patience.is_some_and(|it| asked_at.elapsed() >= it) {
+                return Err(Stop::Stalled);
+            }
+            std::thread::sleep(ASK_AGAIN);
+        };
+        self.size_bytes = size_bytes;
+        let target = self.target;
+        let write = || match target {
+            Target::File(mut file) => file.write_all(&bytes),
+            Target::Stdout => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
+        };
+        self.keep_alive_during(write).map_err(Stop::Target)?;
+        self.offset += bytes.len() as u64;
+        self.progress.set_message("");
+        self.progress.set_length(size_bytes);
+        self.progress.set_position(self.offset);
+        Ok(bytes)
+    }
+}
+
+impl Read for Attempt<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        if self.unread.is_empty() {
+            let fetched = self.fetch().map_err(|stop| self.stop = Some(stop));
+            self.unread = fetched.map_err(|()| io::ErrorKind::Other)?;
+        }
+        (&mut self.unread).reader().read(into)
+    }
+}
