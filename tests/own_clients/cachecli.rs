@@ -240,6 +240,20 @@ fn a_node_of_another_cluster_gets_a_warning_and_no_lag() {
 }
 
 #[test]
+fn status_fails_if_its_addresses_lead_to_different_clusters() {
+    let fakes = [cluster(1), cluster(1)].concat();
+    for (id, code) in [(0, 0), (1, 0), (2, 4)] {
+        fakes[1].set_cluster(id);
+        let ran = run(&fakes, &["status"]);
+        assert_eq!(
+            (ran.code, ran.stderr.contains(&fakes[1].address)),
+            (code, code != 0),
+            "{ran:?}"
+        );
+    }
+}
+
+#[test]
 fn a_node_that_knows_no_members_shows_its_own_status() {
     let fakes = cluster(1);
     fakes[0].state.lock().unwrap().members.clear();

@@ -163,3 +163,23 @@ fn passwd_needs_force_while_a_member_is_down() {
     cli(&cluster, "passwd --require --watch 1ms <new", 4, "can't be asked");
     cli(&cluster, "passwd --require --force <new", 0, "have to log in now");
 }
+
+#[test]
+fn an_empty_node_has_no_say_in_whether_tls_is_required() {
+    let mut cluster = Cluster::empty(&[]);
+    add_closed_node(&mut cluster, true);
+    let admin = "--tls-ca ca.crt --password-file password";
+    cli(&cluster, &format!("{admin} tls require"), 0, "required");
+    cli(&cluster, &format!("{admin} status"), 0, "TLS between nodes: required");
+    let (_socket, silent) = crate::fake_node::unused_address();
+    let node = &mut cluster.nodes[0];
+    node.kill9();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    node.join = vec![silent];
+    node.start();
+    let mut user = log_in(&node.address, "default", "secret");
+    user.client =
+        user.client.with_tls(Trust::authority(cluster.dir.path().join("ca.crt")).unwrap());
+    eventually("it answers", || user.status().map_err(|it| it.to_string()));
+    cli(&cluster, &format!("{admin} status"), 4, "TLS between nodes: not known yet");
+}

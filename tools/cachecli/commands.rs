@@ -264,7 +264,10 @@ impl Session {
                 Ok(done(&format!("{name} joins")))
             }
             Command::Leave { name } => {
+                // A user may have the right to remove members, but not to list them.
+                let before = self.client.members().await.unwrap_or_default();
                 self.client.leave(name.clone()).await?;
+                status::warn_of_no_spare_voter(&self.options, &before).await;
                 Ok(done(&format!("{name} is removed; {}", Membership::WAY_BACK)))
             }
             Command::Replace { old, peer_address } => {

@@ -49,8 +49,9 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<(u64, u64), Err
     Ok((security.anonymous_clients, requests.saturating_sub(own)))
 }
 
-/// Returns the lines below the status table, for the nodes with these names.
-pub fn summary(nodes: &[(&str, Security)]) -> String {
+/// Returns the lines below the status table, for the nodes with these names. `latest` is the report
+/// of the node that has applied most, or `None` if all are empty.
+pub fn summary(nodes: &[(&str, Security)], latest: Option<Security>) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
     let any_is = |mode| all().any(|it| it.login == mode);
     let clients = all().map(|it| it.anonymous_clients).fold(0, u64::saturating_add);
@@ -69,7 +70,8 @@ pub fn summary(nodes: &[(&str, Security)]) -> String {
         |(name, it): &(&str, Security)| Some(format!("{name} {}", it.certificate_days_left?));
     let days = nodes.iter().filter_map(days).collect::<Vec<_>>().join(", ");
     if !days.is_empty() {
-        let state = if all().all(|it| it.requires_tls) { "required" } else { "optional" };
+        let state = latest
+            .map_or("not known yet", |it| if it.requires_tls { "required" } else { "optional" });
         text += &format!("TLS between nodes: {state}; days left of certificates: {days}\n");
     }
     text

@@ -22,8 +22,8 @@ use crate::{memory, security};
 /// How long to wait for a node's status. A healthy node answers at once.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The exit code if no node knows a leader, which is that of a refused write.
-const NO_MAJORITY: u8 = 4;
+/// The exit code without a leader or with several clusters. It is that of a refused write.
+const UNHEALTHY: u8 = 4;
 
 const HEADER: [&str; 11] =
     ["id", "client", "peer", "role", "term", "commit", "applied", "log", "keys", "memory", "lag"];
@@ -138,10 +138,67 @@ pub async fn show(session: &mut Session) -> Outcome {
     let own = nodes.iter().filter(|node| node.of(home).is_some());
     let reports: Vec<_> =
         own.filter_map(|node| Some((&*node.member.name, node.security?))).collect();
-    let note = security::summary(&reports) + &warnings + &memory_warnings(&nodes, home);
+    let applied = nodes.iter().filter_map(|node| Some((node.of(home)?.applied, node.security?)));
+    let latest = applied.filter(|&(index, _)| index > 0).max_by_key(|&(index, _)| index);
+    let summary = security::summary(&reports, latest.map(|(_, security)| security));
+    let note = summary + &warnings + &memory_warnings(&nodes, home);
     let has_leader = nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
-    let exit = if has_leader { 0 } else { NO_MAJORITY };
+    let is_split = warn_of_several_clusters(&session.options, &nodes).await;
+    let exit = if has_leader && !is_split { 0 } else { UNHEALTHY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
+}
+
+/// Returns the addresses at which a node tells its status, each with that status.
+async fn statuses(
+    options: &Options,
+    addresses: impl Iterator<Item = &String>,
+) -> Vec<(String, Status)> {
+    let ask = |address: &String| {
+        let mut client = options.client(&[address]).with_timeout(options.timeout().min(PATIENCE));
+        async move { Some((client.address().to_owned(), client.status().await.ok()?)) }
+    };
+    addresses.map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+}
+
+/// Warns if the addresses of `--addr` lead to different clusters, and returns whether they do.
+async fn warn_of_several_clusters(options: &Options, nodes: &[Node]) -> bool {
+    let is_silent = |address: &String| {
+        nodes.iter().any(|it| it.member.client_address == *address && it.status.is_err())
+    };
+    let addresses = options.addr.iter().filter(|it| options.addr.len() > 1 && !is_silent(it));
+    let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
+    for (address, status) in statuses(options, addresses).await {
+        clusters.entry(status.cluster).or_default().push(address);
+    }
+    clusters.remove(&0);
+    if clusters.len() > 1 {
+        eprintln!(
+            "cachecli: warning: the addresses lead to different clusters, which share no data:"
+        );
+        for (cluster, addresses) in &clusters {
+            eprintln!("  cluster {cluster:032x} at {}", addresses.join(", "));
+        }
+    }
+    clusters.len() > 1
+}
+
+/// Warns if the cluster would stop with the next voter that fails. It asks the members from before a
+/// removal, because the node of the session may be the one that has left.
+pub async fn warn_of_no_spare_voter(options: &Options, before: &[MemberInfo]) {
+    let answers = statuses(options, before.iter().map(|it| &it.client_address)).await;
+    let status_of = |member: &MemberInfo| {
+        answers.iter().map(|(_, status)| status).find(|it| it.node == member.node)
+    };
+    let latest = before.iter().filter_map(status_of).max_by_key(|it| (it.commit, it.last));
+    let Some(latest) = latest else { return };
+    let voters = latest.members.iter().filter(|member| member.voter);
+    let (all, living) = (voters.clone().count(), voters.filter_map(status_of).count());
+    if living <= all / 2 + 1 {
+        eprintln!(
+            "cachecli: warning: the cluster now tolerates no failure, with {living} of {all} \
+             voters answering; add or repair a node"
+        );
+    }
 }
 
 /// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get

@@ -312,3 +312,11 @@ fn a_refused_recovery_names_the_latest_of_all_members_whether_it_runs_or_not() {
         assert!(refusal.contains("recover \"node3\", which has the latest entry"), "{refusal}");
     }
 }
+
+#[test]
+fn leave_warns_once_no_failure_is_tolerated() {
+    let cluster = Cluster::of(4, &SMALL);
+    assert!(!shell(&cluster, "cachecli leave node4", 0).contains("3 of 3"));
+    let said = shell(&cluster, "cachecli leave node1", 0);
+    assert!(said.contains("tolerates no failure") && said.contains("of 2 voters"), "{said}");
+}
