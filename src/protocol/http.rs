@@ -152,8 +152,9 @@ impl HttpCodec {
         skip_empty_lines(input);
         let Some(end) = end_of_head(input, &mut self.scanned_bytes)? else { return Ok(None) };
         Head::parse(&input[..end], |head| {
+            let host = head.host()?;
             if self.is_loopback {
-                self.settings.check_host(&head)?;
+                self.settings.check_host(&head, host)?;
             }
             self.is_public = self.settings.is_public(&head);
             let route = match (!self.is_public).then(|| access::log_in(&head, node)) {
@@ -238,12 +239,12 @@ impl Codec for HttpCodec {
     }
 
     fn awaits_reply(&self) -> bool {
-        matches!(self.reply_formats.back(), Some((ReplyFormat::WriteUnless(..), _)))
+        matches!(self.reply_formats.back(), Some((ReplyFormat::WriteIf(..), _)))
     }
 
     fn buffered_bytes(&self) -> usize {
         match self.reply_formats.back() {
-            Some((ReplyFormat::WriteUnless(_, write), _)) => write.size_bytes(),
+            Some((ReplyFormat::WriteIf(_, write), _)) => write.size_bytes(),
             _ => 0,
         }
     }
@@ -265,7 +266,6 @@ impl PartialRequest {
         route: Result<Route, Response>,
         limits: &Limits,
     ) -> Result<Self, Response> {
-        head.check_host()?;
         head.check_origin()?;
         let framing = head.framing()?;
         let expects = head.expects_continue()?;

@@ -6,9 +6,8 @@ use std::task::ready;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::head::Head;
+use super::head::{Head, host_of};
 use super::response::Response;
-use super::routes::path_and_query;
 use crate::protocol::node_context::{LoginScope, NodeContext, Verdict};
 use crate::request::security::DEFAULT_USER;
 
@@ -24,7 +23,7 @@ pub struct HttpSettings {
 impl HttpSettings {
     /// Whether a request needs no login.
     pub(super) fn is_public(&self, head: &Head) -> bool {
-        match path_and_query(head.target).0 {
+        match head.path_and_query().0 {
             "/health" => true,
             "/metrics" | "/ready" => self.is_monitoring_open,
             _ => false,
@@ -33,13 +32,11 @@ impl HttpSettings {
 
     /// Refuses a browser that has reached a loopback address under an unknown name. Without this, a
     /// web page could point its own name at that address and read the replies (DNS rebinding).
-    pub(super) fn check_host(&self, head: &Head) -> Result<(), Response> {
-        let has = |name| head.list_elements(name).next().is_some();
-        if !has("Accept-Language") && !has("Origin") {
+    pub(super) fn check_host(&self, head: &Head, host: &str) -> Result<(), Response> {
+        if !is_from_browser(head) {
             return Ok(());
         }
-        let host = without_port(head.value("Host")?.unwrap_or_default());
-        let mut names = self.hosts.iter().map(|name| without_port(name)).chain(["localhost"]);
+        let mut names = self.hosts.iter().filter_map(|name| host_of(name)).chain(["localhost"]);
         if host.parse::<IpAddr>().is_ok() || names.any(|name| name.eq_ignore_ascii_case(host)) {
             return Ok(());
         }
@@ -48,12 +45,16 @@ impl HttpSettings {
     }
 }
 
-fn without_port(host: &str) -> &str {
-    let name = match host.strip_prefix('[') {
-        Some(address) => address.split(']').next(),
-        None => host.split(':').next(),
+/// Browsers always send `Accept-Language`. The `fetch` of Node.js sends `*` there, but so can a page.
+/// A page can't set or remove `Sec-Fetch-…`, and a browser sends both mode and site or neither.
+fn is_from_browser(head: &Head) -> bool {
+    let has = |name| head.list_elements(name).next().is_some();
+    let is_node_js = || {
+        has("Sec-Fetch-Mode")
+            && !has("Sec-Fetch-Site")
+            && head.value("Accept-Language") == Ok(Some("*"))
     };
-    name.unwrap_or_default().trim_end_matches('.')
+    has("Origin") || (has("Accept-Language") && !is_node_js())
 }
 
 /// Logs the client in for one request, and checks that it has a valid login then.

@@ -4,9 +4,11 @@ use super::head::Head;
 use super::response::{Response, bad_request};
 use crate::request::Condition;
 
-/// The versions that `If-None-Match` names.
+const ONLY_ONE: &str = "only one of nx, xx, version and their headers is allowed";
+
+/// The versions that a header names.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Versions {
+enum Versions {
     /// All versions, for `*`.
     All,
     /// These versions. ETags that no node gives are left out, because they never match.
@@ -14,11 +16,10 @@ pub enum Versions {
 }
 
 impl Versions {
-    /// Reads `If-None-Match`, if the request has it. RFC 9110 lets weak ETags match here, which is
-    /// what a proxy makes of an ETag when it compresses the value.
-    pub fn excluded_by(head: &Head) -> Option<Self> {
-        let tags: Vec<&[u8]> = head.list_elements("If-None-Match").collect();
-        let version = |tag: &&[u8]| version_of(tag.strip_prefix(b"W/").unwrap_or(tag));
+    /// Reads a header, if the request has it. An ETag may begin with `prefix`.
+    fn of(head: &Head, name: &str, prefix: &[u8]) -> Option<Self> {
+        let tags: Vec<&[u8]> = head.list_elements(name).collect();
+        let version = |tag: &&[u8]| version_of(tag.strip_prefix(prefix).unwrap_or(tag));
         match tags[..] {
             [] => None,
             _ if tags.contains(&&b"*"[..]) => Some(Self::All),
@@ -26,17 +27,58 @@ impl Versions {
         }
     }
 
-    /// Whether a version is one of them.
-    pub fn contain(&self, version: u64) -> bool {
+    /// Whether a version is one of them. It is 0 for a missing key, and `None` for a document.
+    fn contain(&self, version: Option<u64>) -> bool {
         match self {
-            Self::All => true,
-            Self::Listed(versions) => versions.contains(&version),
+            Self::All => version != Some(0),
+            Self::Listed(versions) => version.is_some_and(|it| versions.contains(&it)),
         }
     }
 }
 
+/// ETags are compared as text, so `"07"` is not version 7.
 fn version_of(tag: &[u8]) -> Option<u64> {
-    str::from_utf8(tag.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()?.parse().ok()
+    let text = str::from_utf8(tag.strip_prefix(b"\"")?.strip_suffix(b"\"")?).ok()?;
+    text.parse().ok().filter(|version: &u64| version.to_string() == text)
+}
+
+/// The conditions in the headers of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Conditions {
+    required: Option<Versions>,
+    excluded: Option<Versions>,
+}
+
+impl Conditions {
+    /// Reads the conditions, if there are any. Weak ETags match only in `If-None-Match`. A proxy
+    /// makes an ETag weak when it compresses the value.
+    pub fn of(head: &Head) -> Option<Self> {
+        let required = Versions::of(head, "If-Match", b"");
+        let excluded = Versions::of(head, "If-None-Match", b"W/");
+        (required.is_some() || excluded.is_some()).then_some(Self { required, excluded })
+    }
+
+    /// Turns the response to a read into 412 or 304 if a condition fails. An error stays as it is.
+    pub fn apply(&self, response: Response) -> Response {
+        let version = response.etag().and_then(version_of);
+        match (&self.required, &self.excluded) {
+            _ if !response.is_ok() => response,
+            (Some(required), _) if !required.contain(version) => Response::condition_failed(),
+            (_, Some(excluded)) if excluded.contain(version) => response.not_modified(),
+            _ => response,
+        }
+    }
+
+    /// Returns the condition under which a key that was read with this version is written, or
+    /// `None` if it isn't. `If-None-Match` needs none, because ETags name past versions, and a key
+    /// never gets one back.
+    pub fn after_read(&self, version: u64) -> Option<Condition> {
+        match (&self.required, &self.excluded) {
+            (_, Some(excluded)) if version != 0 && excluded.contain(Some(version)) => None,
+            (Some(it), _) => it.contain(Some(version)).then_some(Condition::IfVersion(version)),
+            (None, _) => Some(Condition::Always),
+        }
+    }
 }
 
 /// A condition for a write.
@@ -44,36 +86,37 @@ fn version_of(tag: &[u8]) -> Option<u64> {
 pub enum Precondition {
     /// The state machine checks this condition.
     Holds(Condition),
-    /// The key has none of these versions.
-    IsNot(Versions),
+    /// The state machine has no such condition, so the key is read first.
+    NeedsRead(Conditions),
 }
 
-/// The conditions for a write in the headers.
-pub fn of_write(head: &Head) -> Result<Vec<Precondition>, Response> {
-    let matching = match head.value("If-Match")? {
-        None => None,
-        Some("*") => Some(Condition::IfPresent),
-        Some(tag) => {
-            let wrong = || bad_request("If-Match must be * or the ETag of a GET");
-            Some(Condition::IfVersion(version_of(tag.as_bytes()).ok_or_else(wrong)?))
-        }
+/// The condition for a write in the headers.
+pub fn of_write(head: &Head) -> Result<Option<Precondition>, Response> {
+    let Some(conditions) = Conditions::of(head) else { return Ok(None) };
+    let name = if conditions.required.is_some() { "If-Match" } else { "If-None-Match" };
+    let tags: Vec<_> = head.list_elements(name).filter(|tag| !tag.is_empty()).collect();
+    // An ETag without its quotes would never match, and the mistake would go unnoticed.
+    let is_valid = |tag: &&[u8]| match tag.strip_prefix(b"W/").unwrap_or(tag) {
+        [b'"', inner @ .., b'"'] => !inner.contains(&b'"'),
+        _ => *tag == b"*",
     };
-    // An ETag without its quotes would never match, and the write would go through unnoticed.
-    let is_valid = |tag: &[u8]| tag == b"*" || tag.ends_with(b"\"");
-    if !head.list_elements("If-None-Match").all(is_valid) {
-        return Err(bad_request("If-None-Match must be * or a list of ETags, in their quotes"));
+    if tags.is_empty() || !tags.iter().all(is_valid) {
+        return Err(bad_request(&format!("{name} must be * or a list of ETags, in their quotes")));
     }
-    let excluded = Versions::excluded_by(head).map(|versions| match versions {
-        Versions::All => Precondition::Holds(Condition::IfAbsent),
-        listed => Precondition::IsNot(listed),
-    });
-    Ok(matching.map(Precondition::Holds).into_iter().chain(excluded).collect())
+    let condition = match (&conditions.required, &conditions.excluded) {
+        (Some(_), Some(_)) => return Err(bad_request(ONLY_ONE)),
+        (Some(Versions::All), _) => Condition::IfPresent,
+        (Some(Versions::Listed(it)), _) if it.len() == 1 => Condition::IfVersion(it[0]),
+        (_, Some(Versions::All)) if head.method == "PUT" => Condition::IfAbsent,
+        _ => return Ok(Some(Precondition::NeedsRead(conditions))),
+    };
+    Ok(Some(Precondition::Holds(condition)))
 }
 
 /// Returns the only condition, or [`Condition::Always`] if there is none.
 pub fn at_most_one(mut conditions: Vec<Precondition>) -> Result<Precondition, Response> {
     if conditions.len() > 1 {
-        return Err(bad_request("only one of nx, xx, version and their headers is allowed"));
+        return Err(bad_request(ONLY_ONE));
     }
     Ok(conditions.pop().unwrap_or(Precondition::Holds(Condition::Always)))
 }

@@ -4,6 +4,8 @@
 //! second request in the body of the first (request smuggling). So an ambiguous head gets an error,
 //! and the connection is closed.
 
+use core::net::Ipv6Addr;
+
 use httparse::{EMPTY_HEADER, Header, Status};
 
 use super::response::{ConnectionHeader, Response, ResponseOptions, bad_request};
@@ -33,6 +35,28 @@ fn too_large() -> Response {
     Response::error(431, "the head of the request is too large")
 }
 
+/// Splits at each separator outside of quotes, and trims the parts.
+fn split_unquoted(text: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
+    let mut is_quoted = false;
+    let splits = move |&byte: &u8| {
+        is_quoted ^= byte == b'"';
+        byte == separator && !is_quoted
+    };
+    text.split(splits).map(<[u8]>::trim_ascii)
+}
+
+/// Returns the host of `HOST` or `HOST:PORT`, without brackets or a final dot, if the text is valid.
+pub fn host_of(text: &str) -> Option<&str> {
+    let with_port = text.rsplit_once(':').filter(|it| it.1.bytes().all(|it| it.is_ascii_digit()));
+    let host = with_port.map_or(text, |(host, _)| host);
+    if let Some(inner) = host.strip_prefix('[') {
+        let without_zone = inner.strip_suffix(']')?.split('%').next();
+        return without_zone.filter(|address| address.parse::<Ipv6Addr>().is_ok());
+    }
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=".contains(&byte);
+    host.bytes().all(is_valid).then(|| host.trim_end_matches('.'))
+}
+
 /// How the end of the body is marked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
@@ -47,7 +71,7 @@ pub struct Head<'a> {
     /// The method, for example `GET`.
     pub method: &'a str,
     /// Path and query, or a whole URL.
-    pub target: &'a str,
+    target: &'a str,
     /// The minor version: 0 for HTTP/1.0, 1 for HTTP/1.1.
     minor: u8,
     headers: &'a [Header<'a>],
@@ -84,9 +108,18 @@ impl Head<'_> {
 
     /// The elements of all comma-separated lists in headers with this name.
     pub fn list_elements(&self, name: &str) -> impl Iterator<Item = &[u8]> {
-        self.values(name)
-            .flat_map(|value| value.split(|&byte| byte == b','))
-            .map(<[u8]>::trim_ascii)
+        self.values(name).flat_map(|value| split_unquoted(value, b','))
+    }
+
+    /// The weight that `Accept` gives a media type, if it names it. 0 means "not this one".
+    pub fn weight(&self, media_type: &str) -> Option<f32> {
+        let weight = |element| {
+            let mut parts = split_unquoted(element, b';');
+            parts.next().filter(|it| it.eq_ignore_ascii_case(media_type.as_bytes()))?;
+            let number = parts.find_map(|it| it.strip_prefix(b"q=").or(it.strip_prefix(b"Q=")));
+            str::from_utf8(number.unwrap_or(b"1")).ok()?.parse().ok()
+        };
+        self.list_elements("Accept").filter_map(weight).reduce(f32::max)
     }
 
     /// The value of the only header with this name. Several are an error.
@@ -102,12 +135,33 @@ impl Head<'_> {
         }
     }
 
-    /// HTTP/1.1 requires a `Host` header.
-    pub fn check_host(&self) -> Result<(), Response> {
-        match self.value("Host")? {
-            None if self.minor > 0 => Err(bad_request("Host is missing")),
-            _ => Ok(()),
+    /// Splits a target that is a whole URL into the host with its port, and the rest. A client that
+    /// takes this node for a proxy sends such a target.
+    fn url(&self) -> Option<(&str, &str)> {
+        let rest = ["http://", "https://"].into_iter().find_map(|scheme| {
+            let (start, rest) = self.target.split_at_checked(scheme.len())?;
+            start.eq_ignore_ascii_case(scheme).then_some(rest)
+        })?;
+        Some(rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())))
+    }
+
+    /// The path and the query of the target.
+    pub fn path_and_query(&self) -> (&str, &str) {
+        let target = self.url().map_or(self.target, |(_, rest)| rest);
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        (if path.is_empty() { "/" } else { path }, query)
+    }
+
+    /// The host that the request is for. HTTP/1.1 requires a valid `Host`, but a URL overrides it.
+    pub fn host(&self) -> Result<&str, Response> {
+        let header = self.value("Host")?.or((self.minor == 0).then_some(""));
+        let mut host = host_of(header.ok_or_else(|| bad_request("Host is missing"))?);
+        if let Some((authority, _)) = self.url() {
+            host = host.and(host_of(authority)).filter(|host| !host.is_empty());
         }
+        host.ok_or_else(|| {
+            bad_request("the host must be a name or an address, and may have a port")
+        })
     }
 
     /// Refuses a request by which a web page would change something. A browser sends such a request

@@ -12,6 +12,8 @@ use crate::request::{self, Health, MemberInfo, Security, Status, operation};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
+    // Editors on Windows begin a file with a byte order mark.
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     let mut reader = serde_json::Deserializer::from_slice(body);
     let pairs = reader.deserialize_map(Pairs { limit })?;
     reader.end()?;

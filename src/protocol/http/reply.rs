@@ -2,13 +2,14 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use super::conditions::Versions;
+use super::conditions::Conditions;
 use super::json;
 use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::{
-    Answer, Availability, Command, ErrorKind, Item, Reply, Request, TOO_LARGE_TO_SEND, Value,
+    Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Guard, Item, Reply,
+    Request, TOO_LARGE_TO_SEND, Value,
 };
 
 /// What has to be encoded in a segment of a path.
@@ -34,10 +35,10 @@ pub enum ReplyFormat {
     Line,
     /// The plain value.
     Raw,
-    /// 304 if the key has one of these versions, and else its value in this format.
-    IfModified(Versions, Box<Self>),
-    /// 412 if the key has one of these versions. Otherwise this write follows.
-    WriteUnless(Versions, Box<Command>),
+    /// 304 or 412 if a condition fails, and else the response in this format.
+    ReadIf(Conditions, Box<Self>),
+    /// 412 if a condition fails for the key that was read. Otherwise this write follows.
+    WriteIf(Conditions, Box<Command>),
     /// The reply of an operation as JSON, or 400 if it is an error.
     Operation,
     /// The document of `/status`.
@@ -56,15 +57,34 @@ pub enum ReplyFormat {
 impl ReplyFormat {
     /// The write that has to follow a reply, if any, and the format of its own reply.
     pub fn next_write(&self, reply: &Reply) -> Option<(Request, Self)> {
-        let (Self::WriteUnless(versions, write), Reply::Answers(answers)) = (self, reply) else {
+        let (Self::WriteIf(conditions, write), Reply::Answers(answers)) = (self, reply) else {
             return None;
         };
-        let format = match (&answers[..], &**write) {
-            ([Answer::Item(Some(item))], _) if versions.contain(item.version) => return None,
-            (_, Command::Delete(_)) => Self::Deleted,
-            _ => Self::Stored { checks_version: false },
+        let version = match (&answers[..], &**write) {
+            ([Answer::Item(Some(item))], _) => item.version,
+            ([Answer::Item(None)], Command::Set { .. }) => 0,
+            _ => return None,
         };
-        Some((Request::run((**write).clone()), format))
+        Some(Self::write((**write).clone(), conditions.after_read(version)?))
+    }
+
+    /// The request that sets or deletes a key under a condition, and the format of its reply.
+    pub fn write(mut write: Command, required: Condition) -> (Request, Self) {
+        // Another version means that another client has written the key, which is a conflict. The
+        // other conditions are expectations of this client.
+        let checks_version = matches!(required, Condition::IfVersion(_));
+        let (guards, format) = match (&mut write, required) {
+            (Command::Set { condition, .. }, required) => {
+                *condition = required;
+                (Vec::new(), Self::Stored { checks_version })
+            }
+            (Command::Delete(key), Condition::IfVersion(version)) => {
+                (vec![Guard { key: key.clone(), version }], Self::Deleted)
+            }
+            _ => (Vec::new(), Self::Deleted),
+        };
+        let batch = Batch { guards, commands: vec![write] };
+        (Request::Run { batch, consistency: Consistency::Linearizable, session: None }, format)
     }
 
     /// The response to a request with this format.
@@ -75,6 +95,9 @@ impl ReplyFormat {
         node_context: &mut dyn NodeContext,
     ) -> Response {
         match (self, reply) {
+            (Self::ReadIf(conditions, format), _) => {
+                conditions.apply(format.response(reply, limits, node_context))
+            }
             (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {
                 Response::unavailable(why)
             }
@@ -110,12 +133,11 @@ impl ReplyFormat {
     fn answer_response(&self, answer: &Answer, limits: &Limits) -> Response {
         match (self, answer) {
             (_, Answer::Failed(failure)) => bad_request(&failure.to_string()),
-            (Self::IfModified(versions, _), Answer::Item(Some(item)))
-                if versions.contain(item.version) =>
+            (Self::WriteIf(_, write), Answer::Item(None))
+                if matches!(**write, Command::Delete(_)) =>
             {
-                Response::not_modified().with_version(item.version)
+                no_such_key()
             }
-            (Self::IfModified(_, format), _) => format.answer_response(answer, limits),
             (Self::Done, Answer::Stored { .. } | Answer::Integer(_)) => Response::text(""),
             (Self::Operation, Answer::Value(Value::Error(why))) => bad_request(why),
             (Self::Operation, Answer::Value(value)) => {
@@ -132,8 +154,8 @@ impl ReplyFormat {
                 let why = format!("the key has version {version}");
                 Response::error(409, &why)
             }
-            (Self::Stored { .. }, Answer::NotStored { .. }) | (Self::WriteUnless(..), _) => {
-                Response::error(412, "the condition does not hold")
+            (Self::Stored { .. }, Answer::NotStored { .. }) | (Self::WriteIf(..), _) => {
+                Response::condition_failed()
             }
             (Self::Deleted, Answer::Integer(1)) => Response::no_content(),
             (Self::Deleted, Answer::Integer(_)) => no_such_key(),

@@ -62,6 +62,7 @@ impl Response {
     /// 200 with metrics. The content type of OpenMetrics is only for clients that accept it.
     pub fn metrics(body: String, is_open_metrics: bool) -> Self {
         Self::new(200, if is_open_metrics { OPEN_METRICS } else { METRICS }, body)
+            .with_header("Vary", "Accept")
     }
 
     /// 200 with a plain value.
@@ -79,9 +80,24 @@ impl Response {
         Self::new(204, TEXT, Bytes::new())
     }
 
-    /// 304, because the client has the value already.
-    pub fn not_modified() -> Self {
-        Self::new(304, TEXT, Bytes::new())
+    /// 304 in place of this response, because the client has the body already.
+    pub fn not_modified(self) -> Self {
+        Self { status: 304, body: Bytes::new(), ..self }
+    }
+
+    /// 412, because a condition doesn't hold.
+    pub fn condition_failed() -> Self {
+        Self::error(412, "the condition does not hold")
+    }
+
+    /// Whether the status is 200.
+    pub fn is_ok(&self) -> bool {
+        self.status == 200
+    }
+
+    /// The value of the header `ETag`.
+    pub fn etag(&self) -> Option<&[u8]> {
+        self.header.as_ref().filter(|(name, _)| *name == "ETag").map(|(_, tag)| tag.as_bytes())
     }
 
     /// An error with a message for people.

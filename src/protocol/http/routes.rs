@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::conditions::{self, Precondition, Versions, at_most_one};
+use super::conditions::{self, Conditions, Precondition, at_most_one};
 use super::head::Head;
 use super::json;
 use super::query::{Parameters, percent_decoded, percent_decoded_text};
@@ -17,7 +17,7 @@ use super::response::{Response, bad_request};
 use super::{INDEX, MAX_SMALL_BODY_BYTES};
 use crate::protocol::{HTTP_METHODS, Limits, ProtocolError};
 use crate::request::{
-    Batch, Command, Condition, Consistency, Expiry, Guard, Key, Operation, Request, operation,
+    Batch, Command, Condition, Consistency, Expiry, Key, Operation, Request, operation,
 };
 
 /// The format of a value, which depends on the path.
@@ -51,7 +51,19 @@ pub enum Route {
 impl Route {
     /// Finds the route of a request, or its response if the head alone decides it.
     pub fn find(head: &Head, limits: &Limits) -> Result<Self, Response> {
-        let (path, query) = path_and_query(head.target);
+        let route = Self::of_path(head, limits);
+        let is_read = matches!(head.method, "GET" | "HEAD");
+        match (route, is_read.then(|| Conditions::of(head)).flatten()) {
+            (Ok(Self::Request(request, format)), Some(conditions)) => {
+                Ok(Self::Request(request, ReplyFormat::ReadIf(conditions, Box::new(format))))
+            }
+            (Err(response), Some(conditions)) => Err(conditions.apply(response)),
+            (route, _) => route,
+        }
+    }
+
+    fn of_path(head: &Head, limits: &Limits) -> Result<Self, Response> {
+        let (path, query) = head.path_and_query();
         check_method_and_body(head)?;
         let allow = |methods| allow(head, methods);
         let read = |request, format| allow("GET, HEAD").map(|()| Self::Request(request, format));
@@ -83,9 +95,9 @@ impl Route {
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["metrics"] => {
-                let mut accepted = head.list_elements("Accept");
-                let is_open_metrics =
-                    accepted.any(|kind| kind.starts_with(b"application/openmetrics-text"));
+                let text = ["text/plain", "text/*", "*/*"].iter().find_map(|it| head.weight(it));
+                let open = head.weight("application/openmetrics-text");
+                let is_open_metrics = open > Some(0.0) && open >= text;
                 read(Request::Status, ReplyFormat::Metrics { is_open_metrics })
             }
             ["key"] => write("POST").map(|()| Self::SetAll),
@@ -137,17 +149,9 @@ impl Route {
         match self {
             Self::Request(request, format) => Ok((request, format)),
             Self::SetAll => set_all(&body, limits),
-            Self::Put { key, expiry, condition: Precondition::IsNot(versions) } => {
+            Self::Put { key, expiry, condition: required } => {
                 let (value, condition) = (body, Condition::Always);
-                let set = Command::Set { key: key.clone(), value, expiry, condition };
-                Ok(write_unless(versions, key, set))
-            }
-            Self::Put { key, expiry, condition: Precondition::Holds(condition) } => {
-                // Another version means that another client has written the key, which is a
-                // conflict. The other conditions are expectations of this client.
-                let checks_version = matches!(condition, Condition::IfVersion(_));
-                let set = Command::Set { key, value: body, expiry, condition };
-                Ok((Request::run(set), ReplyFormat::Stored { checks_version }))
+                Ok(write_if(required, key.clone(), Command::Set { key, value, expiry, condition }))
             }
             Self::Join { id, is_id_required } => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
@@ -210,29 +214,11 @@ fn normalised(segment: &str) -> Cow<'_, str> {
     decoded.filter(is_word).map_or(Cow::Borrowed(segment), Cow::Owned)
 }
 
-/// Splits a target into path and query. A client that takes this node for a proxy sends a whole URL,
-/// of which only the part after the host counts.
-pub fn path_and_query(target: &str) -> (&str, &str) {
-    let origin = ["http://", "https://"].into_iter().find_map(|scheme| {
-        let start = target.get(..scheme.len())?;
-        start.eq_ignore_ascii_case(scheme).then(|| &target[scheme.len()..])
-    });
-    let target = match origin {
-        Some(rest) => rest.find(['/', '?']).map_or("/", |at| &rest[at..]),
-        None => target,
-    };
-    match target.split_once('?') {
-        Some(("", query)) => ("/", query),
-        Some(parts) => parts,
-        None => (target, ""),
-    }
-}
-
 /// Returns an error if a request has parameters or conditions. Writes outside of `/v1/keys` support
 /// neither, and would have another effect than the client expects if they ignored them.
 fn reject_options(head: &Head, query: &str) -> Result<(), Response> {
     Parameters::parse(query)?.check_all_used()?;
-    if conditions::of_write(head)?.is_empty() {
+    if conditions::of_write(head)?.is_none() {
         return Ok(());
     }
     Err(bad_request("only /v1/keys supports conditions"))
@@ -248,11 +234,11 @@ fn route_of_key(head: &Head, query: &str, style: Style, key: Key) -> Result<Rout
             reject_options(head, query)?;
             Ok(Route::Request(Request::run(Command::Delete(key)), ReplyFormat::Done))
         }
-        _ => get(head, style, key, parameters),
+        _ => get(style, key, parameters),
     }
 }
 
-fn get(head: &Head, style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
+fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let consistency = match parameters.take("consistency").as_deref() {
         None | Some("linearizable") => Consistency::Linearizable,
         Some("stale") => Consistency::Stale,
@@ -267,10 +253,6 @@ fn get(head: &Head, style: Style, key: Key, mut parameters: Parameters) -> Resul
         Style::Line => ReplyFormat::Line,
         Style::Raw => ReplyFormat::Raw,
     };
-    let format = match Versions::excluded_by(head) {
-        Some(versions) => ReplyFormat::IfModified(versions, Box::new(format)),
-        None => format,
-    };
     let batch = Batch::of(Command::Get(key));
     Ok(Route::Request(Request::Run { batch, consistency, session: None }, format))
 }
@@ -278,7 +260,7 @@ fn get(head: &Head, style: Style, key: Key, mut parameters: Parameters) -> Resul
 fn put(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
     let ttl_ms = parameters.take_ttl_ms()?;
     let expiry = ttl_ms.map_or(Expiry::Never, Expiry::AfterMs);
-    let mut conditions = conditions::of_write(head)?;
+    let mut conditions = Vec::from_iter(conditions::of_write(head)?);
     let asked = [
         parameters.take_flag("nx")?.then_some(Condition::IfAbsent),
         parameters.take_flag("xx")?.then_some(Condition::IfPresent),
@@ -290,32 +272,22 @@ fn put(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Respo
 }
 
 fn delete_if(head: &Head, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
-    let mut conditions = conditions::of_write(head)?;
+    let mut conditions = Vec::from_iter(conditions::of_write(head)?);
     let version = parameters.take_version()?.map(Condition::IfVersion);
     conditions.extend(version.map(Precondition::Holds));
     parameters.check_all_used()?;
-    let guards = match at_most_one(conditions)? {
-        Precondition::Holds(Condition::IfVersion(version)) => {
-            vec![Guard { key: key.clone(), version }]
-        }
-        Precondition::Holds(Condition::IfAbsent) => {
-            return Err(bad_request("a key that does not exist cannot be deleted"));
-        }
-        Precondition::Holds(_) => Vec::new(),
-        Precondition::IsNot(versions) => {
-            let (read, format) = write_unless(versions, key.clone(), Command::Delete(key));
-            return Ok(Route::Request(read, format));
-        }
-    };
-    let batch = Batch { guards, commands: vec![Command::Delete(key)] };
-    let consistency = Consistency::Linearizable;
-    Ok(Route::Request(Request::Run { batch, consistency, session: None }, ReplyFormat::Deleted))
+    let (request, format) = write_if(at_most_one(conditions)?, key.clone(), Command::Delete(key));
+    Ok(Route::Request(request, format))
 }
 
-/// Reads a key, and then writes it unless it has one of these versions. A write of another client
-/// in between does no harm, because ETags name past versions, and a key never gets one back.
-fn write_unless(versions: Versions, key: Key, write: Command) -> (Request, ReplyFormat) {
-    (Request::run(Command::Get(key)), ReplyFormat::WriteUnless(versions, Box::new(write)))
+/// The first request for a write of a key: the write itself, or the read that its condition needs.
+fn write_if(condition: Precondition, key: Key, write: Command) -> (Request, ReplyFormat) {
+    match condition {
+        Precondition::Holds(condition) => ReplyFormat::write(write, condition),
+        Precondition::NeedsRead(conditions) => {
+            (Request::run(Command::Get(key)), ReplyFormat::WriteIf(conditions, Box::new(write)))
+        }
+    }
 }
 
 fn over_limit(error: ProtocolError) -> Response {

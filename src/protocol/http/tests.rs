@@ -441,15 +441,55 @@ fn status_is_a_json_document() {
     assert_eq!(alone["warnings"], serde_json::json!(["look"]));
 }
 
-/// A client can send each type that it accepts in a header of its own.
 #[test]
-fn several_accept_headers_are_one_list() {
-    let headers = "Accept: text/plain\r\nAccept: application/openmetrics-text\r\n";
-    let mut codec = new_codec();
-    let decoded = decode_one(&mut codec, &with("GET /metrics", headers, b""));
-    assert_eq!(decoded, Decoded::Request(Request::Status));
-    let response = encoded(&mut codec, &Reply::Status(Box::default()));
-    assert!(response.contains("Content-Type: application/openmetrics-text"), "{response}");
+fn the_format_of_metrics_follows_the_weights_in_accept() {
+    for (accepted, is_open) in [
+        ("text/plain\r\nAccept: application/openmetrics-text", true),
+        ("Application/OpenMetrics-Text;version=1.0.0;q=0.5,text/plain;q=0.3,*/*", true),
+        ("application/openmetrics-text; Q=0.000", false),
+        ("application/openmetrics-text;q=0.1, text/*", false),
+        ("*/*", false),
+    ] {
+        let mut codec = new_codec();
+        decode_one(&mut codec, &with("GET /metrics", &format!("Accept: {accepted}\r\n"), b""));
+        let response = encoded(&mut codec, &Reply::Status(Box::default()));
+        assert_eq!(response.contains("Type: application/openmetrics-text"), is_open, "{accepted}");
+        assert!(response.contains("\r\nVary: Accept\r\n"), "{response}");
+    }
+}
+
+#[test]
+fn the_host_must_be_valid_and_known_to_a_browser() {
+    let status = |target: &str, host: &str| {
+        let mut codec = HttpCodec::of_client(Limits::default(), Arc::default(), true);
+        let request = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n");
+        let mut input = BytesMut::from(request.as_bytes());
+        let Ok(Some(Decoded::EncodedReply(bytes))) = codec.decode(&mut input) else { panic!() };
+        bytes.slice(9..12)
+    };
+    for host in ["", ":1", "a_b.example.:", "[::1]", "[fe80::1%25eth0]:1"] {
+        assert_eq!(status("/", host), "200", "{host}");
+    }
+    for host in ["a b", "a/b", "u@a", "a:b", "a:1:2", "[::1", "[::1]x", "[a]", "ä"] {
+        assert_eq!([status("/", host), status("http://a/", host)], ["400"; 2], "{host}");
+    }
+    for (target, host, expected) in [
+        ("http://u@a/", "a", "400"),
+        ("http:///", "a", "400"),
+        ("http://a/", "localhost\r\nAccept-Language: en", "403"),
+        ("http://localhost", "a\r\nAccept-Language: en", "200"),
+        ("/", "a\r\nAccept-Language: *", "403"),
+        ("/", "a\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors", "200"),
+        ("/", "a\r\nAccept-Language: *\r\nSec-Fetch-Mode: cors\r\nSec-Fetch-Site: none", "403"),
+    ] {
+        assert_eq!(status(target, host), expected, "{target} {host}");
+    }
+}
+
+#[test]
+fn a_byte_order_mark_before_json_is_ignored() {
+    let request = with("POST /key", "", b"\xef\xbb\xbf{\"k\":\"v\"}");
+    assert_eq!(decode_one(&mut new_codec(), &request), Decoded::Request(set("k", "v")));
 }
 
 #[test]
@@ -629,6 +669,40 @@ fn if_none_match_compares_the_version() {
 }
 
 #[test]
+fn conditions_count_with_every_method() {
+    for (line, header, reply, status) in [
+        ("GET /v1/keys/k", r#"If-Match: "6", "7""#, item(b""), "200"),
+        ("HEAD /key/k", r#"If-Match: W/"7", "07", "a,*,b""#, item(b""), "412"),
+        ("GET /v1/keys/k", "If-Match: \"6\"\r\nIf-None-Match: *", item(b""), "412"),
+        ("GET /v1/keys/k", "If-Match: *\r\nIf-None-Match: *", item(b""), "304"),
+        ("GET /v1/keys/k", r#"If-Match: "6""#, absent(), "404"),
+        ("GET /health", "If-None-Match: *", Reply::Pong, "304"),
+        ("OPTIONS /health", r#"If-Match: "6""#, Reply::Pong, "200"),
+        ("PUT /v1/keys/k", r#"If-Match: W/"7""#, item(b""), "412"),
+        ("PUT /v1/keys/k", r#"If-Match: "6", "7""#, absent(), "412"),
+        ("DELETE /v1/keys/k", r#"If-Match: "5", "6""#, item(b""), "412"),
+        ("DELETE /v1/keys/k", "If-None-Match: *", item(b""), "412"),
+        ("DELETE /v1/keys/k", "If-None-Match: *", absent(), "404"),
+    ] {
+        let mut codec = new_codec();
+        decode_one(&mut codec, &with(line, &format!("{header}\r\n"), b""));
+        assert_eq!(&encoded(&mut codec, &reply)[9..12], status, "{line} {header}");
+    }
+    assert_error(&with("GET /", "If-Match: \"7\"\r\n", b""), 412, false);
+}
+
+/// Otherwise it would overwrite what another client has written since the read.
+#[test]
+fn a_write_with_several_etags_requires_the_version_that_was_read() {
+    let put = set_with(key("k"), b"", Expiry::Never, Condition::IfVersion(7));
+    for (line, write) in [("PUT /v1/keys/k", put), ("DELETE /v1/keys/k", delete_if("k", 7))] {
+        let mut codec = new_codec();
+        decode_one(&mut codec, &with(line, "If-Match: \"6\",, \"7\"\r\n", b""));
+        assert_eq!(codec.encode(&item(b"v"), &mut BytesMut::new()), Some(write));
+    }
+}
+
+#[test]
 fn a_key_is_one_percent_encoded_segment() {
     let keys: &[(&str, &[u8])] = &[
         ("a%2Fb", b"a/b"),
@@ -717,18 +791,15 @@ fn invalid_parameters_and_conditions_are_400() {
     }
     for headers in [
         "If-Match: 7\r\n",
-        "If-Match: W/\"7\"\r\n",
-        "If-Match: \"7\", \"8\"\r\n",
-        "If-Match: \"x\"\r\n",
+        "If-Match:\r\n",
+        "If-None-Match: \"6\" \"7\"\r\n",
         "If-None-Match: 7\r\n",
         "Content-Range: bytes 0-0/10\r\n",
-        "If-Match: \"7\"\r\nIf-Match: \"7\"\r\n",
         "If-Match: \"7\"\r\nIf-None-Match: *\r\n",
     ] {
         assert_error(&with("PUT /v1/keys/k", headers, b"v"), 400, false);
     }
     assert_error(&with("PUT /v1/keys/k?nx", "If-Match: \"7\"\r\n", b"v"), 400, false);
-    assert_error(&with("DELETE /v1/keys/k", "If-None-Match: *\r\n", b""), 400, false);
     for (line, body) in [
         ("POST /key", &b"{\"a\":\"1\"}"[..]),
         ("DELETE /key/k", b""),
