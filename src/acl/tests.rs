@@ -118,6 +118,12 @@ fn rules_have_the_effects_of_the_obvious_model() {
 }
 
 #[test]
+fn valkeys_rule_for_all_databases_changes_nothing() {
+    assert_eq!(Rule::parse(b"alldbs"), Ok(None));
+    assert!(Rule::parse(b"db=1").is_err() && Rule::parse(b"resetdbs").is_err());
+}
+
+#[test]
 fn entries_and_users_keep_their_bytes() {
     let hash = "68".repeat(32);
     let words = format!(

@@ -146,7 +146,11 @@ impl Rule {
         let rest = word.get(1..).unwrap_or_default();
         let hash = || PasswordHash::from_hex(rest).ok_or("A hash needs 64 lowercase hex digits");
         let rule = match &word.to_ascii_lowercase()[..] {
-            b"" | b"sanitize-payload" | b"skip-sanitize-payload" | b"clearselectors" => {
+            b""
+            | b"sanitize-payload"
+            | b"skip-sanitize-payload"
+            | b"clearselectors"
+            | b"alldbs" => {
                 return Ok(None);
             }
             b"on" => Self::Enable(true),

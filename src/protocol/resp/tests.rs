@@ -261,6 +261,12 @@ fn exchanges() -> Vec<Exchange> {
     ]
 }
 
+#[test]
+fn command_info_names_its_limit() {
+    let words = [&["COMMAND", "INFO"][..], &["get"; 1023]].concat();
+    assert_eq!(reply_of(&mut codec(), &words), "-ERR too many names, the limit is 1022\r\n");
+}
+
 /// The codec tries the previous command first, which must not change the result.
 #[test]
 fn a_command_is_found_whatever_the_previous_one_was() {
