@@ -47,11 +47,13 @@ pub fn boot_id() -> u128 {
     u128::from_str_radix(&text.trim().replace('-', ""), 16).unwrap_or(0)
 }
 
-/// False if the kernel says that no service such as NTP keeps the wall clock right.
+/// Whether the kernel says that a service such as NTP keeps the wall clock right. False if it can't
+/// be asked, as under systemd's `ProtectClock=`.
 #[cfg(target_os = "linux")]
 pub fn is_clock_synchronised() -> bool {
     // SAFETY: the struct holds only numbers. With `modes` 0, the call only fills it.
-    unsafe { libc::adjtimex(&mut std::mem::zeroed()) != libc::TIME_ERROR }
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    (libc::TIME_OK..libc::TIME_ERROR).contains(&state)
 }
 
 /// Other systems aren't asked.
