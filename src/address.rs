@@ -55,6 +55,11 @@ pub fn port_of(address: &str) -> u16 {
     address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
 }
 
+/// Whether a text looks like a URL with a password, which no message may show.
+pub(crate) fn has_password(text: &str) -> bool {
+    (text.contains(':') && text.contains('@')) || text.contains("password=")
+}
+
 fn names_no_host(host: &str) -> bool {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     bare.is_empty() || bare.parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())

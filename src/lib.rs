@@ -35,7 +35,7 @@
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is left open | – |
-//! | [`command_line`] | the rules by which both programs read their arguments and variables | – |
+//! | [`command_line`] | the rules by which both programs read their arguments and variables | `address` |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
 //! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` `tls` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
