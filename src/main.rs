@@ -1,5 +1,7 @@
 //! `cached`: runs one node of a cluster.
 
+use std::os::unix::fs::DirBuilderExt;
+use std::path::absolute;
 use std::process::ExitCode;
 
 use raftcache::server::commands::CommandLine;
@@ -26,7 +28,7 @@ fn main() -> ExitCode {
     os::survive_signals();
     end_with_stdin();
     let log_file = flags.log_file.clone();
-    if let Err(error) = logging::start(flags.log_level, log_file.clone()) {
+    if let Err(error) = start_log(&flags) {
         let file = log_file.unwrap_or_default();
         return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
     }
@@ -42,6 +44,17 @@ fn main() -> ExitCode {
     };
     logging::finish(format!("cached: {reason}\n"));
     if log_file.is_some() { fail(&reason) } else { ExitCode::FAILURE }
+}
+
+/// Starts the log. Its file may lie in a data directory that doesn't exist yet.
+fn start_log(flags: &Flags) -> std::io::Result<()> {
+    if let Some(file) = &flags.log_file
+        && let Some(folder) = absolute(file)?.parent()
+        && folder.starts_with(absolute(&flags.data_dir)?)
+    {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    }
+    logging::start(flags.log_level, flags.log_file.clone())
 }
 
 /// Ends the process when its standard input is closed, if `CACHED_EXIT_WITH_STDIN` is set. A program

@@ -6,8 +6,9 @@ use std::path::Path;
 use super::StartError;
 use super::config::ServerConfig;
 use super::config::credentials::Credentials;
+use super::config::extras::Extras;
 use super::disk::journal::{Unjoined, wal_config};
-use super::disk::set_aside::{self, keys_set_aside, names_in, unexpected_file};
+use super::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
 use super::disk::{clock_file, evidence_file, permissions};
 use super::lifecycle::from_backup;
 use super::peer_auth::key_file::KeyFile;
@@ -19,7 +20,7 @@ use crate::group::{self, Group, KeyChange, KeyRing, Peer, SnapshotInfo};
 use crate::raft::{self, ClusterId, Member, Membership, NodeId, Raft, Recovered};
 use crate::request::security::{LoginMode, PasswordHash};
 use crate::storage;
-use crate::wal::{Disk, Identity, StdDisk, Wal, WalError};
+use crate::wal::{Identity, StdDisk, Wal, WalError};
 
 /// The parts that a node starts with.
 pub struct Started {
@@ -61,10 +62,13 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     // node that is refused doesn't leave a lock file behind.
     let names = names_in(&config.data_dir).map_err(unusable)?;
     if !names.iter().any(|name| name == Identity::NAME) {
-        check_may_be_used(config, &names)?;
+        check_may_be_used(config)?;
     }
     let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
     let identity = load_identity(config, &disk)?;
+    if identity.founder && !identity.has_journal {
+        Extras::of(&config.data_dir).check_may_found()?;
+    }
     let keys = load_keys(config, &disk, &identity).map_err(unusable)?;
     permissions::restrict(&config.data_dir);
     let own = Peer {
@@ -261,7 +265,7 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
         Some(identity) if identity.cluster.is_none() && founds => Err(StartError::Unjoined(dir())),
         Some(identity) => Ok(identity),
         None => {
-            check_may_be_used(config, &disk.list()?)?;
+            check_may_be_used(config)?;
             let identity = Identity {
                 node: NodeId(os::random_u128()),
                 cluster: founds.then(|| ClusterId(os::random_u128())),
@@ -279,13 +283,15 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
 /// Checks whether a directory without an identity may be used. Even a node that joins a cluster
 /// needs an empty one: the files may belong to a member that has lost its identity, and the cluster
 /// would remove that member when the node joins under its name.
-fn check_may_be_used(config: &ServerConfig, names: &[String]) -> Result<(), StartError> {
-    match unexpected_file(names) {
+fn check_may_be_used(config: &ServerConfig) -> Result<(), StartError> {
+    let names = own_names(&config.data_dir)?;
+    match unexpected_file(&names) {
         _ if names.iter().any(|name| name == "raft.db") => {
             Err(StartError::OfAnotherProgram(config.data_dir.clone()))
         }
         Some(name) => Err(StartError::Occupied(config.data_dir.clone(), name.clone())),
         None if config.founds_alone() && !config.bootstrap => {
+            Extras::of(&config.data_dir).check_may_found()?;
             Err(StartError::Empty(config.data_dir.clone()))
         }
         None => Ok(()),
@@ -454,6 +460,42 @@ mod tests {
         drop(start(&dir, &[]).unwrap());
         drop(start(&dir, &["--join", "b:1", "--rebuild"]).unwrap());
         assert!(dir.is_symlink() && disk.join(Identity::NAME).exists());
+    }
+
+    #[test]
+    fn files_that_flags_name_stay_in_the_data_directory() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, link) = (temp.path().join("data"), temp.path().join("link"));
+        std::fs::create_dir_all(dir.join("v1")).unwrap();
+        let files = ["log", "log.1", "v1/password"].map(|name| dir.join(name));
+        files.iter().for_each(|file| std::fs::write(file, "secret").unwrap());
+        std::os::unix::fs::symlink("v1", dir.join("current")).unwrap();
+        std::os::unix::fs::symlink("data/current/password", &link).unwrap();
+        let [log, password] = [&files[0], &link].map(|path| path.to_str().unwrap());
+        let args = ["--log-file", log, "--password-file", password, "--join=b:1", "--rebuild"];
+        assert!(matches!(start(&dir, &args[..2]), Err(StartError::Occupied(..))));
+        drop(start(&dir, &args[..4]).unwrap());
+        std::fs::write(dir.join("log-time"), "").unwrap();
+        assert!(is_newcomer(&start(&dir, &args).unwrap()));
+        assert!(files.iter().all(|file| file.exists()) && dir.join("old-1/log-time").exists());
+    }
+
+    #[test]
+    fn a_node_that_lacks_its_password_restarts_but_founds_nothing() {
+        let temp = tempfile::tempdir().unwrap();
+        let (dir, log) = (temp.path(), temp.path().join("cached.log"));
+        std::fs::write(&log, "").unwrap();
+        let args = ["--log-file", log.to_str().unwrap(), "--user=admin"];
+        let refusal = || start(dir, &args).err().unwrap().to_string();
+        assert!(refusal().contains("would be open"));
+        assert!(!config(dir, &["--user=admin", "--join=a:1,b:1"]).bootstrap);
+        drop(start(dir, &args[..2]).unwrap());
+        let Started { own, disk, .. } = start(dir, &args).unwrap();
+        let journal = crate::wal::Config::new(own.node, own.cluster.unwrap());
+        storage::backup::plant_journal(&disk, journal).unwrap();
+        drop(disk);
+        assert!(refusal().contains("would be open") && log.exists());
+        assert!(!is_newcomer(&start(dir, &args[..2]).unwrap()));
     }
 
     #[test]

@@ -14,10 +14,11 @@ use std::path::{Path, PathBuf};
 use clap::Parser;
 
 use crate::raft::{EntryId, Membership, Payload};
-use crate::server::disk::set_aside::unexpected_file;
+use crate::server::config::extras::Extras;
+use crate::server::disk::set_aside::{own_names, unexpected_file};
 use crate::server::lifecycle::old_members;
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
-use crate::wal::{self, Disk, Identity, StdDisk, Wal};
+use crate::wal::{self, Identity, StdDisk, Wal};
 
 /// Prepare a new cluster with the data of a backup.
 ///
@@ -56,10 +57,15 @@ impl Restore {
         };
         let mut reader = backup::open(source, &name).map_err(|it| backup::explain(&it))?;
         let disk = lock(&self.data_dir)?;
-        let mut names = disk.list().map_err(|error| format!("cannot read {dir}: {error}"))?;
+        Extras::of_variables().register(&self.data_dir);
+        let mut names =
+            own_names(&self.data_dir).map_err(|error| format!("cannot read {dir}: {error}"))?;
         names.retain(|name| name != UNFINISHED_SEED);
         if let Some(found) = unexpected_file(&names) {
-            return Err(format!("{dir} contains {found:?}: name an empty directory"));
+            return Err(format!(
+                "{dir} contains {found:?}: name an empty directory; only files that variables \
+                 such as CACHED_LOG_FILE name may be there"
+            ));
         }
         let planted = backup::plant(&disk, &mut reader, self.copy, !self.without_users);
         let keys = planted.map_err(|error| backup::explain(&error))?.keys();

@@ -1,5 +1,6 @@
 //! Reads the addresses in flags.
 
+use crate::address::has_password;
 use crate::client::without_scheme;
 use crate::raft::Membership;
 
@@ -24,7 +25,19 @@ pub fn listen_and_advertise(
 
 /// Checks the addresses of a flag.
 pub fn parse_addresses(flag: &str, addresses: &[String]) -> Result<Vec<String>, String> {
+    refuse_password(flag, &addresses.join(","))?;
     addresses.iter().map(|address| parse_address(flag, address)).collect()
+}
+
+/// Refuses a URL with a password, without showing it. A list is checked as a whole, because the
+/// password may contain a comma.
+pub fn refuse_password(flag: &str, addresses: &str) -> Result<(), String> {
+    if has_password(addresses) {
+        return Err(format!(
+            "{flag}: an address has no login; write HOST:PORT, and use --user and CACHED_PASSWORD"
+        ));
+    }
+    Ok(())
 }
 
 /// Reads an address to join, which may be written as a URL.
@@ -43,6 +56,7 @@ pub fn parse_join_address(address: &str) -> Result<String, String> {
 /// Checks that an address is `HOST:PORT`. The host may be empty, which means all addresses of this
 /// machine. An IPv6 address gets its brackets.
 fn parse_address(flag: &str, address: &str) -> Result<String, String> {
+    refuse_password(flag, address)?;
     let wrong = |advice: String| format!("{flag}: {address:?} is not HOST:PORT; {advice}");
     let is_port = |text: &str| text.parse::<u16>().is_ok();
     let (host, port) = address.rsplit_once(':').ok_or_else(|| {

@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::Read;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -29,6 +29,21 @@ pub struct CredentialFlags {
     pub user: String,
 }
 
+impl CredentialFlags {
+    /// Returns the sign that a password was meant to be given, if there is none.
+    pub(super) fn missing_password(&self) -> Option<&'static str> {
+        let is_empty = |name| std::env::var_os(name).map(|value| value.is_empty());
+        if self.password_file.is_some() || is_empty(PASSWORD_VARIABLE).is_some() {
+            None
+        } else if is_empty("CACHED_PASSWORD_FILE") == Some(true) {
+            Some("CACHED_PASSWORD_FILE is empty")
+        } else {
+            let has_user = self.user != DEFAULT_USER || is_empty("CACHED_USER") == Some(false);
+            has_user.then_some("--user or CACHED_USER is set alone")
+        }
+    }
+}
+
 /// The name and the password of an administrator.
 #[derive(Debug, Clone)]
 pub struct Credentials {
@@ -48,9 +63,23 @@ impl Credentials {
                 read.map_err(|error| format!("--password-file {}: {error}", path.display()))?;
                 Password::of_file(&content)
             }
-            (None, Some(value)) => Password::of_file(&value.into_vec()),
+            (None, Some(value)) => {
+                let password = Password::of_file(value.as_bytes());
+                if password.0 != value.as_bytes() {
+                    log::warn!(
+                        "{PASSWORD_VARIABLE} has a line end or a byte order mark, which is no part \
+                         of the password: clients have to log in without it"
+                    );
+                }
+                password
+            }
             (None, None) => return Ok(None),
         };
+        if password.0 != password.0.trim_ascii() {
+            log::warn!(
+                "the password begins or ends with a space or tab, which clients have to send"
+            );
+        }
         Self::new(flags.user.clone(), password).map(Some)
     }
 

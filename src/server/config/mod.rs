@@ -7,6 +7,7 @@
 pub(super) mod addresses;
 mod clients;
 pub mod credentials;
+pub(super) mod extras;
 mod flags;
 mod peer_limits;
 
@@ -21,9 +22,10 @@ use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::request::MemoryLimit;
 use crate::tls::Tls;
-use addresses::{listen_and_advertise, parse_addresses, parse_join_address};
+use addresses::{listen_and_advertise, parse_addresses, parse_join_address, refuse_password};
 pub use clients::ClientFlags;
 use credentials::Credentials;
+use extras::Extras;
 pub use flags::{BootstrapFlag, EXIT_WITH_STDIN, Flags, ReadModeFlag};
 pub use peer_limits::PeerLimits;
 
@@ -97,6 +99,7 @@ impl TryFrom<Flags> for ServerConfig {
             listen_and_advertise("--listen", &flags.listen, &flags.advertise)?;
         let (peer_listen, peer_advertise) =
             listen_and_advertise("--peer-listen", &flags.peer_listen, &flags.peer_advertise)?;
+        refuse_password("--join", &flags.join.join(","))?;
         // A list may end with a comma.
         let named = flags.join.iter().filter(|address| !address.trim().is_empty());
         let join =
@@ -114,6 +117,12 @@ impl TryFrom<Flags> for ServerConfig {
                     .into(),
             );
         }
+        let extras = Extras::of_flags(&flags);
+        if let Some(reason) = extras.missing_password {
+            log::warn!("{reason}, so this node has no password and founds no cluster");
+        }
+        let bootstrap = flags.bootstrap == BootstrapFlag::Auto && extras.missing_password.is_none();
+        extras.register(&flags.data_dir);
         Ok(Self {
             is_named: flags.id.is_some(),
             run: Run((os::random_u128() as u64).max(1)),
@@ -126,7 +135,7 @@ impl TryFrom<Flags> for ServerConfig {
             join,
             rebuild: flags.rebuild,
             repair: flags.repair == "auto",
-            bootstrap: flags.bootstrap == BootstrapFlag::Auto,
+            bootstrap,
             tls: Tls::load(flags.tls).map_err(|error| format!("cannot use TLS: {error}"))?,
             credentials: Credentials::load(&flags.credentials)?,
             http: HttpSettings {

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::permissions;
+use crate::server::config::extras::Extras;
 use crate::server::peer_auth::key_file::{self, KeyFile};
 use crate::storage::backup::SEED;
 use crate::wal::{Identity, StdDisk};
@@ -51,12 +52,37 @@ pub fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     entries.map(name).collect()
 }
 
+/// Returns the names in a data directory, except for the operator's: those that lead to a file that
+/// a flag names, and their rotated copies, such as `cached.log.1` and `cached.log-20260101`.
+pub(crate) fn own_names(dir: &Path) -> io::Result<Vec<String>> {
+    // Links may form a circle.
+    const MAX_PATHS: usize = 256;
+    let mut names = names_in(dir)?;
+    let inode = |path: &Path| path.metadata().ok().map(|it| (it.dev(), it.ino()));
+    let mut paths: Vec<_> = Extras::of(dir).files.iter().flat_map(std::path::absolute).collect();
+    for next in 0..MAX_PATHS {
+        let Some(path) = paths.get(next).cloned() else { break };
+        for step in path.ancestors() {
+            let (Some(parent), Some(named)) = (step.parent(), step.file_name()) else { continue };
+            if let (Ok(target), Ok(parent)) = (step.read_link(), parent.canonicalize()) {
+                paths.push(parent.join(target));
+            }
+            if inode(parent) == inode(dir) {
+                let is_kept =
+                    |end: &str| end.is_empty() || end.starts_with('.') || end.starts_with("-20");
+                names.retain(|it| !it.strip_prefix(&*named.to_string_lossy()).is_some_and(is_kept));
+            }
+        }
+    }
+    Ok(names)
+}
+
 /// Renames a directory that this process has locked to `DIR.old-N`, or moves its files to
 /// `DIR/old-N`.
 pub fn put_aside(dir: &Path) -> io::Result<()> {
     // A directory on which a volume is mounted can't be renamed. A link shouldn't be, because it
-    // points to a disk with enough space.
-    let old = match dir.is_symlink() {
+    // points to a disk with enough space. The operator's files have to keep their paths.
+    let old = match dir.is_symlink() || own_names(dir)?.len() < names_in(dir)?.len() {
         true => move_aside(dir),
         false => rename_aside(dir).or_else(|_| move_aside(dir)),
     }?;
@@ -91,7 +117,7 @@ fn rename_aside(dir: &Path) -> io::Result<PathBuf> {
 pub fn move_aside(dir: &Path) -> io::Result<PathBuf> {
     let old = first_free(|n| dir.join(format!("{OLD}{n}")))?;
     std::fs::create_dir(&old)?;
-    let mut names = names_in(dir)?;
+    let mut names = own_names(dir)?;
     names.retain(|name| !may_remain(name));
     names.sort_by_key(|name| {
         (name == Identity::NAME, name.starts_with(Identity::NAME), name == key_file::NAME)
@@ -111,7 +137,7 @@ fn first_free(numbered: impl Fn(u32) -> PathBuf) -> io::Result<PathBuf> {
 
 /// The number of old copies within a directory.
 pub fn count_within(dir: &Path) -> io::Result<usize> {
-    Ok(names_in(dir)?.iter().filter(|name| name.starts_with(OLD)).count())
+    Ok(own_names(dir)?.iter().filter(|name| name.starts_with(OLD)).count())
 }
 
 /// Finds the newest key file that was set aside, also by an earlier start that was interrupted.

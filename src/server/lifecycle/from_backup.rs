@@ -13,7 +13,8 @@ use crate::group::KeyChange;
 use crate::raft::{ClusterId, NodeId};
 use crate::server::StartError;
 use crate::server::config::ServerConfig;
-use crate::server::disk::set_aside::{self, may_remain, unexpected_file};
+use crate::server::config::extras::Extras;
+use crate::server::disk::set_aside::{self, may_remain, own_names, unexpected_file};
 use crate::server::peer_auth::key_file::KeyFile;
 use crate::server::start::{first_member, group_config};
 use crate::server::system::os;
@@ -74,12 +75,12 @@ pub fn found_cluster(config: &ServerConfig) -> Result<(), StartError> {
         }
         let disk = StdDisk::open_with(dir, os::file_calls())?;
         let seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED))?;
-        if unexpected_file(&disk.list()?).is_some() {
+        if unexpected_file(&own_names(dir)?).is_some() {
             set_aside::announce(&set_aside::move_aside(dir)?);
         }
         // A service that restarts on a full disk would otherwise set one attempt after the other
         // aside.
-        write_cluster(config, &disk, seed).inspect_err(|_| drop(remove_attempt(&disk)))?;
+        write_cluster(config, &disk, seed).inspect_err(|_| drop(remove_attempt(dir, &disk)))?;
         disk.remove(SEED)?;
         Ok(disk.sync_dir()?)
     };
@@ -102,6 +103,9 @@ fn write_cluster(
         now_ms: os::now().wall_ms,
     };
     let (identity, head) = backup::found(disk, &mut seed, founder)?;
+    if head.users().is_initial() {
+        Extras::of(&config.data_dir).check_may_found()?;
+    }
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
     keys.ring.change(KeyChange::Draw(head.users().key_epoch), 0, os::random_key());
@@ -118,6 +122,6 @@ fn write_cluster(
     Ok(())
 }
 
-fn remove_attempt(disk: &StdDisk) -> io::Result<()> {
-    disk.list()?.iter().filter(|name| !may_remain(name)).try_for_each(|name| disk.remove(name))
+fn remove_attempt(dir: &Path, disk: &StdDisk) -> io::Result<()> {
+    own_names(dir)?.iter().filter(|name| !may_remain(name)).try_for_each(|name| disk.remove(name))
 }

@@ -197,6 +197,59 @@ fn errors_name_the_wrong_flag() {
     assert!(!dir.path().join("data").exists(), "no directory is created");
 }
 
+/// Runs a node that may not found a cluster, and returns all that it has printed.
+fn printed(variable: (&str, &str), args: &[&str]) -> String {
+    let (mut command, dir) = (cached(), tempfile::tempdir().expect("a directory"));
+    command.envs([("CACHED_LISTEN", "127.0.0.1:0"), ("CACHED_PEER_LISTEN", "127.0.0.1:0")]);
+    command.envs([("CACHED_BOOTSTRAP", "never"), variable]).args(args).current_dir(&dir);
+    let Output { stdout, stderr, .. } = run(command);
+    String::from_utf8([stdout, stderr].concat()).expect("the output is text")
+}
+
+#[test]
+fn a_missing_or_surprising_password_is_reported() {
+    for (variable, words) in [
+        (("CACHED_PASSWORD_FILE", ""), "is empty, so a new cluster would be open"),
+        (("CACHED_USER", "default"), "alone, so a new cluster would be open"),
+        (("CACHED_USER", ""), "--bootstrap=never"),
+        (("CACHED_PASSWORD", "sesame\n"), "line end"),
+        (("CACHED_PASSWORD", "sesame "), "a space"),
+    ] {
+        let text = printed(variable, &[]);
+        assert!(text.contains(words) && !text.contains("sesame"), "{variable:?}: {text}");
+    }
+}
+
+#[test]
+fn the_password_of_a_url_is_never_shown() {
+    for url in ["http://u:sesame@127.0.0.1:0", "redis://u:sesame,x@127.0.0.1:0"] {
+        for name in ["CACHED_JOIN", "CACHED_LISTEN", "CACHED_ADVERTISE", "CACHED_SEGMENT_BYTES"] {
+            for args in [&[][..], &["--help"], &[url]] {
+                let text = printed((name, url), args);
+                assert!(!text.contains("sesame"), "{name} {args:?}: {text}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_log_may_lie_in_a_new_or_restored_data_directory() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let (node, backup) = (&mut cluster.nodes[0], cluster.dir.path().join("backup"));
+    node.flags.push(format!("--log-file={}/logs/cached.log", node.data_dir.display()));
+    node.start();
+    cluster.wait_serving(0);
+    let mut save = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    save.args(["--addr", &cluster.nodes[0].address, "backup"]).arg(&backup);
+    assert!(run(save).status.success());
+    let (mut restore, dir) = (cached(), tempfile::tempdir().expect("a directory"));
+    fs::write(dir.path().join("log"), "").expect("a file");
+    restore.current_dir(&dir).env("CACHED_LOG_FILE", "log");
+    restore.args(["restore", "--data-dir=."]).arg(backup);
+    assert!(run(restore).status.success());
+}
+
 #[test]
 fn a_misspelt_variable_is_reported() {
     let mut command = cached();

@@ -153,7 +153,8 @@ fn voters(own: Own, answers: &[Answer], without: &[String]) -> Result<Membership
 
 /// Returns what is wrong with the list or with one of its nodes, apart from silence.
 fn flaw(own: Own, answers: &[Answer]) -> Option<String> {
-    const UNWILLING: &str = "founds no cluster, because it has --bootstrap never or is rebuilt";
+    const UNWILLING: &str =
+        "founds no cluster, because it has --bootstrap never, lacks its password or is rebuilt";
     let mut seen = BTreeMap::new();
     for (answer, node) in nodes(answers) {
         let address = &answer.address;

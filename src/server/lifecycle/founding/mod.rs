@@ -44,7 +44,7 @@ use crate::raft::{ClusterId, Membership};
 use crate::request::{ErrorKind, Reply};
 use crate::router::Router;
 use crate::server::config::ServerConfig;
-use crate::server::config::addresses::parse_join_address;
+use crate::server::config::addresses::{parse_join_address, refuse_password};
 use crate::server::disk::journal::Journal;
 use crate::server::peers::Peers;
 use crate::server::peers::dial::explain_failure;
@@ -283,6 +283,7 @@ impl Founder {
     }
 
     async fn leave_out(&self, without: &[String]) -> Result<(), String> {
+        refuse_password("--without", &without.join(","))?;
         let (shared, list) = (&self.peers.founding, &self.config.join);
         let listed = |address: &String| {
             let found = parse_join_address(address).ok().filter(|it| list.contains(it));
