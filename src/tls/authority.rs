@@ -49,14 +49,13 @@ impl Authority {
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let (certificate, key) = (PemFile::read(certificate)?, PemFile::read(key)?);
         let files = Files { certificate, key, authorities: None };
-        let own = &files.certified_key()?.cert[0];
+        let (certified, key) = files.certified_key()?;
+        let own = &certified.cert[0];
         let end = parse(own).filter(|own| own.is_ca()).map(|own| own.validity().not_after);
         if end.is_none_or(|end| end.timestamp() < now_s()) {
             return Err(files.certificate.error("has expired or is no authority: make a new one"));
         }
-        let key = KeyPair::try_from(&files.key.key()?)
-            .map_err(|_| files.key.error("isn't PKCS#8: convert it with `openssl pkey`"))?;
-        Ok(Self(Issuer::from_ca_cert_der(own, key)?))
+        Ok(Self(Issuer::from_ca_cert_der(own, KeyPair::try_from(&key)?)?))
     }
 
     /// Issues the certificate of a node that clients reach at these host names and IP addresses.

@@ -4,17 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::client::Resumption;
+use rustls::crypto::ring::Ticketer;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use x509_parser::certificate::X509Certificate;
 
-use super::pem::{PemFile, parse};
-use super::verify::{NodeVerifier, names, reason};
+use super::pem::{PemFile, complete, parse};
+use super::verify::{Peer, Verifier, names, reason};
 use super::{TlsError, TlsFlags, now_s, provider};
+
+const UNUSABLE_KEY: &str = "is unusable, or belongs to another certificate: use RSA with 2048, 3072 \
+                            or 4096 bits, P-256, P-384 or Ed25519, for example from `openssl \
+                            genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out NEW`, and \
+                            issue a certificate for that key";
 
 /// The contents of the files that the flags name.
 #[derive(PartialEq)]
@@ -34,20 +40,24 @@ impl Files {
         Ok(Self { certificate, key, authorities })
     }
 
-    /// Returns the key with its chain. The key's own certificate is first, wherever it was saved.
-    pub fn certified_key(&self) -> Result<CertifiedKey, TlsError> {
-        let mut chain = self.certificate.certificates()?;
-        let key = any_supported_type(&self.key.key()?).map_err(|_| {
-            self.key.error("is unusable: use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519")
-        })?;
-        let public = key.public_key();
-        let has_key = |found: X509Certificate| Some(found.public_key().raw) == public.as_deref();
-        let Some(own) = chain.iter().position(|der| parse(der).is_some_and(has_key)) else {
+    /// Returns the key with its chain, and as PKCS#8. The key's own certificate is first, wherever
+    /// it was saved.
+    pub fn certified_key(&self) -> Result<(CertifiedKey, PrivateKeyDer<'static>), TlsError> {
+        let (mut chain, saved) = (self.certificate.certificates()?, self.key.key()?);
+        let found = chain.iter().enumerate().find_map(|(position, der)| {
+            let certificate = parse(der)?;
+            let pkcs8 = complete(&saved, &certificate)?;
+            let key = any_supported_type(&pkcs8).ok()?;
+            let is_own = key.public_key().as_deref() == Some(certificate.public_key().raw);
+            is_own.then_some((position, key, pkcs8))
+        });
+        let Some((own, key, pkcs8)) = found else {
+            any_supported_type(&saved).map_err(|_| self.key.error(UNUSABLE_KEY))?;
             let other = self.certificate.error("(name the key that it was issued for)");
             return Err(self.key.error(format!("doesn't match the certificate {other}")));
         };
         chain[..=own].rotate_right(1);
-        Ok(CertifiedKey::new(chain, key))
+        Ok((CertifiedKey::new(chain, key), pkcs8))
     }
 }
 
@@ -56,22 +66,24 @@ pub struct Credentials {
     pub files: Files,
     pub accept_clients: Arc<ServerConfig>,
     pub nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    pub begins_at_s: i64,
+    begins_at_s: i64,
     pub expires_at_s: i64,
     /// The names of the certificate or authority that expires first.
     pub first_to_expire: String,
+    /// The expiry and the issuer of each certificate, from the node's own upwards.
+    path: Vec<(i64, String)>,
 }
 
 impl Credentials {
     pub fn new(files: Files) -> Result<Self, TlsError> {
-        let key = files.certified_key()?;
+        let (key, _) = files.certified_key()?;
         let authorities = files.authorities.as_ref().map(PemFile::certificates).transpose()?;
         let all = key.cert.iter().chain(authorities.iter().flatten());
         let all: Vec<_> = all.filter_map(parse).collect();
-        let first = first_to_expire(&all);
+        let first = path(&all).min_by_key(|one| end_s(one)).expect("a chain isn't empty");
+        let path = path(&all).map(|one| (end_s(one), one.issuer().to_string())).collect();
         let (begins_at_s, expires_at_s) = (all[0].validity().not_before.timestamp(), end_s(first));
         let own = Arc::new(SingleCertAndKey::from(key.clone()));
-        // No session is resumed, because that would skip the check of a certificate.
         let accept = |verifier: Arc<dyn ClientCertVerifier>| {
             let builder = ServerConfig::builder_with_provider(provider())
                 .with_safe_default_protocol_versions()
@@ -80,15 +92,15 @@ impl Credentials {
             let mut config = builder.with_cert_resolver(own.clone());
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
-            Arc::new(config)
+            config
         };
         let mut nodes = None;
         if let Some(authorities) = &files.authorities {
-            let verifier = Arc::new(NodeVerifier::new(authorities.authorities()?));
+            let verifier = Arc::new(Verifier::new(authorities.authorities()?, Peer::Node)?);
             // Dates don't keep a node from starting. It warns, and waits for new files.
             let at_s = now_s().min(expires_at_s).max(begins_at_s).unsigned_abs();
             let at = UnixTime::since_unix_epoch(Duration::from_secs(at_s));
-            verifier.check(&key.cert[0], &key.cert[1..], at).map_err(|error| {
+            verifier.check_node(&key.cert[0], &key.cert[1..], at).map_err(|error| {
                 files.certificate.error(format!(
                     "would be refused by other nodes: {}; make one with `cachecli cert`, or leave \
                      --tls-ca out to use it only for clients",
@@ -101,11 +113,29 @@ impl Credentials {
                 .dangerous()
                 .with_custom_certificate_verifier(verifier.clone())
                 .with_client_cert_resolver(own.clone());
+            // Nodes resume no session, because that would skip the check of a certificate.
             dial.resumption = Resumption::disabled();
-            nodes = Some((accept(verifier), Arc::new(dial)));
+            nodes = Some((Arc::new(accept(verifier)), Arc::new(dial)));
         }
-        let (accept_clients, first_to_expire) = (accept(Arc::new(NoClientAuth)), names(first));
-        Ok(Self { files, accept_clients, nodes, begins_at_s, expires_at_s, first_to_expire })
+        // Tickets take no memory here. Their key is new, so they end with the old certificate.
+        let mut clients = accept(Arc::new(NoClientAuth));
+        clients.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
+        clients.send_tls13_tickets = 1;
+        let (accept_clients, first_to_expire) = (Arc::new(clients), names(first));
+        Ok(Self { files, accept_clients, nodes, begins_at_s, expires_at_s, first_to_expire, path })
+    }
+
+    /// Whether the dates allow a renewal. A chain for clients may end with an expired
+    /// cross-signature, if its valid part leads to the authority that they have to trust already.
+    pub fn can_replace(&self, old: &Self, now_s: i64) -> bool {
+        let is_as_good = self.nodes.is_none() && self.last_issuer(now_s) == old.last_issuer(now_s);
+        let end_s = if is_as_good { self.path[0].0 } else { self.expires_at_s };
+        (self.begins_at_s..=end_s).contains(&now_s)
+    }
+
+    /// The issuer at which the path ends, or reaches an expired authority.
+    fn last_issuer(&self, now_s: i64) -> &str {
+        &self.path[self.path[1..].iter().take_while(|(end_s, _)| now_s <= *end_s).count()].1
     }
 }
 
@@ -115,9 +145,9 @@ fn end_s(certificate: &X509Certificate<'_>) -> i64 {
 
 /// Follows the issuers from the first certificate upwards. Unrelated authorities don't count, and
 /// neither does the old certificate of a renewed one.
-fn first_to_expire<'a>(all: &'a [X509Certificate<'a>]) -> &'a X509Certificate<'a> {
+fn path<'a>(all: &'a [X509Certificate<'a>]) -> impl Iterator<Item = &'a X509Certificate<'a>> {
     let path = std::iter::successors(all.first(), |below| {
         all.iter().filter(|one| one.subject() == below.issuer()).max_by_key(|one| end_s(one))
     });
-    path.take(all.len()).min_by_key(|one| end_s(one)).expect("a chain isn't empty")
+    path.take(all.len())
 }

@@ -3,7 +3,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `pem` | reads certificates and keys from files |
-//! | `verify` | checks that a certificate is that of a node, and explains refusals |
+//! | `verify` | checks the certificate of a server or a node, and explains refusals |
 //! | `session` | encrypts and decrypts the bytes of one connection |
 //! | `trust` | holds the authorities that a client trusts |
 //! | `credentials` | turns the files of a node into settings for rustls |
@@ -181,12 +181,14 @@ impl Watch {
             return None;
         }
         let problem = match files.and_then(Credentials::new) {
-            Ok(new) if (new.begins_at_s..=new.expires_at_s).contains(&now_s()) => {
+            Ok(new) if new.can_replace(&tls.current(), now_s()) => {
                 *tls.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
                 log::info!("loaded the new TLS certificate; days left: {}", tls.days_left());
                 return None;
             }
-            Ok(_) => "the new one has expired or isn't valid yet".to_owned(),
+            Ok(new) => {
+                format!("the new one has expired or isn't valid yet ({})", new.first_to_expire)
+            }
             Err(error) => error.0,
         };
         let is_news = !std::mem::replace(&mut self.has_warned_of_files, true);
@@ -207,7 +209,8 @@ impl Watch {
     }
 }
 
-/// The cryptography for rustls.
+/// The cryptography for rustls. Its default, aws-lc, would add P-521, ECDSA with SHA-512 and larger
+/// RSA keys, but has eight times as much source as ring.
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but is much quicker to build"

@@ -9,6 +9,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::certificate::X509Certificate;
+use yasna::{Tag, construct_der, parse_der};
 
 use super::TlsError;
 
@@ -33,10 +34,11 @@ impl PemFile {
         let text = text.replace("----------", "-----\n-----");
         let text = text.lines().flat_map(|line| [line.trim(), "\n"]).collect();
         let file = Self { path: path.to_owned(), text };
-        match bytes.len() > MAX_FILE_BYTES {
-            true => Err(file.error("is larger than 4 MiB: name a PEM file")),
-            false => Ok(file),
+        if bytes.len() > MAX_FILE_BYTES {
+            return Err(file.error("is larger than 4 MiB: name a PEM file"));
         }
+        let Some((format, command)) = other_format(&bytes, &file.text) else { return Ok(file) };
+        Err(file.error(format!("is {format}: convert it with `{command}`")))
     }
 
     /// Makes an error of a sentence that continues the name of the file.
@@ -55,14 +57,11 @@ impl PemFile {
         }
     }
 
-    pub fn authorities(&self) -> Result<RootCertStore, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for der in self.certificates()? {
-            roots
-                .add(der)
-                .map_err(|why| self.error(format!("has an unusable authority: {why}")))?;
-        }
-        Ok(roots)
+    /// Returns the certificates, if rustls can use each of them as an authority.
+    pub fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let all = self.certificates()?;
+        let added = all.iter().try_for_each(|der| RootCertStore::empty().add(der.clone()));
+        added.map(|()| all).map_err(|why| self.error(format!("has an unusable authority: {why}")))
     }
 
     pub fn key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -73,6 +72,67 @@ impl PemFile {
             })
         })
     }
+}
+
+/// Recognises a format that has to be converted. Returns its name and the command for that.
+fn other_format(bytes: &[u8], text: &str) -> Option<(&'static str, &'static str)> {
+    Some(match bytes {
+        _ if text.contains("BEGIN CERTIFICATE") || text.contains("PRIVATE KEY") => return None,
+        _ if text.contains("BEGIN PKCS7") => {
+            ("PKCS#7", "openssl pkcs7 -print_certs -in OLD -out NEW")
+        }
+        _ if text.contains("BEGIN TRUSTED") => {
+            ("in OpenSSL's own format", "openssl x509 -in OLD -out NEW")
+        }
+        [0xfe, 0xed, 0xfe, 0xed, ..] => (
+            "a Java keystore",
+            "keytool -importkeystore -srckeystore OLD -destkeystore NEW.p12 -deststoretype pkcs12 \
+             && openssl pkcs12 -nodes -in NEW.p12 -out NEW",
+        ),
+        // The rest are sequences of ASN.1, which differ in the field that follows their length.
+        [0x30, length, rest @ ..] => match rest.get(length.saturating_sub(0x80).into()..)? {
+            [2, 1, 3, ..] => ("PKCS#12", "openssl pkcs12 -nodes -in OLD -out NEW"),
+            [6, ..] => ("PKCS#7", "openssl pkcs7 -inform der -print_certs -in OLD -out NEW"),
+            [0x30, 0x80..=0xff, ..] => ("DER", "openssl x509 -inform der -in OLD -out NEW"),
+            [2 | 0x30, ..] => ("DER", "openssl pkey -inform der -in OLD -out NEW"),
+            _ => return None,
+        },
+        _ => return None,
+    })
+}
+
+/// Encodes a key as PKCS#8, with the algorithm and the public point of a certificate. Java leaves
+/// that point out, but ring demands it, and checks that it belongs to the key.
+pub fn complete(
+    key: &PrivateKeyDer<'_>,
+    owner: &X509Certificate<'_>,
+) -> Option<PrivateKeyDer<'static>> {
+    let octets = |der: &[u8]| parse_der(der, |it| it.read_bytes()).ok();
+    let [algorithm, point] = &fields(owner.public_key().raw)?[..] else { return None };
+    let mut secret = match key {
+        PrivateKeyDer::Pkcs8(_) => octets(fields(key.secret_der())?.get(2)?)?,
+        _ => key.secret_der().to_vec(),
+    };
+    // Only the key of an elliptic curve has octets as its second field (RFC 5915).
+    if let Some([version, scalar, ..]) = fields(&secret).as_deref()
+        && octets(scalar).is_some()
+    {
+        let point = construct_der(|it| it.write_tagged(Tag::context(1), |it| it.write_der(point)));
+        secret = sequence(&[version, scalar, &point]);
+    }
+    let version = construct_der(|it| it.write_u8(0));
+    let secret = construct_der(|it| it.write_bytes(&secret));
+    Some(PrivateKeyDer::Pkcs8(sequence(&[&version, algorithm, &secret]).into()))
+}
+
+/// Splits a sequence of ASN.1 into its encoded fields.
+pub fn fields(der: &[u8]) -> Option<Vec<Vec<u8>>> {
+    parse_der(der, |it| it.collect_sequence_of(|field| field.read_der())).ok()
+}
+
+/// Joins encoded fields to a sequence of ASN.1.
+pub fn sequence(fields: &[&[u8]]) -> Vec<u8> {
+    construct_der(|it| it.write_sequence(|it| it.next().write_der(&fields.concat())))
 }
 
 /// Reads the fields of a certificate, without verifying it.

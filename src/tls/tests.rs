@@ -2,10 +2,12 @@
 
 use std::fs;
 
-use rcgen::{CertificateParams, KeyPair};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConnection, ServerConnection};
 
+use super::pem::{fields, sequence};
 use super::*;
 
 /// A directory with an authority, and the files of one node.
@@ -30,7 +32,7 @@ impl Site {
     fn ordinary(&self, last_year: i32) -> Issued {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["shop.example".to_owned()]).unwrap();
-        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params.not_after = date_time_ymd(last_year, 1, 1);
         let certificate = params.signed_by(&key, &self.1.0).unwrap().pem();
         Issued { certificate, key: key.serialize_pem() }
     }
@@ -51,7 +53,7 @@ impl Site {
     }
 
     fn key(&self) -> CertifiedKey {
-        self.load(false).unwrap().current().files.certified_key().unwrap()
+        self.load(false).unwrap().current().files.certified_key().unwrap().0
     }
 }
 
@@ -153,4 +155,125 @@ fn bad_files_keep_the_old_certificate_and_each_warning_comes_once() {
         let warnings = [warnings, (0..4).filter_map(|_| watch.expiry(&tls)).collect()].concat();
         assert!(matches!(&warnings[..], [one] if one.contains(warning)), "{warnings:?}");
     }
+}
+
+/// An authority that is also a node at `host`, as `openssl req -x509` makes it.
+fn authority_params(name: &str, last_year: i32) -> CertificateParams {
+    let mut params = CertificateParams::new(["host".to_owned()]).unwrap();
+    params.subject_alt_names.push(rcgen::SanType::URI(NODE_MARK.try_into().unwrap()));
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = date_time_ymd(last_year, 1, 1);
+    params
+}
+
+fn to_pem(label: &str, der: &[u8]) -> String {
+    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der))
+}
+
+#[test]
+fn a_self_signed_certificate_needs_trust_dates_purpose_and_name() {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    let (site, key) = (Site::new(), KeyPair::generate().unwrap());
+    let ask = |certificate: String, is_trusted: bool| {
+        if is_trusted {
+            fs::write(site.path("ca.crt"), &certificate).unwrap();
+        }
+        site.install(&Issued { certificate, key: key.serialize_pem() });
+        let client = Trust::authority(site.path("ca.crt")).unwrap().begin("host:1").unwrap();
+        talk(client, site.load(false).unwrap().accept_clients())
+    };
+    let check = |change: fn(&mut CertificateParams), is_trusted, expected: &str| {
+        let mut params = authority_params("own", 3000);
+        change(&mut params);
+        let said = ask(params.self_signed(&key).unwrap().pem(), is_trusted);
+        assert!(said.contains(expected), "{said}");
+    };
+    check(|_| (), false, "name it in --tls-ca");
+    check(|_| (), true, "hello");
+    assert!(site.load(true).is_ok());
+    check(|it| it.extended_key_usages = vec![ServerAuth], true, "hello");
+    assert!(site.load(true).is_err());
+    check(|it| it.extended_key_usages = vec![ClientAuth], true, "meant for servers");
+    check(|it| it.key_usages = vec![rcgen::KeyUsagePurpose::CrlSign], true, "meant for servers");
+    check(|it| it.not_after = date_time_ymd(2000, 1, 1), true, "expired");
+    check(|it| it.not_before = date_time_ymd(2999, 1, 1), true, "not valid yet");
+    check(|it| it.subject_alt_names.clear(), true, "subjectAltName");
+    let namesake = Issuer::new(authority_params("own", 3000), KeyPair::generate().unwrap());
+    let issued = authority_params("own", 3000).signed_by(&key, &namesake).unwrap();
+    assert!(ask(issued.pem(), true).contains("CA:FALSE"));
+}
+
+#[test]
+fn a_key_needs_no_public_point_but_the_right_certificate() {
+    let site = Site::new();
+    for curve in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
+        let keys = [(); 2].map(|()| KeyPair::generate_for(curve).unwrap());
+        let params = authority_params("own", 3000);
+        let [own, other] = keys.each_ref().map(|key| params.self_signed(key).unwrap().pem());
+        let outer = fields(keys[0].serialized_der()).unwrap();
+        let inner = fields(&yasna::parse_der(&outer[2], |it| it.read_bytes()).unwrap()).unwrap();
+        let sec1 = sequence(&[&inner[0], &inner[1]]);
+        let wrapped = yasna::construct_der(|it| it.write_bytes(&sec1));
+        let pkcs8 = sequence(&[&outer[0], &outer[1], &wrapped]);
+        for key in [to_pem("EC PRIVATE KEY", &sec1), to_pem("PRIVATE KEY", &pkcs8)] {
+            site.install(&Issued { certificate: format!("{other}{own}"), key: key.clone() });
+            assert!(site.key().keys_match().is_ok());
+            assert!(Authority::load(&site.path("crt"), &site.path("key")).is_ok());
+            site.install(&Issued { certificate: other.clone(), key });
+            assert!(site.load(false).unwrap_err().0.contains("another certificate"));
+        }
+    }
+}
+
+#[test]
+fn other_formats_are_refused_with_the_command_that_converts_them() {
+    let site = Site::new();
+    for (bytes, command) in [
+        (&site.key().cert[0][..], "openssl x509 -inform der"),
+        (KeyPair::generate().unwrap().serialized_der(), "openssl pkey -inform der"),
+        (b"\x30\x82\x04\x00\x02\x01\x03", "openssl pkcs12"),
+        (b"\xfe\xed\xfe\xed", "keytool -importkeystore"),
+        (b"-----BEGIN PKCS7-----", "openssl pkcs7"),
+        (b"\x30\xff", "name a PEM file"),
+    ] {
+        fs::write(site.path("crt"), bytes).unwrap();
+        let error = site.load(false).unwrap_err().0;
+        assert!(error.contains(command), "{error}");
+    }
+}
+
+#[test]
+fn an_expired_authority_stops_a_renewal_only_if_clients_may_need_it() {
+    let (site, key) = (Site::new(), KeyPair::generate().unwrap());
+    let cross = |year| authority_params("new", year).signed_by(&key, &site.1.0).unwrap().pem();
+    let (valid, expired) = (cross(3000), cross(2000));
+    let authority = Authority(Issuer::new(authority_params("new", 3000), key));
+    let install = |chain: &str| {
+        let Issued { certificate, key } = authority.issue("node1", &[], 90).unwrap();
+        site.install(&Issued { certificate: certificate + chain, key });
+    };
+    for (old_chain, is_renewed) in [("", true), (&expired, true), (&valid, false)] {
+        install(old_chain);
+        let (tls, mut watch) = (site.load(false).unwrap(), Watch::default());
+        install(&expired);
+        (0..2).for_each(|_| drop(watch.reload(&tls)));
+        assert_eq!(tls.current().files == Files::read(&tls.flags).unwrap(), is_renewed);
+    }
+}
+
+#[test]
+fn only_clients_resume_and_only_until_the_files_are_loaded_again() {
+    let site = Site::new();
+    let (tls, trust) = (site.load(true).unwrap(), Trust::authority(site.path("ca.crt")).unwrap());
+    let ask = |config| talk(trust.begin("far.example:1").unwrap(), config);
+    for (next, expected) in [(&tls, "hello"), (&site.load(true).unwrap(), "trusted authority")] {
+        assert_eq!(ask(tls.accept_clients()), "hello");
+        // Only a full handshake shows this certificate.
+        let mut config = (*next.accept_clients()).clone();
+        config.cert_resolver = Arc::new(SingleCertAndKey::from(Site::new().key()));
+        assert!(ask(config.into()).contains(expected));
+    }
+    let nodes = tls.accept_nodes().unwrap();
+    assert!(!nodes.ticketer.enabled() && !nodes.session_storage.can_cache());
 }

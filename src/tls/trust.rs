@@ -4,10 +4,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection};
 
 use super::pem::PemFile;
+use super::verify::{Peer, Verifier};
 use super::{Session, TlsError, provider};
 
 /// The authorities whose certificates a client accepts. Clones are cheap.
@@ -17,23 +18,20 @@ pub struct Trust(Arc<ClientConfig>);
 impl Trust {
     /// Trusts only the authorities in a PEM file, such as the `ca.crt` of `cachecli cert`.
     pub fn authority(file: impl AsRef<Path>) -> Result<Self, TlsError> {
-        PemFile::read(file.as_ref())?.authorities().map(Self::of)
+        PemFile::read(file.as_ref())?.authorities().and_then(Self::of)
     }
 
     /// Trusts the authorities that the operating system trusts.
     pub fn system() -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        match roots.is_empty() {
-            true => Err(TlsError("this system trusts no authority: name one (--tls-ca)".into())),
-            false => Ok(Self::of(roots)),
-        }
+        Self::of(rustls_native_certs::load_native_certs().certs)
     }
 
-    fn of(roots: RootCertStore) -> Self {
+    fn of(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+        let verifier = Arc::new(Verifier::new(trusted, Peer::Server)?);
         let builder = ClientConfig::builder_with_provider(provider());
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
-        Self(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()))
+        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+        Ok(Self(Arc::new(builder.with_no_client_auth())))
     }
 
     /// Begins a session with the server at `HOST:PORT`. Its certificate has to name that host.

@@ -1,4 +1,4 @@
-//! Checks that a certificate is that of a node, and explains why a handshake was refused.
+//! Checks the certificate of a server or a node, and explains why a handshake was refused.
 //!
 //! A node's certificate comes from a trusted authority and carries [`NODE_MARK`]. Its addresses
 //! aren't checked, because nodes move, and because proxies and NAT change what a peer sees.
@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor as verify_server_chain;
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -17,7 +17,7 @@ use rustls::{
     OtherError, RootCertStore, SignatureScheme,
 };
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
 
 use super::pem::parse;
 use super::{TlsError, provider};
@@ -28,36 +28,99 @@ pub const NODE_MARK: &str = "urn:raftcache:node";
 /// Maximum length of the names of a certificate in a message.
 const MAX_NAMES_CHARS: usize = 400;
 
-/// Checks the other node, on both ends of a link.
+const IS_AUTHORITY: &str = "the certificate is that of an authority: if it is self-signed and \
+                            meant for servers, name it in --tls-ca; if that doesn't help, issue it \
+                            again with `openssl req -sha256 -addext basicConstraints=CA:FALSE`";
+
+const NO_HOST: &str = "the certificate has no alternative names: issue it again with `openssl req \
+                       -addext subjectAltName=DNS:HOST` and `openssl x509 -req -copy_extensions \
+                       copy`, or with `keytool -ext san=dns:HOST`";
+
+const UNSUPPORTED_SIGNATURE: &str = "a certificate has an unsupported kind of signature: let an \
+                                     authority with RSA, P-256, P-384 or Ed25519 sign it again, \
+                                     with `openssl x509 -x509toreq -copy_extensions copy -in OLD \
+                                     -key KEY | openssl x509 -req -copy_extensions copy -CA CA.crt \
+                                     -CAkey CA.key -sha256 -days 365 -out NEW`";
+
+/// The role that a certificate has to prove.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Peer {
+    /// The server of a client, with the host name that the client has dialled.
+    Server,
+    /// Another node, on either end of a link.
+    Node,
+}
+
+/// Checks the other side of a connection.
 #[derive(Debug)]
-pub struct NodeVerifier {
+pub struct Verifier {
+    peer: Peer,
+    trusted: Vec<CertificateDer<'static>>,
     roots: Arc<RootCertStore>,
     standard: Arc<dyn ClientCertVerifier>,
 }
 
-impl NodeVerifier {
-    pub fn new(roots: RootCertStore) -> Self {
+impl Verifier {
+    pub fn new(trusted: Vec<CertificateDer<'static>>, peer: Peer) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
         let roots = Arc::new(roots);
-        let standard =
-            WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build();
-        Self { roots, standard: standard.expect("a file of authorities has at least one") }
+        let standard = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+            .build()
+            .map_err(|_| TlsError("this system trusts no authority: name one (--tls-ca)".into()))?;
+        Ok(Self { peer, trusted, roots, standard })
     }
 
-    /// Every node both dials and accepts, so its certificate has to be valid for both.
-    pub fn check(
+    /// Checks all but the names. A node both dials and accepts, so it needs both purposes.
+    fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        // This refuses unknown critical extensions.
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        if self.trusted.contains(leaf)
+            && parse(leaf).is_some_and(|it| self.is_valid_alone(&it, now))
+        {
+            return Ok(());
+        }
+        if self.peer == Peer::Node {
+            self.standard.verify_client_cert(leaf, chain, now)?;
+        }
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, chain, now, algorithms)
+    }
+
+    /// Whether a certificate is self-signed, in date and meant for this role. `openssl req -x509`
+    /// marks such a one as an authority, which rustls never accepts from a peer.
+    fn is_valid_alone(&self, certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+        let is_server = self.peer == Peer::Server;
+        let has_purpose = certificate.extensions().iter().all(|it| match it.parsed_extension() {
+            ParsedExtension::KeyUsage(it) => it.digital_signature(),
+            ParsedExtension::ExtendedKeyUsage(it) => {
+                it.server_auth && (is_server || it.client_auth)
+            }
+            ParsedExtension::NSCertType(it) => it.ssl_server() && (is_server || it.ssl_client()),
+            other => other.error().is_none(),
+        });
+        let dates = certificate.validity().not_before.timestamp()
+            ..certificate.validity().not_after.timestamp();
+        has_purpose
+            && dates.contains(&now.as_secs().cast_signed())
+            && certificate.subject() == certificate.issuer()
+            && certificate.verify_signature(None).is_ok()
+    }
+
+    pub fn check_node(
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
         let certificate = parse(leaf).ok_or(CertificateError::BadEncoding)?;
-        let algorithms = provider().signature_verification_algorithms.all;
-        let verified = self.standard.verify_client_cert(leaf, chain, now).and_then(|_| {
-            let leaf = ParsedCertificate::try_from(leaf)?;
-            verify_server_chain(&leaf, &self.roots, chain, now, algorithms)
-        });
         let is_marked = alternative_names(&certificate).contains(&GeneralName::URI(NODE_MARK));
-        let problem = match verified {
+        let problem = match self.check_chain(leaf, chain, now) {
             Ok(()) if is_marked => return Ok(()),
             Ok(()) => format!("the certificate lacks the mark of a node, URI:{NODE_MARK}"),
             Err(error) => reason(&error),
@@ -85,22 +148,29 @@ macro_rules! standard_signature_checks {
     };
 }
 
-impl ServerCertVerifier for NodeVerifier {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
-        _address: &ServerName<'_>,
+        host: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(leaf, chain, now).map(|()| ServerCertVerified::assertion())
+        match self.peer {
+            Peer::Node => self.check_node(leaf, chain, now)?,
+            Peer::Server => {
+                self.check_chain(leaf, chain, now)?;
+                verify_server_name(&ParsedCertificate::try_from(leaf)?, host)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
 }
 
-impl ClientCertVerifier for NodeVerifier {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -111,7 +181,7 @@ impl ClientCertVerifier for NodeVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(leaf, chain, now).map(|()| ClientCertVerified::assertion())
+        self.check_node(leaf, chain, now).map(|()| ClientCertVerified::assertion())
     }
 
     standard_signature_checks!(verify_tls12_signature, verify_tls13_signature);
@@ -150,6 +220,21 @@ pub fn reason(error: &Error) -> String {
         Error::InvalidCertificate(Bad::Other(error)) if error.0.is::<TlsError>() => {
             error.to_string()
         }
+        // rustls doesn't export the type of these errors.
+        Error::InvalidCertificate(Bad::Other(error)) => match &*format!("{:?}", error.0) {
+            "CaUsedAsEndEntity" => IS_AUTHORITY.into(),
+            "UnsupportedCertVersion" => NO_HOST.into(),
+            rule => format!("the certificate breaks a rule of X.509 ({rule}): issue a new one"),
+        },
+        Error::InvalidCertificate(Bad::NotValidForNameContext { presented, .. })
+            if presented.is_empty() =>
+        {
+            NO_HOST.into()
+        }
+        Error::InvalidCertificate(
+            Bad::UnsupportedSignatureAlgorithmContext { .. }
+            | Bad::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => UNSUPPORTED_SIGNATURE.into(),
         Error::InvalidCertificate(Bad::UnknownIssuer) => {
             "the certificate isn't from a trusted authority: name its authority (--tls-ca)".into()
         }
