@@ -18,6 +18,7 @@ use super::context::Context;
 use super::encryption::Encryption;
 use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
+use crate::protocol::Protocol;
 use crate::protocol::node_context::{Buffers, NodeContext};
 
 /// Bytes that are read from one client, or written to it, before the next client is served.
@@ -46,10 +47,29 @@ pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// closed its sending side. The node can't tell whether such a client still waits or is gone.
 pub const HANG_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Maximum time until the first login, if the cluster demands one. A health check needs no login,
+/// so each request over HTTP restarts this time until one is refused.
+pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The socket of a connection that has ended. Dropping it sends the last alert of TLS, if the
+/// socket has room, and closes it.
+pub struct Ended(Box<dyn Socket>, Option<Box<Encryption>>);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        if let Some(tls) = &mut self.1
+            && tls.close().is_ok()
+            && !tls.output.is_empty()
+        {
+            // If this fails, the client is gone or doesn't read.
+            let _ = self.0.send(&tls.output);
+        }
+    }
+}
+
 /// The connection of one client.
 pub struct Connection {
-    /// The socket of the client.
-    pub socket: Box<dyn Socket>,
+    socket: Box<dyn Socket>,
     ready: Readiness,
     /// `None` once it is clear that nothing has to be encrypted or decrypted.
     tls: Option<Box<Encryption>>,
@@ -85,6 +105,8 @@ struct Waits {
     idle: Option<Instant>,
     /// For a line that shows whose the first plain lines are.
     lines: Option<Instant>,
+    /// For the first login.
+    login: Option<Instant>,
 }
 
 impl Connection {
@@ -104,6 +126,11 @@ impl Connection {
             waits: Waits::default(),
             found_silent_at: None,
         }
+    }
+
+    /// Frees the requests and replies.
+    pub fn end(self) -> Ended {
+        Ended(self.socket, self.tls)
     }
 
     /// Remembers that the socket has become ready.
@@ -287,6 +314,8 @@ impl Connection {
     fn decode(&mut self, cx: &mut Context) {
         if self.pipeline.has_requests && !cx.is_paused() && self.pipeline.decode(cx) {
             (self.waits.input, self.waits.stalled) = (None, None);
+            let is_http = matches!(self.pipeline.codec, Some((Protocol::Http, _)));
+            self.waits.login.take_if(|_| is_http && !cx.client().gate.was_refused);
         }
     }
 
@@ -347,7 +376,9 @@ impl Connection {
         };
         let output_timeout =
             if cx.common.is_stopping { FAREWELL_TIMEOUT } else { limits.slow_reader_timeout };
-        let is_partial = (!pipeline.input.is_empty() && pipeline.has_room(limits))
+        let has_input = !pipeline.input.is_empty()
+            || self.tls.as_ref().is_some_and(|tls| tls.has_partial_record());
+        let is_partial = (has_input && pipeline.has_room(limits))
             || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         let has_unsent = self.has_unsent();
         let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
@@ -363,7 +394,9 @@ impl Connection {
         wait(&mut self.waits.output, has_unsent, output_timeout);
         wait(&mut self.waits.stalled, is_abandoned, HANG_UP_TIMEOUT);
         wait(&mut self.waits.idle, is_idle, limits.idle_timeout);
-        deadline
+        let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
+        self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
+        earlier(deadline, self.waits.login.map(|since| since + LOGIN_TIMEOUT))
     }
 }
 

@@ -147,6 +147,7 @@ impl Context<'_> {
     fn note_verdict(&mut self, verdict: Verdict, name: Option<&[u8]>) -> Verdict {
         const SHOWN_NAME_BYTES: usize = 256;
         let Poll::Ready(Err(denial)) = &verdict else { return verdict };
+        self.client().gate.was_refused = true;
         self.common.metrics.count_refused(denial.kind());
         if *denial != Denial::NoLogin
             && let Some(client) = self.own_client()

@@ -28,6 +28,9 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(1);
 
 const ONLY_TLS: &str = "this node accepts only TLS: connect with --tls, rediss:// or https://";
 
+/// A session at the worker, which returns it with the data that followed the handshake.
+pub type Step = Job<(Session, io::Result<Vec<u8>>)>;
+
 /// The parts that all connections of a node with a certificate share.
 pub struct Acceptor {
     tls: Arc<Tls>,
@@ -38,6 +41,19 @@ pub struct Acceptor {
 impl Acceptor {
     pub fn new(tls: Arc<Tls>, worker: Worker) -> Self {
         Self { tls, worker, warned_at: Mutex::default() }
+    }
+
+    pub fn begin(&self) -> io::Result<Session> {
+        ServerConnection::new(self.tls.accept_clients()).map(Session::new).map_err(io::Error::other)
+    }
+
+    /// Gives the worker the next bytes of a handshake. Returns `None` if its queue is full.
+    pub fn submit(&self, id: u64, mut session: Session, received: Vec<u8>) -> Option<Step> {
+        self.worker.submit(id, move || {
+            let mut data = Vec::new();
+            let result = session.decrypt(&received, &mut data);
+            (session, result.map(|()| data))
+        })
     }
 
     fn log_refusal(&self, reason: &str, cx: &Context) {
@@ -54,8 +70,7 @@ enum State {
     /// No byte has arrived.
     Unknown,
     Open(Session),
-    /// The worker has the session. It returns it with the data that followed the handshake.
-    AtWorker(Job<(Session, io::Result<Vec<u8>>)>),
+    AtWorker(Step),
     Closed,
 }
 
@@ -85,10 +100,7 @@ impl Encryption {
         let input = &mut pipeline.input;
         let mut session = match std::mem::replace(&mut self.state, State::Closed) {
             State::Open(session) => session,
-            State::Unknown if input.starts_with(&[FIRST_BYTE]) => {
-                let connection = ServerConnection::new(self.acceptor.tls.accept_clients());
-                Session::new(connection.map_err(io::Error::other)?)
-            }
+            State::Unknown if input.starts_with(&[FIRST_BYTE]) => self.acceptor.begin()?,
             State::Unknown => {
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
@@ -102,17 +114,12 @@ impl Encryption {
         let received = input[input.len() - count..].to_vec();
         input.truncate(input.len() - count);
         if !session.is_handshaking() {
-            session.decrypt(&received, input)?;
+            let result = session.decrypt(&received, input);
             self.state = State::Open(session);
-            return Ok(true);
+            return result.map(|()| true);
         }
         self.handshake_bytes += count;
-        let step = move || {
-            let mut data = Vec::new();
-            let result = session.decrypt(&received, &mut data);
-            (session, result.map(|()| data))
-        };
-        let Some(job) = self.acceptor.worker.submit(cx.id, step) else {
+        let Some(job) = self.acceptor.submit(cx.id, session, received) else {
             self.acceptor.log_refusal("too many handshakes wait; clients should use pools", cx);
             return Err(io::ErrorKind::ResourceBusy.into());
         };
@@ -166,6 +173,10 @@ impl Encryption {
 
     pub fn is_handshaking(&self) -> bool {
         self.handshake_bytes > 0
+    }
+
+    pub fn has_partial_record(&self) -> bool {
+        matches!(&self.state, State::Open(session) if session.has_partial_record())
     }
 
     /// Whether the client has announced the end of its input. The socket may stay open.

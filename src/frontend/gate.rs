@@ -64,6 +64,10 @@ pub enum Wait {
 #[derive(Default)]
 pub struct Gate {
     pub login: Login,
+    /// Whether the connection has ever logged in.
+    pub had_login: bool,
+    /// Whether a request or a login of the connection was ever refused.
+    pub was_refused: bool,
     /// Whether the last request was served without a valid password.
     pub is_anonymous: bool,
     /// Whether the node has caught up since the client's last bytes arrived; `None` if it hasn't
@@ -81,6 +85,7 @@ pub struct Gate {
 impl Gate {
     /// Replaces the login.
     pub fn set_login(&mut self, login: Login) {
+        self.had_login |= login != Login::ANONYMOUS;
         (self.login, self.unrestricted_by, self.is_anonymous) = (login, None, false);
     }
 

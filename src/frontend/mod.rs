@@ -47,6 +47,7 @@
 //! | `codecs` | creates the codec of a connection |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
+//! | `excess` | keeps clients beyond the limit until they can be refused |
 //! | `connection` | reads and writes one socket, and enforces timeouts and limits on memory |
 //! | `rounds` | serves the connections in order, and limits their buffers together |
 //! | this one | admits clients, and exchanges inputs and outputs with the ordering thread |
@@ -57,6 +58,7 @@ mod common;
 mod connection;
 mod context;
 mod encryption;
+mod excess;
 mod gate;
 mod host;
 mod limits;
@@ -100,7 +102,7 @@ use common::Common;
 use connection::{Connection, earlier};
 use context::Context;
 use encryption::{Acceptor, Encryption};
-use refusal::ExcessClients;
+use excess::ExcessClients;
 use rounds::{CLOSES_PER_ROUND, Connections};
 
 /// Maximum number of clients that are accepted in one round.
@@ -209,8 +211,8 @@ impl<S: Sockets> Frontend<S> {
             } else if let Some(connection) = self.connections.open.get_mut(&id) {
                 connection.note_readiness(readiness);
                 self.ready.push(id);
-            } else if readiness.is_readable {
-                self.excess.on_readable(id);
+            } else {
+                self.excess.on_ready(id, self.acceptor.as_deref());
             }
         })
     }

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::common::{ByConnection, Common};
-use super::connection::{Connection, earlier};
+use super::connection::{Connection, Ended, earlier};
 use super::context::Context;
 use super::replies::SlotReply;
 use super::shared::Shared;
-use super::sockets::Socket;
 use crate::acl::Users;
 use crate::group::{Input, Ticket};
 use crate::protocol::Protocol;
@@ -36,7 +35,7 @@ pub struct Connections {
     /// Connections that have work left, the first deferred one first.
     deferred: VecDeque<u64>,
     /// Sockets of ended connections. Closing thousands in one round would delay heartbeats.
-    ended: VecDeque<Box<dyn Socket>>,
+    ended: VecDeque<Ended>,
     timers: Timers,
     /// While one of these connections is paused: the time at which it will be closed.
     pause_ends_at: Option<Instant>,
@@ -62,6 +61,9 @@ impl Connections {
                 && !matches!(connection.pipeline.codec, Some((Protocol::Http, _)))
             {
                 connection.pipeline.is_closing = true;
+            }
+            // The time for a login begins if the cluster was open until now.
+            if users.user_of(client.gate.login).is_err() {
                 common.woken.push(*id);
             }
         }
@@ -204,7 +206,7 @@ impl Connections {
         cx.common.buffered_bytes -= connection.buffered_bytes;
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });
-        self.ended.push_back(self.open.remove(&id)?.socket);
+        self.ended.push_back(self.open.remove(&id)?.end());
         None
     }
 }

@@ -6,12 +6,17 @@ use bytes::BufMut;
 
 use super::verify::reason;
 
+/// The size of the header of a record. Its last two bytes are the length of the rest.
+const HEADER_BYTES: usize = 5;
+
 /// One end of a TLS connection. After the handshake, it keeps only an incomplete record between
 /// calls, so the caller's limits on its own buffers also limit this memory.
 #[derive(Debug)]
 pub struct Session {
     connection: Box<rustls::Connection>,
     has_peer_closed: bool,
+    /// The bytes that have arrived of an incomplete record, and the length in its header.
+    record: (usize, u16),
 }
 
 impl Session {
@@ -19,7 +24,7 @@ impl Session {
     pub fn new(connection: impl Into<rustls::Connection>) -> Self {
         let mut connection = Box::new(connection.into());
         connection.set_buffer_limit(None);
-        Self { connection, has_peer_closed: false }
+        Self { connection, has_peer_closed: false, record: (0, 0) }
     }
 
     /// Whether the handshake is incomplete.
@@ -32,8 +37,29 @@ impl Session {
         self.has_peer_closed
     }
 
+    /// Whether the received bytes end inside a record.
+    pub(crate) fn has_partial_record(&self) -> bool {
+        self.record.0 > 0
+    }
+
+    /// Follows the boundaries of the records, because rustls doesn't report them.
+    fn count_records(&mut self, mut received: &[u8]) {
+        let (arrived, length) = &mut self.record;
+        while let Some(&byte) = received.first() {
+            let count = if *arrived < HEADER_BYTES {
+                *length = (*length << 8) | u16::from(byte);
+                1
+            } else {
+                received.len().min(HEADER_BYTES + usize::from(*length) - *arrived)
+            };
+            *arrived = (*arrived + count) % (HEADER_BYTES + usize::from(*length));
+            received = &received[count..];
+        }
+    }
+
     /// Takes all received bytes, and appends the data in them to `plain`.
     pub fn decrypt(&mut self, mut received: &[u8], plain: &mut impl BufMut) -> io::Result<()> {
+        self.count_records(received);
         while !received.is_empty() && !self.has_peer_closed {
             self.connection.read_tls(&mut received)?;
             let state = self.connection.process_new_packets();
@@ -60,7 +86,7 @@ impl Session {
         Ok(())
     }
 
-    /// Appends the notice that no more data follows.
+    /// Appends the notice that no more data follows, or the alert for an earlier error.
     pub fn close(mut self, output: &mut impl BufMut) -> io::Result<()> {
         self.connection.send_close_notify();
         self.encrypt(&[], output)

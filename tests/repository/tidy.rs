@@ -80,7 +80,7 @@ const FOLDERS: [(&str, &str); 5] = [
     (
         "frontend",
         "limits metrics pause worker listener sockets refusal replies gate host client common \
-         shared context codecs pipeline encryption connection rounds",
+         shared context codecs pipeline encryption excess connection rounds",
     ),
     (
         "protocol/resp",

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use super::fake::{End, Server};
-use crate::frontend::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT};
+use crate::acl::Users;
+use crate::frontend::connection::{FAREWELL_TIMEOUT, FIRST_LINE_TIMEOUT, LOGIN_TIMEOUT};
 use crate::frontend::rounds::OVERFLOW_TIMEOUT;
 use crate::frontend::{CLOSES_PER_ROUND, ClientLimits, Output};
+use crate::request::SecurityChange;
+use crate::request::security::{PasswordHash, Rule};
 
 /// A PING of the binary protocol, which is the shortest request.
 const PING: [u8; 5] = [0x10, 0, 0, 0, 0];
@@ -233,4 +236,24 @@ fn a_request_that_was_completed_during_a_long_turn_does_not_time_out() {
     server.host.now = server.host.now.map(|now| now + timeout);
     server.deliver(Output::Replies(Vec::new()));
     assert_eq!(server.read_all(&client), "\x01\0\0\0\0");
+}
+
+#[test]
+fn only_a_login_or_health_checks_keep_a_connection_to_a_closed_cluster() {
+    let mut server = Server::start();
+    let [earlier, known] = [(); 2].map(|()| server.connect_resp());
+    server.wait(2 * LOGIN_TIMEOUT);
+    let rules = vec![Rule::AddPassword(PasswordHash::of(b"right"))];
+    let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
+    server.deliver(Output::Users(Users::default().changed(1, &change).unwrap().into()));
+    let [silent, refused, probe] = [(); 3].map(|()| server.connect(""));
+    assert_eq!(server.ask(&known, "AUTH right\r\nRESET"), "+OK\r\n+RESET\r\n");
+    server.wait(LOGIN_TIMEOUT / 2);
+    assert_eq!(server.ask(&earlier, "RESET"), "+RESET\r\n");
+    assert!(server.ask(&refused, "GET /status HTTP/1.1\r\nHost: localhost\r\n").contains(" 401 "));
+    assert!(server.ask(&probe, "GET /health HTTP/1.1\r\nHost: localhost\r\n").contains(" 200 "));
+    server.assert_closes_after(&refused, LOGIN_TIMEOUT / 2);
+    assert!(earlier.is_closed() && silent.is_closed());
+    server.assert_closes_after(&probe, LOGIN_TIMEOUT / 2);
+    assert!(!known.is_closed());
 }

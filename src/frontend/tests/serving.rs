@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::fake::{RESP_PING, Server};
-use crate::frontend::refusal::REFUSAL_WAIT;
+use crate::frontend::excess::REFUSAL_WAIT;
 use crate::frontend::rounds::CONNECTIONS_PER_ROUND;
 use crate::frontend::{ACCEPT_RETRY_DELAY, ACCEPTS_PER_ROUND, ClientLimits, Frontend, Output};
 use crate::group::Input;

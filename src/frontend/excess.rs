@@ -1,0 +1,122 @@
+//! The clients beyond the limit on connections. Each stays until it can be told why it is refused:
+//! until its first bytes show its protocol, which may take a TLS handshake.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+
+use super::encryption::{Acceptor, Step};
+use super::refusal::refusal;
+use super::sockets::{Socket, unless_blocked};
+use crate::tls::{FIRST_BYTE, Session};
+
+/// The words of Redis, which client libraries look for.
+const TOO_MANY_CLIENTS: &str = "max number of clients reached";
+
+/// How long a client beyond the limit has to show its protocol. After that it gets Redis' error.
+pub const REFUSAL_WAIT: Duration = Duration::from_millis(100);
+
+/// The same for a client that has begun a TLS handshake.
+pub const TLS_REFUSAL_WAIT: Duration = Duration::from_secs(3);
+
+/// Maximum number of such clients at all front ends. They take descriptors that the limit on
+/// clients has left over.
+const MAX_WAITING: usize = 64;
+
+/// The bytes that are read of such a client. Unread ones would make the system reset the connection.
+const READ_BYTES: usize = 16 << 10;
+
+/// The waiting clients, the oldest first. If a call on a socket fails, its client is dropped.
+#[derive(Default)]
+pub struct ExcessClients(VecDeque<Excess>);
+
+impl ExcessClients {
+    /// Adds a client that was just accepted.
+    pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant, front_ends: usize) {
+        self.0.push_back(Excess { id, socket, accepted_at: now, session: None, step: None });
+        if self.0.len() > MAX_WAITING.div_ceil(front_ends) {
+            drop(self.0.pop_front().map(|mut oldest| oldest.end_wait()));
+        }
+    }
+
+    /// Serves a client whose socket or handshake is ready. Any other number is ignored.
+    pub fn on_ready(&mut self, id: u64, acceptor: Option<&Acceptor>) {
+        self.0.retain_mut(|client| client.id != id || client.advance(acceptor).unwrap_or(false));
+    }
+
+    /// Refuses the clients whose wait is over.
+    pub fn expire(&mut self, now: Instant) {
+        while let Some(index) = self.0.iter().position(|client| client.deadline() <= now) {
+            drop(self.0.remove(index).map(|mut client| client.end_wait()));
+        }
+    }
+
+    /// The time at which the next wait is over.
+    pub fn wake_at(&self) -> Option<Instant> {
+        self.0.iter().map(Excess::deadline).min()
+    }
+}
+
+/// One client. With TLS, it has either its session or the step that holds the session.
+struct Excess {
+    id: u64,
+    socket: Box<dyn Socket>,
+    accepted_at: Instant,
+    session: Option<Session>,
+    step: Option<Step>,
+}
+
+impl Excess {
+    fn deadline(&self) -> Instant {
+        let has_tls = self.session.is_some() || self.step.is_some();
+        self.accepted_at + if has_tls { TLS_REFUSAL_WAIT } else { REFUSAL_WAIT }
+    }
+
+    /// Returns `None` if nothing has arrived, and no bytes if the client will send no more.
+    fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let mut input = BytesMut::with_capacity(READ_BYTES);
+        Ok(unless_blocked(self.socket.receive(&mut input, READ_BYTES))?.map(|_| input.to_vec()))
+    }
+
+    /// Continues the handshake, or refuses the first request. Returns whether the client waits on.
+    fn advance(&mut self, acceptor: Option<&Acceptor>) -> io::Result<bool> {
+        let request = loop {
+            if let Some(step) = &mut self.step {
+                let Some((session, data)) = step.take() else { return Ok(true) };
+                let mut output = Vec::new();
+                self.step = None;
+                self.session.insert(session).encrypt(&[], &mut output)?;
+                if !output.is_empty() {
+                    self.socket.send(&output)?;
+                }
+                if !data.as_ref().is_ok_and(Vec::is_empty) {
+                    break data?;
+                }
+            }
+            let Some(input) = self.read()? else { return Ok(true) };
+            let is_tls =
+                input.first().is_some_and(|&it| it == FIRST_BYTE || self.session.is_some());
+            let Some(acceptor) = acceptor.filter(|_| is_tls) else { break input };
+            let session = self.session.take().map_or_else(|| acceptor.begin(), Ok)?;
+            let step = acceptor.submit(self.id, session, input);
+            self.step = Some(step.ok_or(ErrorKind::ResourceBusy)?);
+        };
+        self.refuse(&request).map(|_| false)
+    }
+
+    fn end_wait(&mut self) -> io::Result<usize> {
+        let input = self.read()?.filter(|_| self.session.is_none());
+        if self.step.is_some() { Ok(0) } else { self.refuse(&input.unwrap_or_default()) }
+    }
+
+    fn refuse(&mut self, request: &[u8]) -> io::Result<usize> {
+        let mut output = refusal(request, 503, TOO_MANY_CLIENTS);
+        if let Some(mut session) = self.session.take() {
+            session.encrypt(&output.split(), &mut output)?;
+            session.close(&mut output)?;
+        }
+        self.socket.send(&output)
+    }
+}
