@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use spake2::{Ed25519Group, Identity, Password, Spake2};
 use subtle::ConstantTimeEq;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::access::Access;
 use super::handshake::{Conversation, aside, out_of_turn};
@@ -25,6 +25,9 @@ const PASSWORDS: usize = 4;
 
 /// A node begins at most one admission for others in this time.
 const DELAY: Duration = Duration::from_millis(50);
+
+/// The time that each step of SPAKE2 appears to take.
+const STEP_TIME: Duration = Duration::from_millis(20);
 
 const NO_PASSWORD: &str = "the cluster is closed, and the node has no password: give it an \
                            administrator's in CACHED_PASSWORD or --password-file";
@@ -43,6 +46,18 @@ fn start(side: Start, hash: PasswordHash, user: &str, binding: Binding) -> (Exch
     let (user, connection) = (Identity::new(user.as_bytes()), binding.confirm(b"admission"));
     let (exchange, share) = side(&Password::new(hash.0), &user, &Identity::new(&connection));
     (exchange, share.into())
+}
+
+/// Runs a step of SPAKE2, whose duration may depend on the password. Returns after `STEP_TIME`,
+/// also with an error, or after the next multiple of it on a machine that is too busy.
+async fn in_fixed_time<T: Send + 'static>(
+    step: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> io::Result<T> {
+    let began_at = Instant::now();
+    let result = aside(step).await;
+    let missed = began_at.elapsed().div_duration_f64(STEP_TIME) as u32;
+    sleep_until(began_at + STEP_TIME * missed.saturating_add(1)).await;
+    result
 }
 
 /// The newcomer's side: gets the ring and stores it. With `trusts_open`, it also takes it from a
@@ -71,7 +86,10 @@ pub async fn log_in(
     let (name, hash) = (user.clone(), password.as_deref().map(PasswordHash::of));
     let hashes = [hash; PASSWORDS].into_iter().flatten();
     let started = hashes.map(move |hash| start(Exchange::start_a, hash, &name, binding));
-    let (exchanges, shares): (Vec<_>, _) = aside(async { Ok(started.unzip()) }).await?;
+    let (exchanges, shares): (Vec<_>, _) = match hash {
+        Some(_) => in_fixed_time(async { Ok(started.unzip()) }).await?,
+        None => Default::default(),
+    };
     talk.send(Step::Apply(user, trusts_open, shares)).await?;
     match (talk.receive().await?, password) {
         (Step::Answers(answers), Some(password)) => {
@@ -80,7 +98,8 @@ pub async fn log_in(
                 let key = exchange.finish(&share).ok()?;
                 bool::from(binding.confirm(&key).ct_eq(&proof)).then_some((position, key))
             });
-            let Some((position, key)) = aside(async move { Ok(proved.next()) }).await? else {
+            let Some((position, key)) = in_fixed_time(async move { Ok(proved.next()) }).await?
+            else {
                 return talk.fail(WRONG_PASSWORD).await;
             };
             talk.send(Step::Chosen(position)).await?;
@@ -157,7 +176,7 @@ async fn check_password(
         let key = exchange.finish(&theirs).map_err(|_| out_of_turn())?;
         Ok(((share, binding.confirm(&key)), (hash, key)))
     });
-    let (answers, secrets): (Vec<_>, Vec<_>) = aside(async { finished.collect() }).await?;
+    let (answers, secrets): (Vec<_>, Vec<_>) = in_fixed_time(async { finished.collect() }).await?;
     talk.send(Step::Answers(answers)).await?;
     let Step::Chosen(position) = talk.receive().await? else { return Err(out_of_turn()) };
     let (hash, key) = secrets.get(usize::from(position)).ok_or_else(out_of_turn)?;
@@ -165,5 +184,22 @@ async fn check_password(
     match talk.receive().await? {
         Step::Password(password) if PasswordHash::of(&password) == *hash => Ok(()),
         _ => talk.fail(WRONG_PASSWORD).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_step_that_fails_or_is_late_still_waits_for_its_time() {
+        for missed in 0..3 {
+            let began_at = Instant::now();
+            let step = in_fixed_time::<()>(async move {
+                std::thread::sleep(STEP_TIME * missed);
+                Err(out_of_turn())
+            });
+            assert!(step.await.is_err() && began_at.elapsed() >= STEP_TIME * (missed + 1));
+        }
     }
 }
