@@ -228,7 +228,8 @@ impl World {
 
     /// Waits for a healthy cluster. With tiny appends and a slow disk, a new node gets only some
     /// dozen entries a second from the journal. So the wait goes on past the timeout for as long as
-    /// the shortest log grows in every second, up to the length that the longest had then.
+    /// the shortest log grows in every second, up to the length that the longest had then. If that
+    /// node replaces a member, the operator's pause after a removal follows.
     fn wait_until_healthy(&mut self) {
         let ends = |world: &Self| -> Vec<_> {
             let running = world.machines.iter().filter_map(|machine| machine.process.as_ref());
@@ -238,7 +239,8 @@ impl World {
         let (goal, mut reached) = (ends(self).into_iter().max(), None);
         while !is_healthy {
             let shortest = ends(self).into_iter().min().min(goal);
-            assert!(shortest > reached, "the cluster doesn't become healthy:\n{}", self.states());
+            let may_wait = shortest > reached || self.operator.is_pausing(self.now);
+            assert!(may_wait, "the cluster doesn't become healthy:\n{}", self.states());
             reached = shortest;
             is_healthy = self.run_until(self.now + SECOND, Self::is_healthy);
         }
@@ -424,6 +426,11 @@ fn every_check_passes_for_all_seeds() {
     let never = |kind: &&&str| count >= MANY_SEEDS && !counts.contains_key(**kind);
     let missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
     assert!(missing.is_empty(), "never happened: {missing:?}");
+}
+
+#[test]
+fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
+    assert!(!run(1_798_458_585_639, false).failed);
 }
 
 #[test]

@@ -39,7 +39,12 @@ impl Operator {
     /// Whether no node is being removed, and no request to remove one can still take effect.
     pub fn is_at_rest(&self, now: u64) -> bool {
         let has_mistake = self.namesakes.is_some() || self.wrong_disk.is_some();
-        self.leaving.is_none() && !has_mistake && now >= self.busy_until
+        self.leaving.is_none() && !has_mistake && !self.is_pausing(now)
+    }
+
+    /// Whether the operator waits for earlier requests to time out.
+    pub fn is_pausing(&self, now: u64) -> bool {
+        now < self.busy_until
     }
 
     /// Delays removals, because a disk was lost. The other nodes must first learn which members are
