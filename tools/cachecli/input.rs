@@ -3,6 +3,8 @@
 //! People quote as in a shell, as in `redis-cli`, or not at all. A line whose quotes have more than
 //! one such reading is refused, because a guess could store another value than was meant.
 
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStringExt;
@@ -34,11 +36,12 @@ pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
     let refusal = |reason| clap::Error::raw(ErrorKind::InvalidValue, format!("{reason}\n"));
     let words = split(line).map_err(refusal)?;
     let texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
+    let values = LazyCell::new(|| values_in(&texts));
     let mut quoted_dashes =
         words.iter().filter(|it| it.is_quoted && it.text.as_encoded_bytes().starts_with(b"-"));
     match command_line::parse::<Line>(Line::command(), &texts) {
         Err(error) if error.use_stderr() => Err(with_tip(error)),
-        _ if quoted_dashes.any(|word| !is_value(&word.text, &texts)) => Err(refusal(LIKE_OPTION)),
+        _ if quoted_dashes.any(|word| !values.contains(&word.text)) => Err(refusal(LIKE_OPTION)),
         // `set -h` asks for help, but `set k -h` must not succeed without storing anything.
         Err(_) if words.len() > 2 => Err(refusal(LIKE_OPTION)),
         Err(help) => Err(help),
@@ -49,12 +52,11 @@ pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
     }
 }
 
-/// Whether the command in `line` gets this word as a value, and not as an option.
-fn is_value(word: &OsString, line: &[OsString]) -> bool {
+/// The words that the command in `line` gets as values, and not as options.
+fn values_in(line: &[OsString]) -> BTreeSet<OsString> {
     let matches = Line::command().try_get_matches_from(line).unwrap_or_default();
-    matches.subcommand().is_some_and(|(_, given)| {
-        given.ids().filter_map(|id| given.get_raw(id.as_str())).flatten().any(|it| it == word)
-    })
+    let Some((_, given)) = matches.subcommand() else { return BTreeSet::new() };
+    given.ids().filter_map(|id| given.get_raw(id.as_str())).flatten().map(Into::into).collect()
 }
 
 /// Splits a line at white space. Quotes enclose a whole word, or the value in `--option=value`.
