@@ -31,14 +31,17 @@ impl Format {
     pub const V1: Self = Self(1);
     /// The format that version 0.2 has added.
     pub const V2: Self = Self(2);
+    /// The format that version 0.3 has added.
+    pub const V3: Self = Self(3);
     /// The highest format that this program reads. New clusters start with it.
-    pub const NEWEST: Self = Self::V2;
+    pub const NEWEST: Self = Self::V3;
 
     /// Names the versions that read this format, for messages.
     pub fn readers(self) -> &'static str {
         match self {
             Self::V1 => "0.1 or later",
             Self::V2 => "0.2 or later",
+            Self::V3 => "0.3 or later",
             _ => "a later version",
         }
     }
