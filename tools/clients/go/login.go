@@ -3,12 +3,13 @@ package raftcache
 // The beginning of a connection: TLS and the login.
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"net"
 	"os"
-	"strings"
+	"time"
 )
 
 // TrustAuthority returns a value for Options.TLS that trusts only the authorities in a PEM file.
@@ -24,15 +25,70 @@ func TrustAuthority(file string) (*tls.Config, error) {
 	return &tls.Config{RootCAs: roots}, nil
 }
 
+// The time after which the next address of a name is tried beside the earlier ones.
+const nextAddressAfter = 250 * time.Millisecond
+
+// Tests replace the resolver.
+var lookupHost = net.LookupHost
+
 func (o Options) dial(address string) (net.Conn, error) {
-	dialer := &net.Dialer{Timeout: o.Timeout}
-	if o.TLS == nil {
-		return dialer.Dial("tcp", address)
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
 	}
-	if strings.HasPrefix(address, ":") {
-		address = "127.0.0.1" + address
+	if host == "" {
+		host = "127.0.0.1"
 	}
-	return tls.DialWithDialer(dialer, "tcp", address, o.TLS)
+	conn, err := dialAny(host, port, o.Timeout)
+	if err != nil || o.TLS == nil {
+		return conn, err
+	}
+	config := o.TLS.Clone()
+	if config.ServerName == "" {
+		config.ServerName = host
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), o.Timeout)
+	defer cancel()
+	secure := tls.Client(conn, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, err
+	}
+	return secure, nil
+}
+
+// dialAny connects to the first address of a host that accepts. Only the resolver limits the time
+// of the lookup, and each address gets the whole timeout.
+func dialAny(host, port string, timeout time.Duration) (net.Conn, error) {
+	ips, err := lookupHost(host)
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	opened, failed := make(chan net.Conn), make(chan error, len(ips))
+	try := func(ip string) {
+		conn, err := (&net.Dialer{Timeout: timeout}).DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
+		if err != nil {
+			failed <- err
+			return
+		}
+		select {
+		case opened <- conn:
+		case <-ctx.Done():
+			conn.Close()
+		}
+	}
+	for next, failures := 0, 0; failures < len(ips); next++ {
+		if next < len(ips) {
+			go try(ips[next])
+		}
+		select {
+		case conn := <-opened:
+			return conn, nil
+		case err = <-failed:
+			failures++
+		case <-time.After(nextAddressAfter):
+		}
+	}
+	return nil, fmt.Errorf("%s: %w", host, err)
 }
 
 func auth(user, password string) *Request {

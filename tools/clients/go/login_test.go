@@ -4,9 +4,11 @@ package raftcache
 
 import (
 	"crypto/tls"
+	"net"
 	"os"
 	"strings"
 	"testing"
+	"time"
 )
 
 func failsWith(t *testing.T, err error, text string) {
@@ -24,6 +26,18 @@ func TestARefusedLoginSaysNothingAboutAnEarlierAttempt(t *testing.T) {
 	failsWith(t, err, "outcome unknown")
 	expect(t, "requests to the next node", len(other.seen), 0)
 	failsWith(t, New(options, newFake(t, hangUp).address).Ping(), "version 0.1")
+}
+
+func TestASlowResolverAndADeadAddressOnlyDelayAConnection(t *testing.T) {
+	options := Options{Timeout: 2 * time.Second}
+	_, port, _ := net.SplitHostPort(newFake(t, "0100000000").address)
+	must(net.Listen("tcp", "127.0.0.2:"+port)).Close()
+	lookupHost = func(string) ([]string, error) {
+		time.Sleep(options.Timeout)
+		return []string{"127.0.0.2", "127.0.0.1"}, nil
+	}
+	defer func() { lookupHost = net.LookupHost }()
+	expect(t, "ping", New(options, "node.test:"+port).Ping(), nil)
 }
 
 func TestLogins(t *testing.T) {

@@ -140,7 +140,7 @@ var roles = []string{"follower", "candidate", "leader", "learner", "joining"}
 // Options are the settings of a client. The zero value has the defaults.
 type Options struct {
 	// Timeout limits the time for a connection and for each reply. The default of 5 s
-	// is longer than a node's own time limit.
+	// is longer than a node's own time limit. The lookup of a name doesn't count.
 	Timeout time.Duration
 	// Session gives every write a session number, so that it can be sent again.
 	Session bool

@@ -28,9 +28,12 @@
 //
 // A client has no connection pool and doesn't wait for a leader.
 
+import dns from 'node:dns';
 import fs from 'node:fs';
 import net from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { connect as connectTls, createSecureContext } from 'node:tls';
+import { promisify } from 'node:util';
 
 /** The result of `ttl` for a key without a deadline. */
 export const NO_DEADLINE = -1n;
@@ -314,6 +317,28 @@ export const request = {
 
 // ---- The client --------------------------------------------------------------
 
+/** The time after which the next address of a name is tried beside the earlier ones. */
+const NEXT_ADDRESS_MS = 250;
+
+/**
+ * Connects to the first address of a host that accepts. Only the resolver limits the time of the lookup, and each
+ * address gets the whole timeout.
+ */
+async function dial({ host, port }, timeout) {
+  const [sockets, attempts] = [[], []];
+  for (const { address } of await promisify(dns.lookup)(host, { all: true })) {
+    const socket = net.connect({ host: address, port, timeout }).setNoDelay();
+    socket.on('timeout', () => socket.destroy(new Error(`no connection in ${timeout} ms`)));
+    sockets.push(socket);
+    attempts.push(new Promise((resolve, reject) => { socket.on('connect', () => resolve(socket)).on('error', reject); }));
+    const pause = sleep(NEXT_ADDRESS_MS, null, { ref: false });
+    if (await Promise.race([Promise.any(attempts).catch(() => null), pause])) break;
+  }
+  const first = await Promise.any(attempts).catch(({ errors }) => { throw errors[0]; });
+  sockets.filter((socket) => socket !== first).forEach((socket) => socket.destroy());
+  return first.setTimeout(0);
+}
+
 /** One connection. It writes and reads at the same time, so a long pipeline can't block itself. */
 class Connection {
   #socket; #timeoutMs; #input = Buffer.alloc(0); #pieces = []; #waiting = 0; #wake = () => {}; #failure = null;
@@ -325,7 +350,8 @@ class Connection {
     connection.#timeoutMs = timeoutMs;
     const to = { host: host.replace(/[[\]]/g, '') || '127.0.0.1', port: Number(port) };
     const secure = { ...to, secureContext, servername: net.isIP(to.host) ? undefined : to.host };
-    connection.#socket = (secureContext ? connectTls(secure) : net.connect(to)).setNoDelay();
+    const socket = await dial(to, timeoutMs);
+    connection.#socket = secureContext ? connectTls({ ...secure, socket }) : socket;
     const fail = (why) => {
       connection.#failure ??= why;
       connection.#wake();
@@ -333,14 +359,14 @@ class Connection {
     connection.#socket.on('error', (error) => fail(error.message || error.code));
     connection.#socket.on('close', () => fail('the node closed the connection'));
     connection.#socket.on('end', () => fail('the node closed the connection'));
-    connection.#socket.on(secureContext ? 'secureConnect' : 'connect', () => connection.#wake());
+    connection.#socket.on('secureConnect', () => connection.#wake());
     connection.#socket.on('data', (piece) => {
       connection.#pieces.push(piece);
       connection.#waiting += piece.length;
       connection.#wake();
     });
     try {
-      await connection.#event(`no connection in ${timeoutMs} ms`, timeoutMs);
+      if (secureContext) await connection.#event(`no connection in ${timeoutMs} ms`, timeoutMs);
       if (connection.#failure !== null) throw new Error(connection.#failure);
     } catch (error) {
       connection.close();
@@ -447,7 +473,7 @@ const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
 /**
  * A client for the nodes at these addresses, each `host:port`. It connects when the first request needs a
  * connection. `timeoutMs` limits the time for a connection and for each reply. The default of 5 s is longer than a
- * node's own time limit.
+ * node's own time limit. The lookup of a name doesn't count.
  *
  * With a `password`, each connection logs in as `user`, or else as "default". `tls: true` uses TLS
  * and trusts the authorities that Node trusts; `tlsCa` trusts only those in this PEM file. A node's

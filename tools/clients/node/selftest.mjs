@@ -9,6 +9,7 @@
 // can change without the other.
 
 import assert from 'node:assert/strict';
+import dns from 'node:dns';
 import fs from 'node:fs';
 import net from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -193,6 +194,13 @@ async function failover() {
   const write = (cache) => cache.set('a', '1');
   const session = { session: true };
 
+  // A slow resolver and a dead first address only delay a connection.
+  const [{ lookup }, { port }] = [dns, (await fake(STORED)).server.address()];
+  await new Promise((resolve) => { const dead = net.createServer().listen(port, '127.0.0.2', () => dead.close(resolve)); });
+  const found = ['127.0.0.2', '127.0.0.1'].map((address) => ({ address, family: 4 }));
+  dns.lookup = (_host, _options, answer) => setTimeout(answer, 2100, null, found);
+  assert.deepEqual(await use([`node.test:${port}`], {}, write), set(7n));
+  dns.lookup = lookup;
   // A read whose reply is lost goes to the next address.
   assert.equal(await use([fake(null), fake('0300000000')], {}, (cache) => cache.get('a')), null);
   // A lost write may have taken effect, so it is not sent again.

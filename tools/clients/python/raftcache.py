@@ -454,6 +454,7 @@ class _Connection:
         address = address[len("http://") :] if address.startswith("http://") else address
         host, _, port = address.rstrip("/").rpartition(":")
         where = host.strip("[]") or "127.0.0.1", int(port)
+        # Only the resolver limits the time of the lookup, and each address gets the whole timeout.
         self._socket = socket.create_connection(where, timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if tls:

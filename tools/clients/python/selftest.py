@@ -15,6 +15,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from unittest.mock import patch
 
 sys.dont_write_bytecode = True
 import raftcache as rc  # noqa: E402
@@ -217,6 +218,11 @@ def failover():
         addresses = [node if isinstance(node, str) else node.address for node in nodes]
         return Client(addresses, timeout_s=2, **options)
 
+    # A slow resolver and a dead first address only delay a connection.
+    addresses = [dead_address(), Fake(STORED).address]
+    found = [socket.getaddrinfo(*it.split(":"), type=socket.SOCK_STREAM)[0] for it in addresses]
+    with patch("socket.getaddrinfo", lambda *_: time.sleep(2.1) or found):
+        expect("slow resolver", client("node.test:1").set("a", "1"), SetResult(True, 7))
     # A read whose reply is lost goes to the next address.
     expect("read", client(Fake(None), Fake("0300000000")).get("a"), None)
     # A lost write may have taken effect, so it is not sent again.
