@@ -6,14 +6,16 @@ use std::task::{Poll, ready};
 
 use super::context::Context;
 use crate::acl::{Calls, User};
+use crate::address::has_password;
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
+use crate::protocol::plain_lines::{PlainLines, ends_in_option};
 use crate::protocol::resp::RespCodec;
 use crate::protocol::text::TextCodec;
 use crate::protocol::{Codec, Protocol};
 use crate::request::security::DEFAULT_USER;
-use crate::request::{Reply, Request};
+use crate::request::{Command, ErrorKind, Reply, Request};
 
 /// Creates the codec for a client that speaks this protocol.
 pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> {
@@ -60,6 +62,34 @@ pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<
             cx.spend(cx.shared.connection_count() / 64, 0);
             Some(Reply::Security(Box::new(cx.security())))
         }
+        (Ok(()), _) if names_password(request) => {
+            let reason = "a name or an address has no login: write NAME or HOST:PORT";
+            Some(Reply::Error(ErrorKind::Invalid, reason.to_owned()))
+        }
         (Ok(()), _) => None,
     })
+}
+
+/// Whether a request names a node by a URL with a password. Replies and the log would quote it.
+fn names_password(request: &Request) -> bool {
+    match request {
+        Request::Join { name, peer_address } | Request::Replace { old: name, peer_address } => {
+            has_password(name) || has_password(peer_address)
+        }
+        Request::Leave { name } | Request::Transfer { to: Some(name) } => has_password(name),
+        Request::Found { without } => has_password(&without.join(",")),
+        _ => false,
+    }
+}
+
+/// Warns if a permitted request of the text protocol is a SET that was probably meant for Redis.
+pub fn check_text_set(request: &Request, cx: &mut Context) {
+    if cx.common.limits.plain_lines == PlainLines::Text
+        && let Request::Run { batch, .. } = request
+        && let [Command::Set { value, .. }] = &batch.commands[..]
+        && ends_in_option(value)
+    {
+        let client = cx.client().address;
+        cx.shared.warn_of_options(client, cx.now);
+    }
 }

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 
-use super::codecs::{judge, new_codec};
+use super::codecs::{check_text_set, judge, new_codec};
 use super::common::Common;
 use super::context::{BYTES_PER_COMMAND, Context};
 use super::gate::Wait;
@@ -223,6 +223,7 @@ impl Pipeline {
             && let Decoded::Request(request) = &mut decoded
         {
             match judge(request, &codec.calls(), cx) {
+                Poll::Ready(None) if *protocol == Protocol::Text => check_text_set(request, cx),
                 Poll::Ready(None) => {}
                 Poll::Ready(Some(reply)) => decoded = Decoded::Reply(reply),
                 Poll::Pending => {

@@ -85,7 +85,7 @@ impl Connections {
                 continue;
             }
             if let Reply::Status(status) = &mut reply {
-                status.warnings.extend(shared.warning().map(str::to_owned));
+                status.warnings.extend(shared.warnings(Instant::now()));
             }
             common.count_reply(&reply);
             // The client may have disconnected.

@@ -7,6 +7,7 @@
 //! further lock. No thread waits for a lock while it holds one of the logs.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -23,6 +24,12 @@ use crate::protocol::slow_log::SlowLog;
 const EVENTS_SETTING: &str = "notify-keyspace-events";
 
 const NO_EVENTS: &str = "a client has set notify-keyspace-events, but raftcache sends no events";
+
+/// The minimum time between two warnings about options in a text SET.
+const OPTIONS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The time for which the status shows such a warning.
+pub(super) const OPTIONS_SHOWN_FOR: Duration = Duration::from_secs(3600);
 
 /// One front end, as the others reach it.
 pub(super) struct Member {
@@ -46,6 +53,8 @@ pub struct Shared {
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) denials: Mutex<DenialLog>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
+    /// The last warning about options in a text SET, and its time.
+    options_warning: Mutex<Option<(Instant, String)>>,
     accepted: AtomicU64,
     open: AtomicUsize,
 }
@@ -63,6 +72,7 @@ impl Shared {
             slow_log: Mutex::default(),
             denials: Mutex::default(),
             ignored_settings: Mutex::default(),
+            options_warning: Mutex::default(),
             accepted: 0.into(),
             open: 0.into(),
         }
@@ -126,9 +136,26 @@ impl Shared {
         self.ignored_settings.lock().insert(name, value);
     }
 
-    /// The warning that the front ends add to the node's status, if they have one.
-    pub(super) fn warning(&self) -> Option<&'static str> {
-        self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty()).map(|_| NO_EVENTS)
+    /// Warns that a client has sent a text SET that ends in options of Redis.
+    pub(super) fn warn_of_options(&self, client: SocketAddr, now: Instant) {
+        let mut last = self.options_warning.lock();
+        if last.as_ref().is_none_or(|(at, _)| now >= *at + OPTIONS_INTERVAL) {
+            let warning = format!(
+                "client {client} has sent a SET that ends in options of Redis, such as NX or EX, \
+                 which the text protocol stores as a part of the value: start the nodes with \
+                 --plain-lines redis, or with --plain-lines text if that is meant"
+            );
+            log::warn!("{warning}");
+            *last = Some((now, warning));
+        }
+    }
+
+    /// The warnings that the front ends add to the node's status.
+    pub(super) fn warnings(&self, now: Instant) -> impl Iterator<Item = String> {
+        let events = self.ignored_setting(EVENTS_SETTING).filter(|it| !it.is_empty());
+        let options = self.options_warning.lock().clone();
+        let options = options.filter(|(at, _)| now < *at + OPTIONS_SHOWN_FOR);
+        events.map(|_| NO_EVENTS.to_owned()).into_iter().chain(options.map(|(_, text)| text))
     }
 }
 

@@ -11,11 +11,13 @@ use super::{Protocol, is_request_line, resp};
 /// The protocol of a connection that sends only lines that both protocols know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PlainLines {
-    /// The text protocol.
+    /// The text protocol, with a warning if a SET ends in options of Redis.
     #[default]
     Text,
     /// Redis' protocol.
     Redis,
+    /// The text protocol without that warning, because the operator has chosen it.
+    ChosenText,
 }
 
 /// What the lines that have arrived tell.
@@ -48,7 +50,7 @@ impl LineScanner {
     /// Continues the search with the bytes that have arrived since the last call.
     pub fn scan(&mut self, input: &[u8], setting: PlainLines) -> Finding {
         let by_default = Finding::Protocol(match setting {
-            PlainLines::Text => Protocol::Text,
+            PlainLines::Text | PlainLines::ChosenText => Protocol::Text,
             PlainLines::Redis => Protocol::Resp,
         });
         loop {
@@ -83,6 +85,16 @@ impl LineScanner {
             self.scanned_bytes += end + 1;
         }
     }
+}
+
+/// Whether Redis would take the end of this value of a text SET for an option.
+pub(crate) fn ends_in_option(value: &[u8]) -> bool {
+    let mut words = value.rsplit(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    let (Some(last), Some(before)) = (words.next(), words.next()) else { return false };
+    let is_deadline =
+        is_among(before, &["EX", "PX", "EXAT", "PXAT"]) && last.iter().all(u8::is_ascii_digit);
+    let has_argument = is_deadline || is_among(before, &["IFEQ", "IFNE", "IFDEQ", "IFDNE"]);
+    is_among(last, &["NX", "XX", "GET", "KEEPTTL"]) || (has_argument && words.next().is_some())
 }
 
 fn first_word(line: &[u8]) -> &[u8] {
@@ -126,6 +138,16 @@ mod tests {
             let scan = |setting| LineScanner::default().scan(lines.as_bytes(), setting);
             let found = [PlainLines::Text, PlainLines::Redis].map(scan);
             assert_eq!(found, [by_default, for_redis], "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn an_option_counts_only_at_the_end_and_behind_a_value() {
+        for value in ["a NX", "a\txx ", "a NX px 30", "\"a b\" EXAT 1", "a KEEPTTL", "a IFEQ b"] {
+            assert!(ends_in_option(value.as_bytes()), "{value}");
+        }
+        for value in ["NX", "EX 60", "a NX b", "my ex wife", "a EX", "a LYNX", "route 66"] {
+            assert!(!ends_in_option(value.as_bytes()), "{value}");
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::fake::Server;
 use crate::frontend::ClientLimits;
 use crate::frontend::connection::LOOK_AHEAD_TIMEOUT;
+use crate::frontend::shared::OPTIONS_SHOWN_FOR;
 use crate::protocol::plain_lines::PlainLines;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.
@@ -78,4 +79,18 @@ fn a_setting_gives_all_shared_lines_to_redis() {
         Server::with(ClientLimits { plain_lines: PlainLines::Redis, ..Default::default() });
     let client = server.connect("");
     assert_eq!(server.ask(&client, "SET k v EX 60\nGET k"), "+OK\r\n$1\r\nv\r\n");
+}
+
+#[test]
+fn a_text_set_with_options_is_a_warning_unless_the_protocol_was_chosen() {
+    for (plain_lines, count) in [(PlainLines::Text, 1), (PlainLines::ChosenText, 0)] {
+        let mut server = Server::with(ClientLimits { plain_lines, ..Default::default() });
+        let (client, now) = (server.connect("SET k two words\n"), server.host.now.unwrap());
+        assert_eq!(server.read_all(&client), "Success\n");
+        assert_eq!(server.frontend.shared.warnings(now).count(), 0);
+        assert_eq!(server.ask(&client, "SET lock a NX\nGET lock"), "Success\na NX\n");
+        let address = server.frontend.common().clients.values().next().unwrap().address.to_string();
+        let shown = |at| server.frontend.shared.warnings(at).filter(|it| it.contains(&address));
+        assert_eq!([now, now + OPTIONS_SHOWN_FOR].map(|at| shown(at).count()), [count, 0]);
+    }
 }

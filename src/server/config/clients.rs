@@ -37,10 +37,11 @@ pub struct ClientFlags {
     /// The protocol of plain lines: text or redis.
     ///
     /// It applies to a connection that sends only lines that both the text protocol and Redis know,
-    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`.
-    #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL", default_value = "text",
+    /// such as `SET k v EX 60`. To `text`, the value is `v EX 60`. Default: text, with a warning
+    /// about such a line.
+    #[arg(long, env = "CACHED_PLAIN_LINES", value_name = "PROTOCOL",
           value_parser = ["text", "redis"])]
-    plain_lines: String,
+    plain_lines: Option<String>,
 
     /// Number of threads that serve connections.
     ///
@@ -65,10 +66,10 @@ impl ClientFlags {
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
             keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
-            plain_lines: if self.plain_lines == "redis" {
-                PlainLines::Redis
-            } else {
-                PlainLines::Text
+            plain_lines: match self.plain_lines.as_deref() {
+                Some("redis") => PlainLines::Redis,
+                Some(_) => PlainLines::ChosenText,
+                None => PlainLines::Text,
             },
             ..ClientLimits::default()
         }
