@@ -245,6 +245,12 @@ mutants! {
     RetryAppliedTwice,
     /// A write in an unknown session is executed.
     ExpiredSessionExecuted,
+    /// A user with too many sessions pushes out those of other users.
+    SessionsOfOthersEvicted,
+    /// A login is valid again when its user is turned on again.
+    EndedLoginReturns,
+    /// A newcomer serves keys before it knows the cluster's users.
+    KeysBeforeUsers,
     /// A key past its deadline is served until it is removed.
     ExpiredKeyServed,
     /// Keys expire by the clock of each node, not by log time.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::user::{Denial, User};
 use super::users::{Login, Users};
+use crate::request::operation::definitions;
 use crate::request::security::{KeyAccess, SecurityChange};
 use crate::request::{Access, Batch, Category, Command, Declaration, Expiry, Request, Verb};
 
@@ -40,12 +41,19 @@ impl Claim {
     /// Checks that the sender may make a request.
     #[inline]
     pub fn check(&self, users: &Users, request: &Request) -> Result<(), Denial> {
+        if users.is_provisional() && matches!(request, Request::Run { .. } | Request::Backup(_)) {
+            return Err(Denial::Loading);
+        }
         self.check_user(users, |user| user.check_request(&self.calls, request))
     }
 
-    /// Checks that the sender may execute a batch.
+    /// Checks that the sender may execute a batch. Provisional users refuse even the node's own
+    /// read, so that it never counts as caught up with them.
     #[inline]
     pub fn check_batch(&self, users: &Users, batch: &Batch) -> Result<(), Denial> {
+        if users.is_provisional() {
+            return Err(Denial::Loading);
+        }
         self.check_user(users, |user| user.check_batch(&self.calls, batch))
     }
 
@@ -73,8 +81,8 @@ macro_rules! native_commands {
             summary: "",
         };)+
 
-        /// The names and categories by which the requests of the other protocols are judged. A test
-        /// compares them with the declarations for RESP.
+        /// The names and categories by which the requests of the other protocols are judged, and
+        /// those that show whether a cluster is open. A test compares them with those for RESP.
         pub const NATIVE_COMMANDS: &[&Declaration] = &[$($constant),+];
     };
 }
@@ -82,6 +90,9 @@ macro_rules! native_commands {
 native_commands! {
     APPEND "append" [Write String Fast];
     BACKUP "backup" [Admin];
+    CLIENT_KILL "client|kill" [Admin Connection];
+    CLIENT_LIST "client|list" [Admin Connection];
+    CLIENT_PAUSE "client|pause" [Admin Connection];
     CONFIG_SET "config|set" [Admin];
     COPY "copy" [Keyspace Write];
     DBSIZE "dbsize" [Keyspace Read Fast];
@@ -158,12 +169,27 @@ impl User {
 
     /// Whether the user can read, write or administer, and not only check the node's health.
     pub(super) fn has_access(&self) -> bool {
-        const HARMLESS: &str = "auth client|id client|setinfo client|setname command dbsize echo \
-                                hello info leader ping quit reset role select time wait";
-        let mut native = NATIVE_COMMANDS.iter().filter(|it| self.may_run(it)).map(|it| it.name);
+        const HARMLESS: &str = "acl|cat acl|genpass acl|whoami auth client|getname client|id \
+                                client|info client|no-touch client|reply client|setinfo \
+                                client|setname cluster command dbsize discard echo exec hello \
+                                info lastsave leader multi ping quit readonly readwrite reset \
+                                role select time unwatch wait waitaof";
+        let is_harmless = |name: &str| {
+            let (command, subcommand) = name.split_once('|').unwrap_or_default();
+            subcommand == "help" || HARMLESS.split(' ').any(|it| it == name || it == command)
+        };
         // A rule may also name a command that only RESP has, such as MGET.
-        let gives_access = |name: &str| !HARMLESS.split(' ').any(|it| it == name);
-        self.named_commands().any(gives_access) || native.any(gives_access)
+        !(self.named_commands().all(is_harmless) && self.commands().all(|it| is_harmless(it.name)))
+    }
+
+    /// The native commands and the operations that the user may run.
+    fn commands(&self) -> impl Iterator<Item = &'static Declaration> {
+        let operations = definitions().map(|definition| &definition.declaration);
+        NATIVE_COMMANDS.iter().copied().chain(operations).filter(|it| self.may_run(it))
+    }
+
+    fn may_write(&self) -> bool {
+        self.has_writable_keys() && self.commands().any(|it| it.is_in(Category::Write))
     }
 
     /// Checks the rights to a request.
@@ -173,7 +199,7 @@ impl User {
             (_, Calls::One(command)) => command,
             (Request::Version | Request::Login { .. }, _) => return Ok(()),
             // A session takes memory on all nodes, and only writes need one.
-            (Request::OpenSession, _) if self.has_writable_keys() => return Ok(()),
+            (Request::OpenSession, _) if self.may_write() => return Ok(()),
             (Request::OpenSession, _) => return Err(Denial::Command(self.name.clone(), "session")),
             (Request::Ping, _) => PING,
             (Request::Status | Request::Security | Request::Usage(_), _) => INFO,

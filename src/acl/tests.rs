@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::encoding::{Reader, Wire};
+use crate::format::Format;
 use crate::fsm::{Action, Proposal};
 use crate::protocol::resp::find_declaration;
 use crate::request::glob::Pattern;
@@ -163,6 +164,35 @@ fn entries_and_users_keep_their_bytes() {
 }
 
 #[test]
+fn only_format_3_stores_how_often_a_user_was_turned_off() {
+    let off = |format| Users::default().changed_in(format, 1, &set("default", "off")).unwrap();
+    let mut expected = off(Format::V2).encoded();
+    assert_eq!(std::mem::replace(&mut expected[2], 2), 0);
+    expected.extend(1_u64.to_le_bytes());
+    assert_eq!(off(Format::V3).encoded(), expected);
+}
+
+#[test]
+fn a_session_needs_a_write_and_a_backup_all_keys_or_a_rule_of_its_own() {
+    let backup = NATIVE_COMMANDS.iter().find(|it| it.name == "backup").unwrap();
+    for (words, expected) in [
+        ("~a* +@read", (false, false)),
+        ("~a* +increx", (true, false)),
+        ("~a* +@all", (true, false)),
+        ("%W~* +@all", (true, false)),
+        ("%R~* +@all", (false, true)),
+        ("~* +@all -@write", (false, true)),
+        ("~a* +@all +backup", (true, true)),
+        ("+@admin", (false, true)),
+    ] {
+        let users = after(&[set("u", words)]);
+        let user = users.find(b"u").unwrap();
+        let opens = user.check_request(&Calls::Implied, &Request::OpenSession).is_ok();
+        assert_eq!((opens, user.may_run(backup)), expected, "{words}");
+    }
+}
+
+#[test]
 fn users_have_limits() {
     let accepted = |change: &dyn Fn(u64) -> SecurityChange| {
         let mut users = Users::default();
@@ -187,10 +217,18 @@ fn users_have_limits() {
 #[test]
 fn a_cluster_counts_as_closed_only_if_strangers_can_do_no_more_than_check_its_health() {
     let mode = |words| after(&[set("default", words)]).login_mode();
-    for words in ["off", ">one", "resetpass", "-@all +ping +info +client|setinfo"] {
+    for words in [
+        "off",
+        ">one",
+        "resetpass",
+        "-@all +ping +info +acl|whoami +command|docs",
+        "-@all +@connection -@dangerous",
+    ] {
         assert_eq!(mode(words), LoginMode::Required, "{words}");
     }
-    for words in ["on", "-@admin", "-@all +@read", "-@all +mget", "-@all +config|set"] {
+    for words in
+        ["on", "-@admin", "-@all +@read", "-@all +mget", "-@all +config|set", "-@all +@connection"]
+    {
         assert_eq!(mode(words), LoginMode::Open, "{words}");
     }
 }

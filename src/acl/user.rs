@@ -18,6 +18,12 @@ pub enum Denial {
     /// The login has failed.
     #[error("invalid username-password pair or user is disabled.")]
     WrongPassword,
+    /// The node can't judge yet, because its users are [provisional](super::Users::provisional).
+    #[error(
+        "LOADING this node doesn't know the cluster's users yet, only the password that it was \
+         started with: try later, or use another node"
+    )]
+    Loading,
     /// The user with this name may not run this command.
     #[error("User {0} has no permissions to run the '{1}' command")]
     Command(String, &'static str),
@@ -32,6 +38,7 @@ impl Denial {
         match self {
             Self::NoLogin => ErrorKind::NoAuth,
             Self::WrongPassword => ErrorKind::WrongPassword,
+            Self::Loading => ErrorKind::NoLeader,
             Self::Command(..) | Self::Key(..) => ErrorKind::NoPermission,
         }
     }
@@ -57,6 +64,8 @@ pub struct User {
     pub needs_no_password: bool,
     /// The valid passwords.
     pub passwords: Vec<PasswordHash>,
+    /// How often the user was turned off, from format 3 on. Each time ends its logins.
+    pub(super) times_off: u64,
     keys: Vec<(KeyAccess, Bytes)>,
     channels: Vec<Bytes>,
     /// Whether a command is permitted that no exception includes.
@@ -75,7 +84,10 @@ impl User {
         rule.check()?;
         match rule {
             Rule::Enable(is_on) => self.is_on = *is_on,
-            Rule::Reset => *self = Self::new(self.id, std::mem::take(&mut self.name)),
+            Rule::Reset => {
+                let new = Self::new(self.id, std::mem::take(&mut self.name));
+                *self = Self { times_off: self.times_off, ..new };
+            }
             Rule::NoPassword | Rule::ResetPasswords => {
                 self.needs_no_password = *rule == Rule::NoPassword;
                 self.passwords.clear();
@@ -162,7 +174,10 @@ impl User {
     /// Whether the user may run a command, given the rights to its keys.
     pub fn may_run(&self, command: &Declaration) -> bool {
         let last = self.exceptions.iter().rfind(|(_, target)| target.includes(command));
-        last.map_or(self.permits_all, |&(permits, _)| permits)
+        // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
+        let is_in_all =
+            || command.name != "backup" || self.has_keys_with_prefix(b"", KeyAccess::READ);
+        last.map_or_else(|| self.permits_all && is_in_all(), |&(permits, _)| permits)
     }
 
     /// Checks the right to a command.

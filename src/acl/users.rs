@@ -1,8 +1,9 @@
 //! All users of a cluster, the changes to them, and logins.
 //!
 //! ```text
-//! users | password is optional u8 | had a password u8 | requires TLS u8 | key epoch u64 |
-//!       | number of users u32 | user …
+//! users | password is optional u8 | had a password u8 | flags u8 | key epoch u64 |
+//!       | number of users u32 | user … | with flag 2: for each user, times turned off u64 |
+//! flags   1: requires TLS; 2: a user was turned off (format 3)
 //! user  | id u64 | name | number of rules u32 | rule …
 //! ```
 //!
@@ -13,6 +14,8 @@ use std::sync::Arc;
 
 use super::user::{Denial, User};
 use crate::encoding::{Malformed, Reader, Wire, digest};
+use crate::format::Format;
+use crate::mutants::{self, Mutant};
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash, Rule, SecurityChange};
 
 const MAX_USERS: usize = 1024;
@@ -24,13 +27,16 @@ const MAX_RULES: usize = 512;
 /// The maximum size of the encoding of all users.
 const MAX_BYTES: usize = 1 << 20;
 
+const REQUIRES_TLS: u8 = 1;
+const HAS_TIMES_OFF: u8 = 2;
+
 /// The user that a client acts as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Login {
     /// The [id](User::id) of the user.
     pub user: u64,
-    /// The fingerprint of a password that has to be valid whenever a request is judged. `None` once
-    /// the password was proved to current users: as in Redis, such a login outlasts its password.
+    /// The fingerprint of a password that has to be valid whenever a request is judged. In a
+    /// [lasting](Self::lasting) login, it is how often the user had been turned off before.
     pub password: Option<NonZeroU64>,
 }
 
@@ -38,10 +44,28 @@ impl Login {
     /// A client that hasn't logged in: the user `default` with a wrong password.
     pub const ANONYMOUS: Self = Self { user: 0, password: Some(NonZeroU64::MAX) };
 
+    /// Stands for the password of a login that has ended for good.
+    const ENDED: Option<NonZeroU64> = NonZeroU64::new(u64::MAX - 1);
+
+    /// The login of a client that has proved its password to current users. As in Redis, it
+    /// outlasts that password. It ends when the user is turned off.
+    pub fn lasting(user: &User) -> Self {
+        Self { user: user.id, password: NonZeroU64::new(user.times_off) }
+    }
+
+    /// This login after a change of the users. If that ends it, no later change brings it back.
+    pub(crate) fn after_change(self, old: &Users, new: &Users) -> Self {
+        let times_off = |users: &Users| users.get(self.user).map(|user| user.times_off);
+        let was_off = !old.is_provisional && times_off(old) != times_off(new);
+        let has_ended = self != Self::ANONYMOUS && (was_off || new.user_of(self).is_err());
+        if has_ended && !new.is_provisional { Self { password: Self::ENDED, ..self } } else { self }
+    }
+
     /// Whether the client has given a password of this user.
     pub fn is_proved_for(self, user: &User) -> bool {
-        let Some(given) = self.password else { return true };
-        self != Self::ANONYMOUS && user.passwords.iter().any(|it| it.fingerprint() == given.get())
+        let is_given = |it: &PasswordHash| self.password.map(u64::from) == Some(it.fingerprint());
+        self == Self::lasting(user)
+            || (self != Self::ANONYMOUS && user.passwords.iter().any(is_given))
     }
 }
 
@@ -64,6 +88,7 @@ pub struct Users {
     pub requires_tls: bool,
     /// The index of the last entry that has asked for a new node key, or 0.
     pub key_epoch: u64,
+    is_provisional: bool,
     hash: u64,
     size_bytes: usize,
 }
@@ -83,6 +108,7 @@ impl Default for Users {
             had_password,
             requires_tls,
             key_epoch,
+            is_provisional: false,
             hash,
             size_bytes,
         }
@@ -97,7 +123,18 @@ impl Users {
 
     /// Whether nothing was changed yet.
     pub fn is_initial(&self) -> bool {
-        self.hash == 0
+        self.size_bytes == 0
+    }
+
+    /// Marks these users as a newcomer's stand-in for those of its cluster. They admit operators,
+    /// but give access to no key. Their hash differs from that of equal real users.
+    pub fn provisional(self) -> Self {
+        Self { is_provisional: true, hash: !self.hash, ..self }
+    }
+
+    /// Whether the node doesn't know the users of its cluster yet.
+    pub fn is_provisional(&self) -> bool {
+        if mutants::on(Mutant::KeysBeforeUsers) { false } else { self.is_provisional }
     }
 
     /// The size of the encoding, or 0 before the first change.
@@ -140,7 +177,8 @@ impl Users {
     /// The user of a login that is still valid.
     pub fn user_of(&self, login: Login) -> Result<&User, Denial> {
         let accepts = |user: &User| self.accepts_any_password(user) || login.is_proved_for(user);
-        self.get(login.user).filter(|user| user.is_on && accepts(user)).ok_or(Denial::NoLogin)
+        let user = self.get(login.user).filter(|_| login.password != Login::ENDED);
+        user.filter(|user| user.is_on && accepts(user)).ok_or(Denial::NoLogin)
     }
 
     /// Whether a node can join without a password.
@@ -173,8 +211,18 @@ impl Users {
         }
     }
 
-    /// Returns the users after the entry at `index`, or why its change is invalid.
+    /// Like [`Users::changed_in`], in the newest format.
     pub fn changed(&self, index: u64, change: &SecurityChange) -> Result<Self, String> {
+        self.changed_in(Format::NEWEST, index, change)
+    }
+
+    /// Returns the users after the entry at `index`, or why its change is invalid.
+    pub fn changed_in(
+        &self,
+        format: Format,
+        index: u64,
+        change: &SecurityChange,
+    ) -> Result<Self, String> {
         Self::check_size(change)?;
         let mut new = self.clone();
         match change {
@@ -197,6 +245,13 @@ impl Users {
             SecurityChange::RequirePassword => new.is_password_optional = false,
             SecurityChange::NewNodeKey => new.key_epoch = index,
             SecurityChange::RequireTls(is_required) => new.requires_tls = *is_required,
+        }
+        let counts =
+            if mutants::on(Mutant::EndedLoginReturns) { false } else { format >= Format::V3 };
+        for user in new.users.iter_mut().filter(|user| counts && !user.is_on) {
+            if self.get(user.id).is_some_and(|old| old.is_on) {
+                Arc::make_mut(user).times_off = user.times_off.wrapping_add(1);
+            }
         }
         // Any stranger may have got the key while the cluster was open.
         if self.admits_any_node() && !new.admits_any_node() {
@@ -239,28 +294,39 @@ impl Users {
         Ok(())
     }
 
-    /// Computes the hash and the size.
+    fn has_times_off(&self) -> bool {
+        self.iter().any(|user| user.times_off > 0)
+    }
+
+    /// Computes the hash and the size. The size leaves out the counts, so that `off` always fits.
     fn seal(&mut self) {
         let encoded = self.encoded();
-        (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len());
+        let counts_bytes = if self.has_times_off() { 8 * self.users.len() } else { 0 };
+        (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len() - counts_bytes);
     }
 }
 
 impl Wire for Users {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        (self.is_password_optional, self.had_password, self.requires_tls).encode(buffer);
+        let flags = u8::from(self.requires_tls) * REQUIRES_TLS
+            + u8::from(self.has_times_off()) * HAS_TIMES_OFF;
+        (self.is_password_optional, self.had_password, flags).encode(buffer);
         self.key_epoch.encode(buffer);
         let users = self.iter().map(|user| (user.id, user.name.clone(), user.rules()));
         users.collect::<Vec<_>>().encode(buffer);
+        if self.has_times_off() {
+            self.iter().for_each(|user| user.times_off.encode(buffer));
+        }
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
         const INVALID: Malformed = Malformed("invalid users");
-        let flags = Wire::decode(reader)?;
+        let (is_password_optional, had_password, flags) = <(bool, bool, u8)>::decode(reader)?;
         let mut new = Self { users: Vec::new(), key_epoch: reader.u64()?, ..Self::default() };
         let users = Vec::<(u64, String, Vec<Rule>)>::decode(reader)?;
         if !matches!(users.first(), Some((0, name, _)) if name == DEFAULT_USER)
             || !users.is_sorted_by(|a, b| a.0 < b.0)
+            || flags > REQUIRES_TLS + HAS_TIMES_OFF
             || users.len() > MAX_USERS
             || users.iter().any(|(_, _, rules)| rules.len() > MAX_RULES)
         {
@@ -269,7 +335,11 @@ impl Wire for Users {
         for (id, name, rules) in users {
             new.set_user(id, &name, &rules).map_err(|_| INVALID)?;
         }
-        (new.is_password_optional, new.had_password, new.requires_tls) = flags;
+        for user in new.users.iter_mut().filter(|_| flags & HAS_TIMES_OFF != 0) {
+            Arc::make_mut(user).times_off = reader.u64()?;
+        }
+        (new.is_password_optional, new.had_password) = (is_password_optional, had_password);
+        new.requires_tls = flags & REQUIRES_TLS != 0;
         new.seal();
         Ok(new)
     }

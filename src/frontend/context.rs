@@ -147,8 +147,11 @@ impl Context<'_> {
     fn note_verdict(&mut self, verdict: Verdict, name: Option<&[u8]>) -> Verdict {
         const SHOWN_NAME_BYTES: usize = 256;
         let Poll::Ready(Err(denial)) = &verdict else { return verdict };
-        self.client().gate.was_refused = true;
         self.common.metrics.count_refused(denial.kind());
+        if *denial == Denial::Loading {
+            return verdict;
+        }
+        self.client().gate.was_refused = true;
         if *denial != Denial::NoLogin
             && let Some(client) = self.own_client()
         {
@@ -248,7 +251,8 @@ impl NodeContext for Context<'_> {
             return Poll::Ready(Ok(()));
         }
         ready!(self.catch_up());
-        self.note_verdict(Poll::Ready(Err(Denial::NoLogin)), None)
+        let denial = self.common.logins.unless_loading(Denial::NoLogin);
+        self.note_verdict(Poll::Ready(Err(denial)), None)
     }
 
     fn log_in(&mut self, user: &[u8], password: &[u8], scope: LoginScope) -> Verdict {

@@ -44,6 +44,11 @@ impl Logins {
         &self.users
     }
 
+    /// The reply to a client without a valid login. The real users may still accept that client.
+    pub fn unless_loading(&self, denial: Denial) -> Denial {
+        if self.users.is_provisional() { Denial::Loading } else { denial }
+    }
+
     pub fn set_users(&mut self, users: Arc<Users>) {
         self.users = users;
         self.proved.clear();
@@ -87,6 +92,12 @@ impl Gate {
     pub fn set_login(&mut self, login: Login) {
         self.had_login |= login != Login::ANONYMOUS;
         (self.login, self.unrestricted_by, self.is_anonymous) = (login, None, false);
+    }
+
+    /// Follows a change of the users. An earlier verdict is forgotten, because a later change may
+    /// bring back users with the same hash.
+    pub fn set_users(&mut self, old: &Users, new: &Users) {
+        (self.login, self.unrestricted_by) = (self.login.after_change(old, new), None);
     }
 
     /// Ends the wait if it is over.
@@ -136,7 +147,7 @@ impl Judge<'_> {
             self.gate.wait = Some(Wait::CatchUp);
             return Poll::Pending;
         }
-        Poll::Ready(*self.gate.is_caught_up.get_or_insert(true))
+        Poll::Ready(*self.gate.is_caught_up.get_or_insert(!self.logins.users.is_provisional()))
     }
 
     /// Decides whether the connection may make a request.
@@ -145,8 +156,16 @@ impl Judge<'_> {
         let user = users.user_of(login);
         self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
         let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
-        self.gate.unrestricted_by = is_unrestricted.then(|| users.hash());
+        self.gate.unrestricted_by =
+            (is_unrestricted && !users.is_provisional()).then(|| users.hash());
         let mut verdict = user.and_then(check);
+        // Only a request of `default` can wait for the real users, because no other id is known.
+        if users.is_provisional()
+            && judgement == Judgement::Repeated
+            && (verdict.is_err() || login.user != 0)
+        {
+            return self.catch_up().map(|_| Err(Denial::Loading));
+        }
         if verdict.is_err() || needs_current_users(users, judgement) {
             let is_sure = ready!(self.catch_up());
             // The user may have got the right meanwhile. The state that answers will know.
@@ -173,13 +192,13 @@ impl Judge<'_> {
         let login = match result {
             Ok(login) if user.is_some_and(|user| user.passwords.contains(&hash)) => {
                 self.logins.proved.insert(tag, hash);
-                Login { password: login.password.filter(|_| !is_sure), ..login }
+                user.filter(|_| is_sure).map_or(login, Login::lasting)
             }
             Ok(login) => login,
             Err(_) if is_foreign && users.login_mode() != LoginMode::Required => Login::ANONYMOUS,
             Err(denial) if was_delayed => {
                 self.logins.failed += 1;
-                return Poll::Ready(Err(denial));
+                return Poll::Ready(Err(self.logins.unless_loading(denial)));
             }
             Err(_) => {
                 self.gate.wait = Some(Wait::Delay(self.now + FAILED_LOGIN_DELAY));

@@ -52,9 +52,11 @@ impl Connections {
         earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
     }
 
-    /// Closes the connections of deleted users after their last replies, as Redis does.
+    /// Ends the logins that are no longer valid. Closes the connections of deleted users after their
+    /// last replies, as Redis does.
     pub fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
-        for (id, client) in &common.clients {
+        for (id, client) in &mut common.clients {
+            client.gate.set_users(common.logins.users(), &users);
             if users.get(client.gate.login.user).is_none()
                 && let Some(connection) = self.open.get_mut(id)
                 // The next request over HTTP may be of another user.

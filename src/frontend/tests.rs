@@ -4,6 +4,7 @@
 mod closing;
 mod encrypted;
 mod fake;
+mod logins;
 mod outputs;
 mod plain_lines;
 mod serving;

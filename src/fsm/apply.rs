@@ -92,7 +92,8 @@ impl Fsm {
             }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
-                self.sessions.open(index, *user, self.log_time_ms, &self.limits.sessions);
+                let limits = &self.limits.sessions;
+                self.sessions.open(index, *user, self.log_time_ms, limits, self.format);
                 Reply::SessionOpened { session: index }
             }
         };
@@ -133,7 +134,7 @@ impl Fsm {
         // A change encodes and hashes all users.
         let count = self.users.iter().len();
         self.last_work_bytes += self.users.size_bytes() + count * COMMAND_COST_BYTES;
-        match self.users.changed(index, change) {
+        match self.users.changed_in(self.format, index, change) {
             Ok(users) => self.users = users.into(),
             Err(reason) => return Reply::Error(ErrorKind::Invalid, reason),
         }

@@ -62,7 +62,7 @@ pub struct Limits {
 pub struct SessionLimits {
     /// By how much the sequence numbers of a session's pending writes may differ.
     pub(super) window: u64,
-    /// The maximum number of sessions. Beyond it, those that have been idle longest are removed.
+    /// The maximum number of sessions: of each user from format 3 on, and of all users before.
     pub(super) count: usize,
     /// A session expires after this much log time without a write.
     pub(super) idle_ms: u64,

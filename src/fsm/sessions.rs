@@ -20,7 +20,7 @@
 //!   or below the floor is never executed again, and its outcome is reported as unknown, because
 //!   the session no longer knows whether it was executed.
 //! - A write of an unknown session is refused as expired. The session was never opened, was idle
-//!   for too long, or was removed because all sessions together exceeded their limits. If a client
+//!   for too long, or was removed to keep the sessions within their limits. If a client
 //!   has sent the write only once, this reply tells that it was not executed. Only then may the
 //!   client send it in another session.
 //!
@@ -38,6 +38,7 @@ use super::hash;
 use super::reply;
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
+use crate::mutants::{self, Mutant};
 use crate::request::{Reply, SessionStamp};
 
 /// The memory that a session takes besides its replies.
@@ -49,6 +50,10 @@ const SEQUENCE_BYTES: u64 = 64;
 /// From format 2 on, a reply of at most this size is kept while it is in the window. A window full
 /// of them takes three quarters of a session's memory. This is a part of the log's format.
 const SMALL_REPLY_BYTES: usize = 128;
+
+/// From format 3 on, a user with more than one of this many parts of the sessions' memory gets no
+/// more from other users. This is a part of the log's format.
+const MEMORY_PARTS: u64 = 16;
 
 // Make the hashes of sessions and replies differ from hashes of other things.
 const SESSION_SEED: u64 = 2;
@@ -198,26 +203,41 @@ fn reply_hash(id: u64, sequence: u64, reply: Option<&Bytes>) -> u64 {
     hash::words([REPLY_SEED, id, sequence, reply])
 }
 
+/// The sessions of one user: their ids by the index of their last use, and their memory.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Share {
+    by_use: BTreeMap<u64, u64>,
+    memory_bytes: u64,
+}
+
 /// All sessions.
 ///
 /// A clone shares its sessions with the original, and a session is copied only when it changes.
 /// This makes it cheap to keep the sessions for a snapshot.
 ///
 /// Invariants: `by_use` has each session under its `last_used_index`. `memory_bytes` and `hash` are
-/// the sums over all sessions.
+/// the sums over all sessions. `shares` has exactly the users with a session.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sessions {
     sessions: BTreeMap<u64, Arc<Session>>,
     by_use: BTreeMap<u64, u64>,
+    shares: BTreeMap<u64, Share>,
     memory_bytes: u64,
     hash: u64,
 }
 
 impl Sessions {
     /// Opens a session. Its id is the index of the entry that opens it.
-    pub fn open(&mut self, index: u64, owner: u64, now_ms: u64, limits: &SessionLimits) {
+    pub fn open(
+        &mut self,
+        index: u64,
+        owner: u64,
+        now_ms: u64,
+        limits: &SessionLimits,
+        format: Format,
+    ) {
         self.insert(index, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
-        self.evict(limits);
+        self.evict(owner, limits, format);
     }
 
     /// Whether a write may have been executed already.
@@ -287,7 +307,7 @@ impl Sessions {
                 session.drop_oldest_replies(id, limits.replies_bytes, |_| true);
             }
         });
-        self.evict(limits);
+        self.evict(self.owner_of(id).unwrap_or_default(), limits, format);
     }
 
     /// Removes sessions that have been idle for too long, at most `most` of them.
@@ -316,14 +336,37 @@ impl Sessions {
         self.hash
     }
 
-    /// Removes the sessions that have been idle longest, until the others are within the limits.
-    /// The session in use comes last in this order, and it always fits alone.
-    fn evict(&mut self, limits: &SessionLimits) {
-        while self.sessions.len() > limits.count.max(1)
-            || (self.memory_bytes > limits.total_bytes && self.sessions.len() > 1)
+    /// Removes sessions until the others are within the limits, after those of `user` have grown.
+    fn evict(&mut self, user: u64, limits: &SessionLimits, format: Format) {
+        while self.sessions.len() > 1
+            && let Some(by_use) = self.in_excess(user, limits, format)
+            && let Some((_, &longest_idle)) = by_use.first_key_value()
         {
-            let Some(id) = self.longest_idle() else { return };
-            self.remove(id);
+            self.remove(longest_idle);
+        }
+    }
+
+    /// The sessions of which one has to go. From format 3 on, they are the user's own. But a user
+    /// with little memory gets it from the user with the most, who could otherwise shut all out.
+    fn in_excess(
+        &self,
+        user: u64,
+        limits: &SessionLimits,
+        format: Format,
+    ) -> Option<&BTreeMap<u64, u64>> {
+        let is_full = self.memory_bytes > limits.total_bytes;
+        let format = if mutants::on(Mutant::SessionsOfOthersEvicted) { Format::V2 } else { format };
+        if format < Format::V3 {
+            return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
+        }
+        let own = self.shares.get(&user)?;
+        let has_much = own.memory_bytes > limits.total_bytes / MEMORY_PARTS;
+        if own.by_use.len() > limits.count || (is_full && has_much) {
+            Some(&own.by_use)
+        } else if is_full {
+            self.shares.values().max_by_key(|share| share.memory_bytes).map(|share| &share.by_use)
+        } else {
+            None
         }
     }
 
@@ -335,6 +378,9 @@ impl Sessions {
         self.memory_bytes += session.memory_bytes;
         self.hash = self.hash.wrapping_add(session.state_hash(id));
         self.by_use.insert(session.last_used_index, id);
+        let share = self.shares.entry(session.owner).or_default();
+        share.by_use.insert(session.last_used_index, id);
+        share.memory_bytes += session.memory_bytes;
         self.sessions.insert(id, session);
     }
 
@@ -343,6 +389,12 @@ impl Sessions {
         self.memory_bytes -= session.memory_bytes;
         self.hash = self.hash.wrapping_sub(session.state_hash(id));
         self.by_use.remove(&session.last_used_index);
+        let share = self.shares.entry(session.owner).or_default();
+        share.by_use.remove(&session.last_used_index);
+        share.memory_bytes -= session.memory_bytes;
+        if share.by_use.is_empty() {
+            self.shares.remove(&session.owner);
+        }
         Some(session)
     }
 

@@ -1,13 +1,18 @@
 //! A request is judged by the users of the state that answers it.
 
 use raftcache::acl::{Claim, Login};
+use raftcache::format::Format;
+use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::group::{Input, Ticket};
 use raftcache::raft::{NodeId, ReadMode};
 use raftcache::request::security::Rule;
-use raftcache::request::{ErrorKind, Reply, Request, SecurityChange, SessionStamp};
+use raftcache::request::{
+    Batch, Command, ErrorKind, Key, Reply, Request, SecurityChange, SessionStamp,
+};
 
-use crate::cluster::{Cluster, remaining_node};
+use crate::cluster::{Cluster, id, remaining_node};
 use crate::lease_reads::read_without_turn;
+use crate::members::{is_voter, join};
 use crate::{error, get, increment, is_stored, set, stale, value};
 
 fn set_user(name: &str, words: &str) -> Request {
@@ -21,7 +26,7 @@ fn change(cluster: &mut Cluster, words: &str) {
     assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
 }
 
-/// Three nodes in format 2 with the key `k`: the leader, and both followers.
+/// Three nodes in the newest format with the key `k`: the leader, and both followers.
 fn three(settings: impl FnOnce(&mut Cluster)) -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::with(3, settings);
     let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
@@ -132,4 +137,76 @@ fn a_session_serves_only_the_user_who_opened_it() {
     }
     assert!(is_stored(&cluster.call(leader, 1, stamped(set("k", "w"), 2))));
     assert_eq!(value(&cluster.call(leader, 1, get("k"))).unwrap(), "w");
+}
+
+#[test]
+fn a_follower_that_has_missed_off_and_on_brings_no_login_back() {
+    let (mut cluster, [leader, follower, _]) = three(|_| {});
+    let declare = set_user("app", "reset on >pw ~* +@all");
+    cluster.call(leader, 1, declare.clone());
+    for (number, (rule, lasts)) in (1..).zip([("off", false), ("reset", false), ("<pw", true)]) {
+        let login =
+            Login::lasting(cluster.nodes[&leader].router.group().users().find(b"app").unwrap());
+        cluster.cut_links.insert((leader, follower));
+        cluster.call(leader, 1, set_user("app", rule));
+        cluster.call(leader, 1, declare.clone());
+        cluster.cut_links.clear();
+        let (ticket, claim) =
+            (Ticket { connection: 2, number }, Claim { login, ..Claim::default() });
+        cluster.input(follower, Input::Request { ticket, request: set("k", "w"), claim });
+        assert_eq!(is_stored(&cluster.wait_for((follower, ticket))), lasts, "{rule}");
+    }
+}
+
+#[test]
+fn a_newcomer_serves_no_key_until_it_knows_the_users() {
+    let (mut cluster, [leader, ..]) = three(|cluster| cluster.applied_bytes_per_turn = 1);
+    (0..50).for_each(|_| drop(cluster.call(leader, 1, set("k", "v"))));
+    change(&mut cluster, "-get");
+    cluster.start_newcomer(4);
+    for request in [stale("k"), get("k"), set("k", "w")] {
+        assert_eq!(error(&cluster.call(id(4), 1, request)).0, ErrorKind::NoLeader);
+    }
+    assert!(matches!(cluster.call(id(4), 1, Request::Status), Reply::Status(_)));
+    cluster.send(leader, 1, join(4));
+    cluster.run_until_mut("a voter with the users", |cluster| {
+        let reply = cluster.call(id(4), 1, stale("k"));
+        error(&reply).0 == ErrorKind::NoPermission && is_voter(cluster, id(4))
+    });
+}
+
+/// Opens sessions for a user, each with a reply that holds the key `k`. Returns their ids.
+fn open_sessions(fsm: &mut Fsm, user: u64, count: usize, value_bytes: usize) -> Vec<u64> {
+    let mut apply = |action| {
+        fsm.apply(fsm.applied() + 1, &Proposal { stamp_ms: 1, action });
+        fsm.applied()
+    };
+    let batch = Batch::of(Command::set(Key::new("k"), vec![0; value_bytes]));
+    apply(Action::Run { batch, session: None });
+    let open = |_| {
+        let id = apply(Action::OpenSession(user));
+        let session = Some(SessionStamp { session: id, sequence: 1 });
+        apply(Action::Run { batch: Batch::of(Command::Get(Key::new("k"))), session });
+        id
+    };
+    (0..count).map(open).collect()
+}
+
+#[test]
+fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
+    for format in [Format::V2, Format::V3] {
+        // The first flood exceeds the number of sessions, and the second their memory.
+        for (earlier, flood, value_bytes) in [(6000, 10_001, 0), (200, 100, 250_000)] {
+            let mut fsm = Fsm::new(Limits::default());
+            fsm.apply_format(1, format, None);
+            let are_open =
+                |fsm: &Fsm, ids: &[u64]| ids.iter().all(|&id| fsm.owner_of_session(id).is_some());
+            let earlier = open_sessions(&mut fsm, 1, earlier, value_bytes);
+            let flood = open_sessions(&mut fsm, 2, flood, value_bytes);
+            assert_eq!(are_open(&fsm, &earlier), format == Format::V3);
+            assert!(format == Format::V2 || !are_open(&fsm, &flood));
+            let later = open_sessions(&mut fsm, 3, 10, value_bytes);
+            assert!(are_open(&fsm, &later) && fsm.sessions_bytes() <= 64 << 20);
+        }
+    }
 }

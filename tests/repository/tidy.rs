@@ -49,7 +49,7 @@ const LAYERS: [(&str, &str); 13] = [
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
     ("request", "encoding format"),
-    ("acl", "encoding request"),
+    ("acl", "encoding request format"),
     ("raft", "encoding format"),
     ("fsm", "encoding format request acl"),
     ("wal", "encoding format raft"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::acl::Users;
 use crate::fsm::{Fsm, Proposal};
 use crate::group::config::Config;
-use crate::raft::{EntryId, Payload, Raft};
+use crate::raft::{Entry, EntryId, Payload, Raft};
 use crate::request::security::{DEFAULT_USER, Rule, SecurityChange};
 
 /// The users that stand in for those of the state.
@@ -22,18 +22,21 @@ impl EarlyUsers {
     /// A newcomer knows only the password that it was started with. A member goes by all changes in
     /// its log, because it can't tell which of them it had applied.
     pub fn at_start(config: &Config, raft: &Raft, fsm: &Fsm) -> Option<Self> {
-        if config.credentials.is_some() && !raft.membership().contains(raft.id()) {
+        let adds_node = |entry: &Entry| matches!(&entry.payload, Payload::Membership(it) if it.contains(raft.id()));
+        if !raft.applied_membership().contains(raft.id()) && !raft.unapplied().any(adds_node) {
             let mut users = Users::default();
             for (change, id) in config.founding_changes().iter().zip(1..) {
                 users = users.changed(id, change).unwrap_or(users);
             }
-            return Some(Self { users: Arc::new(users), until: None });
+            return Some(Self { users: Arc::new(users.provisional()), until: None });
         }
-        let (mut users, mut until) = (Arc::clone(fsm.users()), None);
+        let (mut users, mut until, mut format) = (Arc::clone(fsm.users()), None, fsm.format());
         for entry in raft.unapplied() {
-            if let Payload::Command(command) = &entry.payload
+            if let Payload::Format { format: raised, .. } = entry.payload {
+                format = raised;
+            } else if let Payload::Command(command) = &entry.payload
                 && let Some(change) = Proposal::security_change(command)
-                && let Ok(changed) = users.changed(entry.id.index.0, &change)
+                && let Ok(changed) = users.changed_in(format, entry.id.index.0, &change)
             {
                 (users, until) = (Arc::new(changed), Some(entry.id));
             }
@@ -45,7 +48,7 @@ impl EarlyUsers {
     pub fn locked() -> Self {
         let (name, rules) = (DEFAULT_USER.to_owned(), vec![Rule::ResetPasswords]);
         let users = Users::default().changed(1, &SecurityChange::SetUser { name, rules });
-        Self { users: Arc::new(users.expect("the rule is valid")), until: None }
+        Self { users: Arc::new(users.expect("the rule is valid").provisional()), until: None }
     }
 
     /// Whether the state has caught up.

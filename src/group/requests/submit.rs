@@ -110,8 +110,14 @@ impl Group {
                     Route::Local
                 }
             }
+            // A newcomer doesn't pass on requests for keys either.
+            _ if self.core.users().is_provisional()
+                && matches!(pending.request, Request::Run { .. }) =>
+            {
+                Route::Queue
+            }
             // In format 1, the request would travel without its login.
-            _ if self.core.early_users.is_some() && self.core.fsm.format() < Format::V2 => {
+            _ if !self.core.users().is_initial() && self.core.fsm.format() < Format::V2 => {
                 Route::Queue
             }
             Some(_) if self.can_take_back_reads(pending.ticket) => Route::Leader,

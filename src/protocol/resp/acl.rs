@@ -221,7 +221,7 @@ fn log(call: &mut Call<'_>) -> PlanResult {
 
 fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
     let (reason, object) = match &entry.denial {
-        Denial::NoLogin | Denial::WrongPassword => ("auth", "AUTH"),
+        Denial::NoLogin | Denial::WrongPassword | Denial::Loading => ("auth", "AUTH"),
         Denial::Command(_, command) => ("command", *command),
         Denial::Key(_, key) => ("key", key.as_str()),
     };

@@ -42,7 +42,6 @@ fn the_first_request_after_a_change_is_judged_by_it() {
             (0..3, "-@all", "NOPERM User app has no permissions to run the '"),
             (0..1, "resetkeys %W~k", "NOPERM User app has no permissions to access the 'k' key"),
             (1..2, "resetkeys %R~k", "NOPERM User app has no permissions to access the 'k' key"),
-            (0..3, "off", "NOAUTH"),
         ] {
             for request in requests {
                 admin.expect(&format!("ACL SETUSER app {revoke} => +OK"));
@@ -52,6 +51,14 @@ fn the_first_request_after_a_change_is_judged_by_it() {
                 let successes = ["$v", "+", "v", "Success", "PONG", "HTTP/1.1 20"];
                 assert!(successes.iter().any(|it| reply.starts_with(it)), "{number}: {reply}");
             }
+        }
+    }
+    let mut clients: Vec<_> = cluster.nodes.iter().map(connect).collect();
+    // HTTP, the last of the four protocols, logs in anew with each request.
+    for (rule, denied) in [("off", 4), ("on", 3)] {
+        admins[0].expect(&format!("ACL SETUSER app {rule} => +OK"));
+        for ask in clients.iter_mut().flat_map(|protocols| &mut protocols[..denied]) {
+            (0..3).for_each(|request| assert_has(&ask(request), "NOAUTH"));
         }
     }
 }
