@@ -85,7 +85,8 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
-            let opened = recover(config, &disk, identity, cluster, &Membership::default())?;
+            let opened =
+                recover(config, &disk, identity, cluster, &Membership::default(), Format::NEWEST)?;
             journal = Some(opened.wal);
             (opened.recovered, opened.fsm, opened.newest_snapshot)
         }
@@ -115,12 +116,13 @@ pub fn found(
     Unjoined { disk, identity, .. }: Unjoined,
     cluster: ClusterId,
     voters: &Membership,
+    format: Format,
 ) -> Result<(Wal<StdDisk>, Group), WalError> {
     let (node, founder) =
         (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
     founder.save(&disk)?;
     let storage::Opened { wal, recovered, fsm, .. } =
-        recover(config, &disk, founder, cluster, voters)?;
+        recover(config, &disk, founder, cluster, voters, format)?;
     Ok((wal, replica(config, node, Some(cluster), recovered, fsm, None)))
 }
 
@@ -216,12 +218,13 @@ fn recover(
     mut identity: Identity,
     cluster: ClusterId,
     voters: &Membership,
+    format: Format,
 ) -> Result<storage::Opened<StdDisk>, WalError> {
     let journal = wal_config(&identity, cluster, config.segment_bytes);
     let listed = voters.get(identity.node).cloned();
     let founding = || storage::Founding {
         member: listed.unwrap_or_else(|| first_member(config)),
-        format: Format::NEWEST,
+        format,
         secret: Secret(os::random_u128()),
         users: group_config(config, Some(cluster)).founding_changes(),
     };
@@ -393,7 +396,7 @@ mod tests {
         let founding = config(&dir, &["--segment-bytes", "64kb"]);
         drop((
             again.disk,
-            found(&founding, again.unjoined.unwrap(), ClusterId(8), &voters).unwrap(),
+            found(&founding, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap(),
         ));
         assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
     }

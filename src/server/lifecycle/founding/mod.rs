@@ -38,6 +38,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::Joiner;
+use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
 use crate::protocol::peer::{Stage, Standing};
 use crate::raft::{ClusterId, Membership};
@@ -221,20 +222,25 @@ impl Founder {
         let ring = start::first_ring(&self.config, cluster);
         access.update(|file| file.ring = ring.clone()).await?;
         let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
+        let mut format = Format::NEWEST;
         for (node, member) in voters.iter().filter(|(node, _)| node.0 != self.own.node) {
             let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
             offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
+            // Every voter has to read the first entries.
+            let reads = peers.probe_address(&member.peer_address).await?.program.reads;
+            format = reads.clamp(Format::V2, format);
         }
         if access.ring() == ring && !peers.founding.is_stopping.get() {
-            self.write_first_entries(cluster, ring, voters);
+            self.write_first_entries(ring, voters, format);
         }
         Ok(())
     }
 
     /// Creates the journal, and replaces the empty replica by one that has read it.
-    fn write_first_entries(&self, cluster: ClusterId, ring: KeyRing, voters: &Membership) {
-        let (config, peers) = (&self.config, &self.peers);
-        let Some(group) = self.journal.begin(|dir| start::found(config, dir, cluster, voters))
+    fn write_first_entries(&self, ring: KeyRing, voters: &Membership, format: Format) {
+        let (config, peers, cluster) = (&self.config, &self.peers, ClusterId(ring.cluster));
+        let Some(group) =
+            self.journal.begin(|dir| start::found(config, dir, cluster, voters, format))
         else {
             return;
         };
