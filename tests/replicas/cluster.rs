@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::files::Files;
-use crate::old_program::needs_format_2;
-use raftcache::format::Program;
+use crate::old_program::{is_too_new, release};
+use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
     ClockNote, Config, Effects, Evidence, Group, Input, Now, Peer, PeerMessage, Probe, Run,
@@ -85,7 +85,9 @@ pub struct Cluster {
     pub next_run: Option<Run>,
     /// The runs whose connections were closed: by which node, and of which.
     pub closed_runs: Vec<(NodeId, NodeId, Run)>,
-    /// The nodes that run version 0.1 from their next start on.
+    /// The format in which the cluster is founded.
+    pub format: Format,
+    /// The nodes that run the release of that format from their next start on.
     pub old: BTreeSet<NodeId>,
     last_number: u64,
 }
@@ -137,7 +139,7 @@ impl Cluster {
         (1..=count).for_each(|n| membership.insert(id(n), member(n)));
         let first = Entry { id: EntryId::new(1, 1), payload: Payload::Membership(membership) };
         let hard_state = HardState { term: Term(1), vote: None, commit: Index(0) };
-        let journal = Recovered { hard_state, snapshot: None, entries: vec![first] };
+        let mut journal = Recovered { hard_state, snapshot: None, entries: vec![first] };
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             replies: BTreeMap::new(),
@@ -166,10 +168,15 @@ impl Cluster {
             evidence: BTreeMap::new(),
             next_run: None,
             closed_runs: Vec::new(),
+            format: Format::V1,
             old: BTreeSet::new(),
             last_number: 0,
         };
         set(&mut cluster);
+        if cluster.format > Format::V1 {
+            let payload = Payload::Format { format: cluster.format, secret: Some(Secret(5)) };
+            journal.entries.push(Entry { id: EntryId::new(1, 2), payload });
+        }
         (1..=count).for_each(|n| cluster.start(n, journal.clone()));
         cluster.run_until("a leader", |cluster| cluster.leader().is_some());
         cluster
@@ -234,7 +241,7 @@ impl Cluster {
     }
 
     fn program_of(&self, node: NodeId) -> Program {
-        if self.old.contains(&node) { Program::first() } else { Program::current() }
+        if self.old.contains(&node) { release(self.format) } else { Program::current() }
     }
 
     /// Starts a node that is no member yet, and that probes find at `peerN`.
@@ -403,7 +410,7 @@ impl Cluster {
             let is_state = matches!(message, PeerMessage::State(_));
             let lost = self.cut_links.contains(&(from, to))
                 || !self.nodes.contains_key(&from)
-                || (self.old.contains(&to) && needs_format_2(&message))
+                || (self.old.contains(&to) && is_too_new(self.format, &message))
                 || (is_state && self.silent_about_state.contains(&from))
                 || (self.loses_snapshot_messages && matches!(message, PeerMessage::Snapshot(_)));
             if let (false, Some(node)) = (lost, self.nodes.get_mut(&to)) {

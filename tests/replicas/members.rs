@@ -27,11 +27,7 @@ pub fn is_voter(cluster: &Cluster, node: NodeId) -> bool {
 
 /// A cluster that has this format, and a leader that has heard from all nodes.
 pub fn with_format(format: Format, voters: u128) -> Cluster {
-    let mut cluster = Cluster::new(voters);
-    if format == Format::V2 {
-        let reply = cluster.call(id(1), 1, Request::Upgrade { check: false });
-        assert!(matches!(reply, Reply::Upgrade(_)), "{reply:?}");
-    }
+    let mut cluster = Cluster::with(voters, |cluster| cluster.format = format);
     cluster.run_ms(1000);
     cluster
 }

@@ -14,7 +14,7 @@
 //!  faults     single faults                   operator    adds, removes and moves nodes
 //!  scenarios  faults in several steps         mutants     shows that broken rules are noticed
 //!  damage     damaged files                   trace       the events, as text and as a hash
-//!  versions   old and new programs, upgrades  old_program what version 0.1 can't decode
+//!  versions   old and new programs, upgrades  old_program what old versions can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected
 //! ```

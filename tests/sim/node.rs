@@ -228,7 +228,11 @@ pub fn boot(
             };
             let founding = || Founding {
                 member,
-                format: machine.program.reads,
+                format: if plan.mixes_versions {
+                    machine.program.reads
+                } else {
+                    plan.first_format()
+                },
                 secret: Secret(seed.into()),
                 users: Vec::new(),
             };

@@ -1,12 +1,29 @@
-//! What version 0.1 can't decode. Simulated old nodes run today's code, so the network has to keep
-//! such messages from them.
+//! What earlier releases can't decode. Simulated old nodes run today's code, so the network has to
+//! keep such messages from them.
 
+use raftcache::format::{Format, Program};
 use raftcache::group::PeerMessage;
 use raftcache::raft::{Envelope, Message, Payload};
 use raftcache::request::{Reply, Request};
 
-/// Whether version 0.1 would close the connection on which this message arrives.
-pub fn needs_format_2(message: &PeerMessage) -> bool {
+/// The release that has added a format.
+pub fn release(reads: Format) -> Program {
+    Program { version: format!("0.{}.0", reads.0), reads }
+}
+
+/// Whether the release of a format would close the connection on which this message arrives.
+pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
+    match message {
+        _ if reads == Format::V1 => needs_format_2(message),
+        PeerMessage::Raft {
+            envelope: Envelope { message: Message::Append(append), .. }, ..
+        } => append.entries.iter().any(|entry| entry.payload.format() > Some(reads)),
+        PeerMessage::Forward(forward) => forward.request.format() > reads,
+        _ => false,
+    }
+}
+
+fn needs_format_2(message: &PeerMessage) -> bool {
     match message {
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..

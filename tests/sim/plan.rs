@@ -1,6 +1,7 @@
 //! What is drawn once per seed. Each seed has its own set of faults with its own rates, because
 //! faults that always happen together hide each other.
 
+use raftcache::format::Format;
 use raftcache::raft::ReadMode;
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
@@ -188,7 +189,9 @@ pub struct Plan {
     /// The shortest and the longest time of a sync.
     pub sync_us: (u64, u64),
     pub faults: Vec<Fault>,
-    /// Whether the cluster starts with version 0.1, and is upgraded while faults happen.
+    /// Whether the cluster starts with format 2. Every fifth seed does.
+    starts_with_format_2: bool,
+    /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
     pub mixes_versions: bool,
     /// The longest time between two faults.
     pub fault_every_ms: u64,
@@ -199,6 +202,15 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// The format in which the cluster is founded. It stays unless versions are mixed.
+    pub fn first_format(&self) -> Format {
+        match (self.starts_with_format_2, self.mixes_versions) {
+            (true, _) => Format::V2,
+            (false, true) => Format::V1,
+            (false, false) => Format::NEWEST,
+        }
+    }
+
     /// How far TTLs may differ from real time. `None` if they can't be checked against it, because
     /// clocks or processes are disturbed too much.
     ///
@@ -287,6 +299,7 @@ impl Plan {
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
+            starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
         }
     }

@@ -1,9 +1,9 @@
 //! Clusters of two versions. While faults happen, the operator replaces programs in both directions
 //! and asks for the upgrade, whether or not the cluster is ready for it.
 //!
-//! An old node runs today's code and names version 0.1. The checks here make sure that it never
-//! finds anything on its disk that the real one couldn't read; `tests/end_to_end/upgrades/mod.rs`
-//! runs that one.
+//! An old node runs today's code and names version 0.1 or 0.2. The checks here make sure that it
+//! never finds anything on its disk that the real one couldn't read;
+//! `tests/end_to_end/upgrades/mod.rs` runs that one.
 
 use raftcache::format::{Format, Program};
 use raftcache::group::{Effects, SnapshotJob, Ticket};
@@ -14,6 +14,7 @@ use rand::RngExt;
 
 use super::TIMEOUT_US;
 use super::faulty_disk::Crash;
+use super::old_program::release;
 use super::operator::OPERATOR;
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
@@ -26,6 +27,11 @@ pub struct Rollout {
 }
 
 impl World {
+    /// The release that founds a cluster of two versions.
+    pub fn old_program(&self) -> Program {
+        release(self.plan.first_format())
+    }
+
     /// Takes the operator's next step.
     pub fn roll_out(&mut self) {
         if !self.plan.mixes_versions || !self.has_faults {
@@ -34,13 +40,13 @@ impl World {
         let next = self.within((MS, 3 * SECOND));
         self.after(next, Event::RollOut);
         let machine = self.rng.random_range(0..self.machines.len());
-        let old = self.machines.iter().position(|it| it.program == Program::first());
+        let old = self.machines.iter().position(|it| it.program == self.old_program());
         if self.rng.random_bool(0.5) {
             self.ask_for_upgrade();
         }
         if self.rng.random_bool(0.2) {
             self.trace.count("downgrades");
-            self.install(machine, Program::first());
+            self.install(machine, self.old_program());
         } else if let Some(old) = old {
             self.install(old, Program::current());
         }
@@ -79,13 +85,13 @@ impl World {
         }
     }
 
-    /// Upgrades a healthy cluster, which has to succeed.
+    /// Upgrades a healthy cluster of two versions, which has to succeed.
     pub fn finish_upgrade(&mut self) {
         self.install_everywhere();
+        let goal = if self.plan.mixes_versions { Format::NEWEST } else { self.plan.first_format() };
         let is_upgraded = |world: &Self| {
             let mut processes = world.machines.iter().filter_map(|it| it.process.as_ref());
-            world.is_healthy()
-                && processes.all(|it| it.router.group().fsm().format() == Format::NEWEST)
+            world.is_healthy() && processes.all(|it| it.router.group().fsm().format() == goal)
         };
         let until = self.now + TIMEOUT_US;
         while !self.run_until(self.now + SECOND / 4, is_upgraded) {
@@ -97,8 +103,8 @@ impl World {
     /// Installs the new program on a machine whose disk refuses the old one.
     pub fn replace_refused_program(&mut self, machine: usize) {
         let machine = &mut self.machines[machine];
-        let is_marked = |identity: Identity| identity.format > Format::V1;
-        if machine.program == Program::first()
+        let is_marked = |identity: Identity| identity.format > machine.program.reads;
+        if machine.program != Program::current()
             && Identity::load(&machine.disk).ok().flatten().is_some_and(is_marked)
         {
             assert!(self.rollout.is_proposed, "{} can't go back before the upgrade", machine.name);
@@ -117,14 +123,18 @@ impl World {
 
     /// Checks that a node writes nothing of the new format too early.
     pub fn check_formats(&mut self, machine: usize, effects: &Effects) {
-        let process = self.machines[machine].process.as_ref();
-        let Some(process) = process.filter(|_| self.plan.mixes_versions) else { return };
+        let Some(process) = &self.machines[machine].process else { return };
+        let first = self.plan.first_format();
         for job in &effects.snapshots {
-            let is_new = matches!(job, SnapshotJob::Begin { head, .. } if head.format > Format::V1);
+            let is_new = matches!(job, SnapshotJob::Begin { head, .. } if head.format > first);
             assert!(!is_new || self.rollout.is_proposed, "a new snapshot is written too early");
         }
         let mut entries = effects.write.iter().flat_map(|write| &write.entries);
-        let Some(format) = entries.find_map(|entry| entry.payload.format()) else { return };
+        let Some(format) =
+            entries.find_map(|entry| entry.payload.format().filter(|&it| it > first))
+        else {
+            return;
+        };
         if !process.leads() {
             return;
         }

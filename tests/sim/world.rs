@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::iter;
 
 use bytes::BytesMut;
-use raftcache::format::{Format, Program};
+use raftcache::format::Format;
 use raftcache::group::{CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
@@ -23,7 +23,7 @@ use super::clock::{self, Clock};
 use super::faulty_disk::Crash;
 use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
-use super::old_program::needs_format_2;
+use super::old_program::is_too_new;
 use super::operator::Operator;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::scenarios::Scenarios;
@@ -268,7 +268,7 @@ impl World {
             world.add_machine();
             world.machines[number].founder = number == 0;
             if world.plan.mixes_versions {
-                world.machines[number].program = Program::first();
+                world.machines[number].program = world.old_program();
             }
         }
         for number in 0..world.plan.clients {
@@ -868,7 +868,7 @@ impl World {
             return;
         }
         let disk = self.machines[to].disk.clone();
-        let is_old = self.machines[to].program.reads == Format::V1;
+        let receiver_reads = self.machines[to].program.reads;
         let Some(process) = &mut self.machines[to].process else {
             return self.lose(from, epoch, addressee);
         };
@@ -897,7 +897,7 @@ impl World {
         let endpoints = Endpoints::new(cluster, sender, addressee);
         let mut bytes = BytesMut::from(&bytes[..]);
         match decode_frame(&endpoints, FRAME_BYTES, &mut bytes) {
-            Ok(Some(message)) if is_old && needs_format_2(&message) => {
+            Ok(Some(message)) if is_too_new(receiver_reads, &message) => {
                 self.trace.count("messages too new for their receiver");
                 self.lose(from, epoch, addressee);
             }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use raftcache::format::Format;
 use raftcache::server::disk::evidence_file;
 
 use crate::support::processes::{Cluster, Node, contents, eventually};
@@ -127,7 +128,15 @@ fn a_clone_of_the_leader_is_refused_too() {
 
 #[test]
 fn all_nodes_vote_after_each_of_twenty_power_cuts() {
-    let mut cluster = Cluster::of(3, &SMALL);
+    cut_power_twenty_times(Cluster::of(3, &SMALL));
+}
+
+#[test]
+fn all_nodes_vote_after_each_of_twenty_power_cuts_in_format_2() {
+    cut_power_twenty_times(Cluster::in_format(Format::V2, 3, &SMALL));
+}
+
+fn cut_power_twenty_times(mut cluster: Cluster) {
     for round in 0..20 {
         let value = round.to_string();
         cluster.user().set("k", value.clone()).unwrap();

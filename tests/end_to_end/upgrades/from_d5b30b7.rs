@@ -1,25 +1,6 @@
 //! This version beside version 0.1, which has format 1.
 
 use super::*;
-use crate::support::processes::contents;
-
-/// Checks that the first release ends with one sentence on a node's directory, and changes nothing.
-fn assert_refuses_old_program(node: &mut Node) {
-    node.kill9();
-    let (files, logged) = (contents(&node.data_dir), node.log().len());
-    node.program = released("cached");
-    node.start();
-    assert_eq!(node.wait_for_end().code(), Some(1));
-    let said = node.log().split_off(logged);
-    assert!(
-        said.contains(" (format 2, needs 0.2 or later)") && !said.contains("rebuild"),
-        "{said}"
-    );
-    assert_eq!(said.lines().count(), 1, "{said}");
-    assert!(contents(&node.data_dir) == files, "the old program has changed a file");
-    node.program = CACHED.into();
-    node.start();
-}
 
 #[test]
 #[ignore = "needs the first release: run `make upgrades RELEASE=d5b30b7`"]
@@ -30,30 +11,13 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
     let forward = rollout.roll(new);
     assert!(
         cli(CACHECLI, &rollout.cluster.nodes[0], "upgrade --check", 0)
-            .contains("all members read format 2")
+            .contains("all members read format 3")
     );
     rollout.expect([VERSION; 3], 1);
     let back = rollout.roll(&old);
     rollout.expect(["0.1.0"; 3], 1);
     let again = rollout.roll(new);
-    let upgrade = rollout.under_load(|cluster, _| {
-        let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
-        assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 2 now"));
-    });
-    rollout.expect([VERSION; 3], 2);
-    rollout.cluster.nodes.iter().for_each(assert_executes_new_command);
-    assert!(http_get(&rollout.cluster.nodes[0], "/status").contains(r#""cluster_format":2"#));
-    assert!(http_get(&rollout.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 2"));
-    for node in 0..3 {
-        rollout.under_load(|cluster, _| {
-            assert_refuses_old_program(&mut cluster.nodes[node]);
-            cluster.wait_serving(node);
-        });
-    }
-    rollout.verify();
-    for args in ["status", "members", "set a 1", "get a"] {
-        cli(released("cachecli"), &rollout.cluster.nodes[0], args, 0);
-    }
+    let upgrade = rollout.upgrade();
     assert_cost_no_more(
         &restart,
         &[("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)],
@@ -117,7 +81,7 @@ fn a_new_cluster_admits_no_old_node_and_its_disks_refuse_the_old_program() {
     cluster.nodes[node].start();
     eventually("the old node is told why", || {
         let log = cluster.nodes[node].log();
-        if log.contains("node2 runs 0.1.0, which can't read format 2") { Ok(()) } else { Err(log) }
+        if log.contains("node2 runs 0.1.0, which can't read format 3") { Ok(()) } else { Err(log) }
     });
     assert_eq!(cluster.nodes[0].user().status().unwrap().members.len(), 1);
     cluster.nodes[node].program = CACHED.into();

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::support::processes::churn::COMPACTING;
 use crate::support::processes::load::{Load, Written};
-use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, eventually};
+use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, contents, eventually};
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 
@@ -94,6 +94,24 @@ fn assert_executes_new_command(node: &Node) {
         if reply.starts_with('-') { Err(reply) } else { Ok(reply) }
     });
     assert_eq!(reply, "*2 :1 :1", "{}", node.name);
+}
+
+/// Checks that the release ends with one sentence on a node's directory, and changes nothing.
+fn assert_refuses_old_program(node: &mut Node) {
+    node.kill9();
+    let (files, logged) = (contents(&node.data_dir), node.log().len());
+    node.program = released("cached");
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    let said = node.log().split_off(logged);
+    assert!(
+        said.contains("format 3") && said.contains(" later") && !said.contains("rebuild"),
+        "{said}"
+    );
+    assert_eq!(said.lines().count(), 1, "{said}");
+    assert!(contents(&node.data_dir) == files, "the old program has changed a file");
+    node.program = CACHED.into();
+    node.start();
 }
 
 /// What a step of a rollout has cost the clients.
@@ -177,6 +195,31 @@ impl Rollout {
         }
         self.verify();
         total
+    }
+
+    /// Raises the format under load. Then the old `cached` must not start, but its `cachecli` works.
+    fn upgrade(&mut self) -> Cost {
+        let upgrade = self.under_load(|cluster, _| {
+            let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
+            assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 3 now"));
+        });
+        self.expect([VERSION; 3], 3);
+        self.cluster.nodes.iter().for_each(assert_executes_new_command);
+        assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":3"#));
+        assert!(
+            http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 3")
+        );
+        for node in 0..3 {
+            self.under_load(|cluster, _| {
+                assert_refuses_old_program(&mut cluster.nodes[node]);
+                cluster.wait_serving(node);
+            });
+        }
+        self.verify();
+        for args in ["status", "members", "set a 1", "get a"] {
+            cli(released("cachecli"), &self.cluster.nodes[0], args, 0);
+        }
+        upgrade
     }
 
     /// Rebuilds a node with this program, from a snapshot that `leader` sends.

@@ -23,7 +23,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error};
+use raftcache::format::{Format, Secret};
+use raftcache::raft::{ClusterId, Member, NodeId};
 use raftcache::request::{Key, MemberInfo, RoleName, Status};
+use raftcache::storage::{self, Founding};
+use raftcache::wal::{self, Identity, StdDisk};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
@@ -141,6 +145,19 @@ impl Node {
         let test = thread::current().name().unwrap_or_default().to_owned();
         let sum: u32 = test.bytes().chain(self.name.bytes()).map(u32::from).sum();
         std::env::var("IO_THREADS").unwrap_or_else(|_| (1 + sum % 2).to_string())
+    }
+
+    /// Fills the directory as if an earlier release had founded an open cluster there.
+    fn write_first_entries(&self, format: Format) {
+        let (node, cluster, name) = (NodeId(1), ClusterId(1), self.name.clone());
+        let (peer_address, client_address) = (self.peer_address.clone(), self.address.clone());
+        let member = Member { name: name.clone(), peer_address, client_address, voter: true };
+        let founding = || Founding { member, format, secret: Secret(5), users: Vec::new() };
+        let config = wal::Config { segment_bytes: 1 << 20, ..wal::Config::new(node, cluster) };
+        let (cluster, has_journal) = (Some(cluster), false);
+        let mut identity = Identity { node, cluster, founder: true, has_journal, name, format };
+        let disk = StdDisk::open(&self.data_dir).expect("a data directory");
+        storage::open(&disk, &mut identity, config, founding).expect("a journal");
     }
 
     pub fn start(&mut self) {
@@ -301,8 +318,16 @@ impl Cluster {
 
     /// Starts this many nodes, and waits until all of them are voters.
     pub fn of(count: usize, flags: &[&str]) -> Self {
+        Self::in_format(Format::NEWEST, count, flags)
+    }
+
+    /// Like [`Cluster::of`], in any format.
+    pub fn in_format(format: Format, count: usize, flags: &[&str]) -> Self {
         let mut cluster = Self::empty(flags);
         cluster.add();
+        if format < Format::NEWEST {
+            cluster.nodes[0].write_first_entries(format);
+        }
         cluster.nodes[0].start();
         cluster.wait_serving(0);
         for _ in 1..count {
