@@ -148,6 +148,12 @@ mutants! {
     RebuildWithoutMajority,
     /// A damaged node repairs itself although another voter doesn't store.
     RepairBesideFault,
+    /// A removed node repairs itself into the place of the member with its name.
+    RepairByName,
+    /// A name or address that fits several members selects the first one.
+    AmbiguousMemberTaken,
+    /// A node without `--id` joins beside the lost member at its address.
+    LostMemberStays,
     /// A node that was removed before it had caught up is added again.
     RemovedNodeAdmitted,
     /// A removed node learns of its removal only from the log.

@@ -95,6 +95,11 @@ impl Identity {
         Ok(Some(identity))
     }
 
+    /// Reads the node's id, for which one intact file of the two is enough.
+    pub(crate) fn load_node<D: Disk>(disk: &D) -> Option<NodeId> {
+        [Self::NAME, SECOND_FILE].iter().find_map(|name| Some(Self::read(disk, name).ok()??.node))
+    }
+
     /// Replaces the identity, durably.
     pub fn save<D: Disk>(&self, disk: &D) -> Result<()> {
         if self.format == Format::V1 {

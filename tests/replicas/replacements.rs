@@ -1,6 +1,8 @@
-//! A new node takes the place of a member: by its name, with `--rebuild`, or on request.
+//! A new node takes the place of a member: by its name or address, with `--rebuild`, or on request.
 
+use raftcache::acl::Claim;
 use raftcache::format::Format;
+use raftcache::group::{Input, Ticket};
 use raftcache::raft::{Membership, NodeId, Payload};
 use raftcache::request::{Reply, Request};
 
@@ -180,4 +182,68 @@ fn the_next_leader_finishes_a_replacement() {
             assert!(is_stored(&cluster.call(cluster.leader().unwrap(), 1, set("k", "v"))));
         }
     }
+}
+
+/// Ends a member, and starts an empty node at its address. Returns that address.
+fn lose_disk(cluster: &mut Cluster, old: NodeId, name: &str) -> String {
+    cluster.kill(old);
+    cluster.start_newcomer(NEW.0);
+    let mut peer = cluster.nodes_by_address["peer9"].clone();
+    peer.name = name.to_owned();
+    let address = format!("peer{}", old.0);
+    cluster.nodes_by_address.insert(address.clone(), peer);
+    address
+}
+
+/// Asks to join as a node does for itself. `name` is empty if it has no `--id`.
+fn ask_as_node(cluster: &mut Cluster, via: NodeId, name: &str, address: &str) -> Reply {
+    let request = Request::Join { name: name.to_owned(), peer_address: address.to_owned() };
+    let ticket = Ticket { connection: 7, number: cluster.now_ms };
+    cluster.input(via, Input::Request { ticket, request, claim: Claim::OF_NODE });
+    cluster.wait_for((via, ticket))
+}
+
+#[test]
+fn a_node_without_an_id_replaces_the_silent_member_at_its_address() {
+    for format in [Format::V2, Format::V3] {
+        let mut cluster = with_format(format, 3);
+        let [_, old, other] = cluster.roles();
+        let address = lose_disk(&mut cluster, old, "default");
+        // The member was heard a moment ago, but the advice must not be to choose another name.
+        assert_refused(ask_as_node(&mut cluster, other, "", &address), "silent for 60 s");
+        cluster.run_ms(60_100);
+        assert_eq!(ask_as_node(&mut cluster, other, "", &address), Reply::Done);
+        wait_until_replaced(&mut cluster, old, NEW);
+        assert_eq!(voter_counts(&mut cluster), [3, 3, 2, 3]);
+    }
+}
+
+#[test]
+fn a_node_with_the_address_of_one_member_and_the_default_name_of_another_replaces_neither() {
+    let mut cluster = with_format(Format::V3, 3);
+    let [leader, old, other] = cluster.roles();
+    let address = lose_disk(&mut cluster, old, &format!("node{}", other.0));
+    cluster.nodes_by_address.get_mut(&address).unwrap().rebuild = true;
+    for candidate in [old, other] {
+        let reply = ask_as_node(&mut cluster, leader, "", &address);
+        assert_refused(reply, &format!("\"node{}\" at", candidate.0));
+    }
+}
+
+#[test]
+fn another_id_joins_at_once_and_the_shared_address_then_names_no_member() {
+    let mut cluster = with_format(Format::V3, 3);
+    let [leader, old, _] = cluster.roles();
+    let address = lose_disk(&mut cluster, old, "node9");
+    assert_eq!(ask_as_node(&mut cluster, leader, "node9", &address), Reply::Done);
+    cluster.start_newcomer(10);
+    let identity = |node: NodeId| format!("{:032x}", node.0);
+    let replace = Request::Replace { old: address.clone(), peer_address: "peer10".to_owned() };
+    for request in [Request::Leave { name: address }, replace] {
+        for candidate in [old, NEW] {
+            assert_refused(cluster.call(leader, 1, request.clone()), &identity(candidate));
+        }
+    }
+    assert_eq!(cluster.call(leader, 1, Request::Leave { name: identity(old) }), Reply::Done);
+    wait_until_replaced(&mut cluster, old, NEW);
 }

@@ -71,8 +71,8 @@ const FOLDERS: [(&str, &str); 5] = [
          requests/reads requests/writes requests/large_entry auth/early_users core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
-         members/replacement members/joining members/rebuild members/upgrade members/tasks \
-         integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
+         members/replacement members/lookup members/joining members/rebuild members/upgrade \
+         members/tasks integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
          capacity/admission requests/streams time/ticks requests/apply group status \
          requests/lease_reads requests/submit",
     ),

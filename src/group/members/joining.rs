@@ -1,10 +1,12 @@
 //! Makes a node a member that a probe has found: as an additional one, or in the place of another.
 //!
 //! Two machines may have got the same name by mistake. So a node takes the place of a member with
-//! its name only if that has been silent for long, or if an operator has asked for it.
+//! its name only if that has been silent for long, or if an operator has asked for it. A node without
+//! `--id` takes the place of the member at its address in the same way.
 
 use std::time::Duration;
 
+use super::lookup::{find_member, is_called, member_called};
 use super::removal::{Removal, propose_change, tell_if_removed};
 use crate::format::Format;
 use crate::group::auth::key_holders::Recipient;
@@ -24,7 +26,7 @@ pub struct Joining {
     /// The name that the node must have; empty if any will do.
     pub name: String,
     pub address: String,
-    /// The name or address of the member that an operator wants it to replace.
+    /// The identity, name or address of the member that an operator wants it to replace.
     pub replaces: Option<String>,
     /// Whether an administrator adds it.
     pub is_invited: bool,
@@ -45,18 +47,17 @@ impl Joining {
             voter: false,
         };
         let membership = core.raft.membership();
-        let (old, is_requested) = match &self.replaces {
-            Some(name) => {
-                let named = members_called(membership, name).into_iter();
-                let Some(old) = named.min_by_key(|&node| node == peer.node) else {
-                    return no_member(name);
-                };
-                // Without another member of that name, the request was carried out before.
-                (Some(old).filter(|&old| old != peer.node), true)
-            }
-            None if membership.contains(peer.node) => (None, false),
-            None => (membership.by_name(&peer.name).map(|(old, _)| old), peer.rebuild),
+        let old = match self.predecessor(membership, peer) {
+            Ok(old) => old,
+            Err(reason) => return refused(reason),
         };
+        // If only the node itself has the name, the request was carried out before.
+        if let (None, Some(name)) = (old, &self.replaces)
+            && !membership.get(peer.node).is_some_and(|it| is_called(peer.node, it, name))
+        {
+            return no_member(name);
+        }
+        let is_requested = self.replaces.is_some() || peer.rebuild;
         match old {
             Some(old) => {
                 self.replace(core, now, peer.node, member, Replacement { old, is_requested })
@@ -70,6 +71,31 @@ impl Joining {
         }
     }
 
+    /// Whether a new node asks for itself, and has no `--id`. It then leaves its name out.
+    fn is_unnamed(&self) -> bool {
+        self.name.is_empty() && self.replaces.is_none() && !self.is_invited
+    }
+
+    /// Finds the member whose place the node is to take. The error is the refusal.
+    fn predecessor(&self, membership: &Membership, peer: &Peer) -> Result<Option<NodeId>, String> {
+        if let Some(name) = &self.replaces {
+            return member_called(membership, name, Some(peer.node));
+        } else if membership.contains(peer.node) {
+            return Ok(None);
+        }
+        let by_address = self.is_unnamed();
+        let by_address = if mutants::on(Mutant::LostMemberStays) { false } else { by_address };
+        let fits = |_, member: &Member| {
+            member.name == peer.name || (by_address && member.peer_address == self.address)
+        };
+        find_member(membership, fits).map_err(|candidates| {
+            format!(
+                "the address and the default name of this node fit several members: {candidates}; \
+                 empty its data directory, and give it the name of the lost one with --id"
+            )
+        })
+    }
+
     /// Refuses or holds back a node that can't be a member.
     fn check_node(&self, core: &mut Core, peer: &Peer) -> Option<Step> {
         let Self { name, address, .. } = self;
@@ -77,6 +103,12 @@ impl Joining {
             return Some(refused(format!(
                 "the node at {address} is called {:?}, not {name:?}: correct the name or the \
                  address",
+                peer.name
+            )));
+        }
+        if self.is_unnamed() && peer.member {
+            return Some(refused(format!(
+                "the node at {address} is the member {:?}: check --peer-advertise",
                 peer.name
             )));
         }
@@ -130,8 +162,10 @@ impl Joining {
         let earlier = membership.replacement_of(old).filter(|&earlier| earlier != node);
         let earlier = earlier.or(unfinished.filter(|_| self.replaces.is_none()));
         if !replacement.is_requested
-            && let Some(step) =
-                [old].into_iter().chain(earlier).find_map(|it| await_silence(core, now, it))
+            && let Some(step) = [old]
+                .into_iter()
+                .chain(earlier)
+                .find_map(|it| await_silence(core, now, it, &self.address))
         {
             return step;
         }
@@ -156,16 +190,20 @@ impl Joining {
     }
 }
 
-/// Refuses to replace a member unless it has been silent for long enough.
-fn await_silence(core: &Core, now: Time, node: NodeId) -> Option<Step> {
+/// Refuses to replace a member by the node at `address`, unless it has been silent for long enough.
+fn await_silence(core: &Core, now: Time, node: NodeId, address: &str) -> Option<Step> {
     let (name, lost_after) = (core.raft.name_of(node), core.config.lost_after);
+    // A member whose address leads to the new node has ended, however recently it was heard.
+    let known = &core.raft.membership().get(node)?.peer_address;
     let lost_after = if mutants::on(Mutant::NameTakenAtOnce) { Duration::ZERO } else { lost_after };
     if !core.raft.is_settled(now) {
         Some(Step::Wait)
-    } else if core.raft.heard_lately(node, now) {
+    } else if core.raft.heard_lately(node, now) && known != address {
         Some(refused(format!(
-            "a member called \"{name}\" is alive; choose another --id, or replace that member: \
-             start this node with --rebuild, or use `cachecli replace`"
+            "a member called \"{name}\" is alive at {}; to replace it, start this node with \
+             --rebuild, or use `cachecli replace`; to keep both, give this node an empty data \
+             directory and a name of its own with --id",
+            known.escape_debug()
         )))
     } else if core.raft.silence_of(node, now) < lost_after {
         Some(refused(format!(
@@ -197,15 +235,6 @@ fn update_addresses(core: &mut Core, now: Time, node: NodeId, found: Member) -> 
 
 fn is_loopback(address: &str) -> bool {
     address.starts_with("127.") || address.starts_with("[::1]")
-}
-
-/// The members with this name or address. A member comes before the one that is to replace it.
-pub fn members_called(membership: &Membership, name: &str) -> Vec<NodeId> {
-    let is_meant =
-        |it: &Member| [&it.name, &it.peer_address, &it.client_address].iter().any(|it| *it == name);
-    let mut nodes: Vec<_> = membership.iter().filter(|it| is_meant(it.1)).map(|it| it.0).collect();
-    nodes.sort_by_key(|node| membership.replacements().contains_key(node));
-    nodes
 }
 
 /// Refuses a request that names no member.

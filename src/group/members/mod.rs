@@ -4,6 +4,7 @@
 //! proposes those steps to Raft, and touches no key.
 
 pub(super) mod joining;
+mod lookup;
 pub(super) mod rebuild;
 pub(super) mod removal;
 pub(super) mod replacement;

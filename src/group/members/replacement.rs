@@ -80,7 +80,7 @@ fn take_step(
         let name = core.raft.name_of(old);
         let step = removal.advance(core, now, new);
         if matches!(step, Step::Proposed) {
-            log::warn!("{name} responds again, so the new node with its name is removed");
+            log::warn!("{name} responds again, so the new node in its place is removed");
         }
         return step;
     }

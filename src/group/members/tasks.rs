@@ -9,7 +9,8 @@
 //! A node becomes a member only after it was found at the address that the request names: a
 //! probe asks for its identity first.
 
-use super::joining::{Joining, finish_when_committed, members_called, no_member};
+use super::joining::{Joining, finish_when_committed, no_member};
+use super::lookup::{is_called, member_called};
 use super::rebuild::Rebuild;
 use super::removal::{NO_SUCCESSOR, Removal};
 use super::upgrade::{UpgradeProgress, upgrade};
@@ -38,7 +39,7 @@ const GIVEN_UP: &str =
 enum Goal {
     /// The node at an address is a member. If it is to replace another, that is recorded.
     Member { joining: Joining, found: Option<Peer>, probe: Option<u64> },
-    /// No member has this name or address.
+    /// No member has this identity, name or address.
     Absent { name: String, nodes: Vec<NodeId>, removal: Removal },
     /// A node may set its data aside.
     Spared(Rebuild),
@@ -241,15 +242,17 @@ fn remove_members(
 ) -> Step {
     let membership = core.raft.membership();
     if nodes.is_empty() {
-        *nodes = members_called(membership, name);
-        // Members that have moved may share an address. Only a replacement goes with the first one.
-        let first = nodes.first().copied();
-        let replacement = first.and_then(|first| membership.replacement_of(first));
-        nodes.retain(|&node| [first, replacement].contains(&Some(node)));
+        let node = match member_called(membership, name, None) {
+            Ok(Some(node)) => node,
+            Ok(None) => return no_member(name),
+            Err(reason) => return refused(reason),
+        };
+        let fits = |&new: &NodeId| membership.get(new).is_some_and(|it| is_called(new, it, name));
+        nodes.push(node);
+        nodes.extend(membership.replacement_of(node).filter(fits));
     }
     match nodes.iter().rfind(|&&node| membership.contains(node)) {
         Some(&node) => removal.advance(core, now, node),
-        None if nodes.is_empty() => no_member(name),
         None => finish_when_committed(core),
     }
 }

@@ -186,6 +186,7 @@ impl EventLoop {
         }
         let joiner = Joiner {
             join_addresses: config.join.clone(),
+            is_named: config.is_named,
             own: peers.own(),
             remembered,
             access: Rc::clone(&access),

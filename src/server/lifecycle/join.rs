@@ -56,6 +56,10 @@ const MAX_LOGGED_OUTCOMES: usize = 64;
 
 const NO_LEADER: &str = "can't reach a leader; check that most nodes run";
 
+/// The reason why a new node refuses a link that is meant for an earlier node at its address.
+pub(crate) const IN_PLACE_OF_MEMBER: &str =
+    "a new node has the address of a member, as after the loss of a disk, and hasn't joined yet";
+
 /// The relation of a node to its cluster.
 #[derive(Debug, Default)]
 pub struct MembershipStatus {
@@ -90,6 +94,8 @@ impl MembershipStatus {
 pub struct Joiner {
     /// Client addresses of members, as given by `--join`.
     pub join_addresses: Vec<String>,
+    /// Whether `--id` gave the name of this node.
+    pub is_named: bool,
     /// Client addresses of the members that this node knew before it was rebuilt.
     pub remembered: Vec<String>,
     /// The keys and the password of this node.
@@ -205,7 +211,11 @@ impl Joiner {
         let Some(member) = within(LONGEST_WAIT, find_peer_address(address)).await? else {
             return self.ask_first_release(address, peer_address, trusts_open).await;
         };
-        let sender = Peer { cluster: access.cluster(), ..self.own.clone() };
+        let mut sender = Peer { cluster: access.cluster(), ..self.own.clone() };
+        // A default name doesn't say which member this node was, so the leader goes by its address.
+        if !self.is_named && sender.cluster.is_none() && self.remembered.is_empty() {
+            sender.name.clear();
+        }
         let hello = Hello { class: LinkClass::Urgent, sender, peer_address, to: None };
         let opened = open(&member, &hello, Intent::Join, access, LONGEST_WAIT).await;
         let explain = |it: io::Error| io::Error::other(explain_failure(&member, &it));
@@ -328,6 +338,7 @@ mod tests {
     fn joiner(join_address: String, status: impl Fn() -> MembershipStatus + 'static) -> Joiner {
         Joiner {
             join_addresses: vec![join_address],
+            is_named: true,
             own: peer("a", ":2"),
             remembered: Vec::new(),
             access: Rc::default(),

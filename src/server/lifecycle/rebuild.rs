@@ -30,7 +30,7 @@ use crate::server::peer_auth::key_file::KeyFile;
 use crate::server::peers::Peers;
 use crate::server::start::{self, Started};
 use crate::server::system::os;
-use crate::wal::{StdDisk, WalError};
+use crate::wal::{Identity, StdDisk, WalError};
 
 /// The pause between two questions.
 const ASK_AGAIN: Duration = Duration::from_millis(300);
@@ -113,7 +113,7 @@ fn repair(config: &ServerConfig, damage: &StartError) -> io::Result<()> {
     let dir = &config.data_dir;
     let keys = KeyFile::load(dir)?.unwrap_or_default();
     if !keys.ring.is_demanded || keys.addresses.is_empty() {
-        return Err(io::Error::other("it knows no other member of a cluster in format 2"));
+        return Err(io::Error::other("it knows no other member of a cluster in format 2 or later"));
     } else if set_aside::count_within(dir)? >= MAX_OLD_COPIES {
         let reason = "it keeps the data of earlier repairs: check the disk, and delete old-…";
         return Err(io::Error::other(reason));
@@ -133,13 +133,14 @@ fn await_consent(config: &ServerConfig, disk: &StdDisk, reason: RebuildReason) -
     let keys = KeyFile::load(&config.data_dir).ok().flatten().unwrap_or_default();
     let remembered = keys.addresses.clone();
     let access = Access::new(config, disk.clone(), keys, Rc::default());
+    let identity = Identity::load_node(disk);
     let own = Peer {
-        node: NodeId(os::random_u128()),
+        node: identity.unwrap_or_else(|| NodeId(os::random_u128())),
         cluster: None,
         name: config.name.clone(),
         client_address: config.advertise.clone(),
         rebuild: true,
-        member: false,
+        member: identity.is_some(),
         program: Program::current(),
         run: Default::default(),
         machine_limit_bytes: None,

@@ -10,12 +10,14 @@ use tokio::net::lookup_host;
 
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
+use crate::address::is_known_as;
 use crate::client::Client;
 use crate::format::Format;
 use crate::group::Peer;
+use crate::mutants::{self, Mutant};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
 use crate::raft::{ClusterId, Member};
-use crate::request::{ErrorKind, RebuildReason, Reply, Request};
+use crate::request::{ErrorKind, MemberInfo, RebuildReason, Reply, Request};
 use crate::server::peer_auth::access::Access;
 use crate::server::peer_auth::enrol::{check_caller, log_in};
 use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
@@ -138,9 +140,38 @@ pub async fn answer(
     } else if matches!(call(Request::Version).await, Reply::Version(it) if it.format < Format::V2) {
         agree_in_format_1(reason, call).await
     } else {
-        done(call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await)
+        let reply = call(Request::Rebuild { name: hello.sender.name.clone(), reason }).await;
+        let is_repair = reason == RebuildReason::Damaged;
+        let is_repair = if mutants::on(Mutant::RepairByName) { false } else { is_repair };
+        let checked = if is_repair { check_member(&hello.sender, access).await } else { Ok(()) };
+        checked.and(done(reply))
     };
     talk.send(outcome.map_or_else(Step::Failed, |()| Step::Done)).await
+}
+
+/// Checks that a damaged node is the member of its name, about which the leader has just decided.
+/// A removed identity never returns, so a node that is this member now was it then, too.
+async fn check_member(node: &Peer, access: &Access) -> Result<(), String> {
+    let is_current = access.requests.catch_up().await;
+    let (true, Reply::Status(status)) = (is_current, access.requests.call(Request::Status).await)
+    else {
+        return Err(NO_LEADER.to_owned());
+    };
+    // A node that has lost its identity, or runs version 0.2, sends a random one.
+    let is_same = |member: &MemberInfo| match node.member {
+        true => member.node == node.node.0,
+        false => is_known_as(&node.client_address, &member.client_address),
+    };
+    let named = || status.members.iter().filter(|member| member.name == node.name);
+    match named().next() {
+        _ if named().any(is_same) => Ok(()),
+        Some(other) => Err(format!(
+            "the member {:?} is another node, at {}, which --rebuild would push out; if it has \
+             replaced this node, leave this one stopped",
+            other.name, other.client_address
+        )),
+        None => Err(format!("no member is called {:?}: `cachecli members` lists them", node.name)),
+    }
 }
 
 const NO_LEADER: &str = "it has no leader";

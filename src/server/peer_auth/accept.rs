@@ -18,7 +18,7 @@ use crate::protocol::peer::{
 use crate::protocol::{Protocol, Recognition, http, recognise};
 use crate::request::{Reply, Request};
 use crate::server::lifecycle::founding::questions;
-use crate::server::lifecycle::{invitation, rebuild_approval};
+use crate::server::lifecycle::{invitation, join, rebuild_approval};
 use crate::server::peers::Peers;
 use crate::{address, tls};
 
@@ -130,8 +130,14 @@ pub async fn check(
     match intent {
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
-            let refused =
-                talk.fail(if is_waiting(peers) { NEEDS_JOIN } else { NO_COMMON_KEY }).await;
+            let reason = match hello.to {
+                Some(to) if access.cluster().is_none() && to != peers.own().node => {
+                    join::IN_PLACE_OF_MEMBER
+                }
+                _ if is_waiting(peers) => NEEDS_JOIN,
+                _ => NO_COMMON_KEY,
+            };
+            let refused = talk.fail(reason).await;
             invitation::note_claim(hello, source, peers);
             refused
         }
@@ -170,7 +176,9 @@ async fn serve_join(
     if let Some(application) = application {
         let epoch = access.users().key_epoch;
         enrol::admit(talk, access, application).await?;
-        log::info!("admitted the newcomer {:?} from {source}", hello.sender.name);
+        let name = Some(&hello.sender.name).filter(|name| !name.is_empty());
+        let name = name.unwrap_or(&hello.sender.client_address);
+        log::info!("admitted the newcomer {name:?} from {source}");
         // The leader's probe has to find the key on the newcomer.
         let Step::Done = talk.receive().await? else { return Err(out_of_turn()) };
         if access.users().key_epoch != epoch {
@@ -194,7 +202,8 @@ async fn take_ring(
     let access = &peers.access;
     let needs_password = !is_trusted();
     if hello.to != Some(peers.own().node) || (needs_password && access.cluster().is_some()) {
-        return talk.fail(NO_COMMON_KEY).await;
+        let is_new = access.cluster().is_none();
+        return talk.fail(if is_new { join::IN_PLACE_OF_MEMBER } else { NO_COMMON_KEY }).await;
     }
     if needs_password {
         // The sender could be a stranger that is guessing this node's password.

@@ -241,6 +241,9 @@ fn explain(hello: &Hello, refusal: Refusal, peers: &Peers) -> String {
             "it uses a copy of this node's data directory: start it with an empty one, and --join"
                 .to_owned()
         }
+        (Refusal::WrongAddressee(_), ..) if !peers.own().member => {
+            crate::server::lifecycle::join::IN_PLACE_OF_MEMBER.to_owned()
+        }
         (Refusal::WrongAddressee(_), _, Some(to)) => format!(
             "it expects {} at this address. If that node has moved, start it again, so that it \
              tells the others its address",

@@ -196,3 +196,52 @@ fn a_damaged_single_node_waits_for_no_repair() {
     assert_eq!(node.wait_for_end().code(), Some(1));
     assert!(node.log().contains("it knows no other member"));
 }
+
+/// Both machines have the same name and the same address, so only their identities differ.
+#[test]
+fn a_replaced_machine_does_not_repair_itself_into_the_place_of_its_successor() {
+    let mut cluster = three();
+    let node = &mut cluster.nodes[2];
+    node.kill9();
+    let old_dir = node.data_dir.clone();
+    node.data_dir.set_extension("new");
+    node.flags.push("--rebuild".to_owned());
+    node.start();
+    node.flags.pop();
+    wait_until_replaced(node);
+    node.kill9();
+
+    node.data_dir = old_dir;
+    fs::remove_file(node.data_dir.join("identity-2")).unwrap();
+    node.start();
+    assert_eq!(node.wait_for_end().code(), Some(1));
+    assert!(node.log().contains("is another node") && node.count_set_aside() == 0);
+}
+
+/// Waits until a node is a voter, and one of three members.
+fn wait_until_replaced(node: &Node) {
+    eventually("the replacement", || {
+        let status = node.user().status().map_err(|error| error.to_string())?;
+        let votes = status.members.iter().any(|it| it.node == status.node && it.voter);
+        if votes && status.members.len() == 3 { Ok(()) } else { Err(format!("{status:?}")) }
+    });
+}
+
+#[test]
+fn a_node_without_an_id_returns_to_its_place_by_the_advice_in_its_log() {
+    let mut cluster = three();
+    let list = cluster.addresses();
+    let node = &mut cluster.nodes[2];
+    node.kill9();
+    fs::remove_dir_all(&node.data_dir).unwrap();
+    // This leaves out `--id`.
+    (node.name, node.join) = (node.address.clone(), list);
+    node.start();
+    node.wait_log("as after the loss of a disk");
+    node.wait_log("to do that at once, start this node with --rebuild");
+    assert!(["--id", "--join", "start it again"].iter().all(|it| !node.log().contains(it)));
+    node.flags.push("--rebuild".to_owned());
+    node.restart();
+    wait_until_replaced(node);
+    assert_has_key(&cluster);
+}
