@@ -140,6 +140,32 @@ fn two_old_copies_of_three_leave_no_majority_and_all_say_so() {
     }
 }
 
+/// A rebuild would need a leader, and on the complete node it would discard the only copy of a write.
+#[test]
+fn an_old_copy_and_a_diverged_log_add_up_to_no_majority() {
+    let mut cluster = Cluster::new(3);
+    cluster.call(id(1), 1, Request::Upgrade { check: false });
+    cluster.run_ms(1000);
+    let (complete, copied) = (cluster.leader().unwrap(), cluster.follower());
+    let lagging = remaining_node(complete, copied);
+    let (copy, lagging_disk) = (cluster.nodes[&copied].journal.clone(), cluster.kill(lagging));
+    ["paid", "twice"].into_iter().for_each(|value| write(&mut cluster, value));
+    let [disk, _] = [complete, copied].map(|it| cluster.kill(it));
+    put_back(&mut cluster, copied, copy);
+    cluster.start(lagging.0, lagging_disk);
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+    cluster.start(complete.0, disk);
+    cluster.run_ms(5000);
+    for node in [complete, copied, lagging] {
+        let said = warnings(&mut cluster, node);
+        assert!(said.contains("`cached recover`") && !said.contains("restart it with"), "{said}");
+        assert!(
+            said.contains(&format!("node{} doesn't count, because it has", complete.0)),
+            "{said}"
+        );
+    }
+}
+
 #[test]
 fn a_tail_that_the_next_leader_has_replaced_is_no_loss() {
     let mut cluster = with_format(Format::V2, 5);

@@ -73,6 +73,7 @@ pub struct Report {
     /// The runs that are connected to the sender. Those of a leader count on its followers, too.
     pub runs: Vec<(NodeId, Run)>,
     /// The members that don't respond to the sender, if it leads. This is only shown to operators.
+    /// From format 3 on, a sender whose committed entries conflict with a leader's names itself.
     pub silent: Vec<NodeId>,
 }
 

@@ -24,7 +24,7 @@ use crate::group::messages::PeerMessage;
 use crate::mutants::{self, Mutant};
 use crate::raft::message::AppendResponse;
 use crate::raft::quorum::reached_by_majority;
-use crate::raft::{EntryId, Envelope, Index, Message, NodeId, Role, Term, Time};
+use crate::raft::{EntryId, Envelope, Fault, Index, Message, NodeId, Role, Term, Time};
 
 /// The shortest time between two reports of a leader. Reads can cause far more heartbeats.
 const LEADER_INTERVAL: Duration = Duration::from_millis(25);
@@ -45,9 +45,6 @@ const WITNESS_LIFETIME: Duration = Duration::from_millis(300);
 /// After this time without enough evidence, the status has a warning.
 const WAIT_WARNING_AFTER: Duration = Duration::from_secs(3);
 
-const NO_MAJORITY: &str = "so many disks have lost entries that no majority is left: stop all \
-                           nodes, and run `cached recover` on the one with the latest entry";
-
 /// The check of this node's disk, and what it knows about the disks of the others.
 #[derive(Debug)]
 pub struct DiskCheck {
@@ -61,8 +58,10 @@ pub struct DiskCheck {
     /// The other nodes that have said that their disks are lost, and whether that was since they
     /// last connected.
     lost: BTreeMap<NodeId, bool>,
-    /// Whether the log has said that the intact disks are no majority.
-    lacks_majority: bool,
+    /// The last entry that each other member has reported, and whether its log has diverged.
+    logs: BTreeMap<NodeId, (EntryId, bool)>,
+    /// The advice in the log, while the voters that count are no majority.
+    logged_advice: Option<String>,
     /// The times of the first and of the last report to all members.
     reported_at: Option<(Time, Time)>,
     /// The last report to all members.
@@ -80,7 +79,8 @@ impl DiskCheck {
             witnesses: waits.then(BTreeSet::new),
             heard_at: BTreeMap::new(),
             lost: BTreeMap::new(),
-            lacks_majority: false,
+            logs: BTreeMap::new(),
+            logged_advice: None,
             reported_at: None,
             reported: Report::default(),
         };
@@ -161,6 +161,8 @@ impl DiskCheck {
             }
             self.evidence.note(node, *acknowledged, members);
         }
+        self.logs.insert(from, (report.last, !report.leads && report.silent.contains(&from)));
+        self.logs.retain(|&node, _| members.contains(node));
         // A report that was made before this run connected may be older than the loss.
         let knows_this_run = report.runs.contains(&(id, core.config.run));
         if !report.evidence.is_lost {
@@ -175,7 +177,10 @@ impl DiskCheck {
         } else if members.contains(from) {
             self.lost.retain(|&node, _| members.contains(node));
             if self.lost.insert(from, true).is_none() {
-                log::error!("{}", explain_loss(core, from));
+                log::error!(
+                    "{}",
+                    explain_loss(core, from, self.explain_no_majority(core).is_none())
+                );
             }
             core.raft.set_rolled_back(from, true);
         }
@@ -197,10 +202,11 @@ impl DiskCheck {
     }
 
     fn log_lost_majority(&mut self, core: &Core) {
-        let lacks_majority = !self.has_majority(core);
-        if !std::mem::replace(&mut self.lacks_majority, lacks_majority) && lacks_majority {
-            log::error!("{}: {NO_MAJORITY}", core.config.name);
+        let advice = self.explain_no_majority(core);
+        if let Some(new) = advice.as_ref().filter(|_| advice != self.logged_advice) {
+            log::error!("{}: {new}", core.config.name);
         }
+        self.logged_advice = advice;
     }
 
     /// Takes a node with a lost disk out of Raft, and lets one that waits for evidence abstain.
@@ -282,18 +288,56 @@ impl DiskCheck {
         is_own || self.lost.get(&node) == Some(&true) || core.raft.has_rolled_back(node)
     }
 
-    /// Whether the voters whose disks aren't known to be lost are a majority.
-    fn has_majority(&self, core: &Core) -> bool {
-        let voters = core.raft.membership().voters();
-        reached_by_majority(voters.map(|voter| !self.is_lost(core, voter))).unwrap_or(true)
+    /// The last entry of a member, and whether it has left consensus because its log has diverged.
+    fn log_of(&self, core: &Core, node: NodeId) -> (EntryId, bool) {
+        if node == core.raft.id() {
+            return (core.raft.last(), has_diverged(core));
+        }
+        let acknowledged =
+            self.evidence.acknowledged.get(&node).map_or(EntryId::ZERO, |it| it.entry);
+        let (last, has_diverged) = self.logs.get(&node).copied().unwrap_or((acknowledged, false));
+        // A follower sends no reports while it has a leader, so its last one may be old.
+        (if self.is_lost(core, node) { last } else { last.max(acknowledged) }, has_diverged)
+    }
+
+    /// Tells the way on if too many voters have left consensus, for whatever reasons.
+    fn explain_no_majority(&self, core: &Core) -> Option<String> {
+        let voters = || core.raft.membership().voters();
+        let counts = |voter| !self.is_lost(core, voter) && !self.log_of(core, voter).1;
+        if reached_by_majority(voters().map(counts))? {
+            return None;
+        }
+        let best = voters().max_by_key(|&it| (self.log_of(core, it).0, !self.is_lost(core, it)))?;
+        Some(format!(
+            "so many disks have lost entries or conflict that no majority is left, and no node can \
+             be rebuilt: stop all nodes, keep their data directories, and run `cached recover`{} \
+             on {}, which has the latest entry",
+            if self.is_lost(core, best) { " with --force" } else { "" },
+            core.raft.name_of(best)
+        ))
     }
 
     pub fn warnings(&self, core: &Core, now: Time) -> Vec<String> {
-        let lost = core.other_members().into_iter().filter(|&node| self.is_lost(core, node));
-        let mut warnings: Vec<_> = lost.map(|node| explain_loss(core, node)).collect();
+        let no_majority = self.explain_no_majority(core);
+        let mut warnings = Vec::new();
+        for (node, member) in core.raft.membership().iter() {
+            if self.log_of(core, node).1 {
+                let advice = match no_majority {
+                    Some(_) => "recover it to keep those in place of the others' later writes",
+                    None => "save a copy of its data directory before you rebuild it",
+                };
+                warnings.push(format!(
+                    "{} doesn't count, because it has confirmed writes that the other nodes have \
+                     lost: {advice}",
+                    member.name
+                ));
+            } else if node != core.raft.id() && self.is_lost(core, node) {
+                warnings.push(explain_loss(core, node, no_majority.is_none()));
+            }
+        }
         let has_waited = self.reported_at.is_some_and(|(at, _)| now >= at + WAIT_WARNING_AFTER);
-        if !self.has_majority(core) {
-            warnings.push(NO_MAJORITY.to_owned());
+        if let Some(warning) = no_majority {
+            warnings.push(warning);
         } else if self.witnesses.is_some() && has_waited && !self.evidence.is_lost {
             let warning = "this node doesn't vote until a majority has confirmed that its disk \
                            has lost nothing: start the members that are down";
@@ -305,16 +349,28 @@ impl DiskCheck {
 
 /// Adds the silent members only here, because a change among them is no reason for a report.
 fn send_report(core: &mut Core, now: Time, to: NodeId, report: Report) {
-    let report = Report { silent: core.silent_members(now), ..report };
+    let mut report = Report { silent: core.silent_members(now), ..report };
+    if has_diverged(core) && core.latest_format() >= Format::V3 {
+        report.silent.push(core.raft.id());
+    }
     core.send(to, PeerMessage::Report(Box::new(report)));
 }
 
-fn explain_loss(core: &Core, node: NodeId) -> String {
-    // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
-    let directory = if core.fsm.format() < Format::V2 { "an empty data directory, " } else { "" };
+fn has_diverged(core: &Core) -> bool {
+    matches!(core.raft.fault(), Some(Fault::Diverged { .. }))
+}
+
+fn explain_loss(core: &Core, node: NodeId, can_rebuild: bool) -> String {
+    let advice = match can_rebuild {
+        // In format 1 the node doesn't know, and would vote until a leader has agreed to the rebuild.
+        true if core.fsm.format() < Format::V2 => {
+            ": restart it with an empty data directory, --rebuild and --join"
+        }
+        true => ": restart it with --rebuild and --join",
+        false => "",
+    };
+    let name = core.raft.name_of(node);
     format!(
-        "{} doesn't count, because its disk has lost entries that it had acknowledged: restart it \
-         with {directory}--rebuild and --join",
-        core.raft.name_of(node)
+        "{name} doesn't count, because its disk has lost entries that it had acknowledged{advice}"
     )
 }
