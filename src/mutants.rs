@@ -86,6 +86,20 @@ mutants! {
     /// A second process with the identity of a member is admitted although the first one answers.
     SecondRunAdmitted,
 
+    // Founding.
+    /// The nodes of a list found a cluster although a member of another one calls them.
+    FoundingIgnoresCalls,
+    /// A restored node founds a cluster although a member of another one answers.
+    RestoreIgnoresCluster,
+    /// A restored node forgets that it has seen another cluster with a leader.
+    RestoreForgetsLeader,
+    /// A restored node doesn't wait for a silent address.
+    RestoreIgnoresSilence,
+    /// A restored node founds a cluster before the others with its backup have chosen it.
+    RestoreWithoutAgreement,
+    /// `cached recover` takes a directory that is known to be an old copy.
+    OldCopyRecovered,
+
     // Consensus: elections.
     /// A restarted voter votes at once, although it may have promised a leader not to.
     NoPromiseAtStart,

@@ -89,8 +89,19 @@ impl SnapshotHead {
 
     /// Leaves only the open user `default`. Sessions belong to users, so they end too.
     pub fn remove_users(&mut self) {
-        (self.users, self.sessions) = Default::default();
+        (self.users, self.sessions) = (self.without_users().into(), Sessions::default());
         self.update_hash();
+    }
+
+    /// Whether the users were ever changed.
+    pub(crate) fn has_users(&self) -> bool {
+        self.users.hash() != self.without_users().hash()
+    }
+
+    /// The requirement of TLS is stored with the users, but outlasts them.
+    fn without_users(&self) -> Users {
+        let with_tls = Users::default().changed(0, &SecurityChange::RequireTls(true));
+        with_tls.ok().filter(|_| self.users.requires_tls).unwrap_or_default()
     }
 
     /// Makes this the state of a new cluster at its first index, with the same keys.
@@ -100,7 +111,7 @@ impl SnapshotHead {
     pub fn begin_new_cluster(&mut self, index: u64, now_ms: u64, first_users: &[SecurityChange]) {
         (self.format, self.applied, self.sessions) = (Format::NEWEST, index, Sessions::default());
         self.log_time_ms = self.log_time_ms.max(to_log_ms(now_ms, self.wall_offset_ms));
-        for change in if self.users.is_initial() { first_users } else { &[] } {
+        for change in if self.has_users() { &[] } else { first_users } {
             self.users =
                 self.users.changed(index, change).expect("the start has checked it").into();
         }

@@ -58,7 +58,6 @@ use front_ends::ports::ClientPorts;
 /// never freed. The node binds its addresses before it touches the data directory, so a node
 /// that finds its port in use leaves no trace.
 pub fn run(mut config: ServerConfig) -> Result<(), StartError> {
-    lifecycle::from_backup::await_old_members(&config)?;
     let descriptors = system::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&config)?;
     let nodes = system::listen::listen("--peer-listen", &config.peer_listen)?;

@@ -10,7 +10,7 @@ use super::config::extras::Extras;
 use super::disk::journal::{Unjoined, wal_config};
 use super::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
 use super::disk::{clock_file, evidence_file, permissions};
-use super::lifecycle::from_backup;
+use super::lifecycle::from_backup::{self, Seed};
 use super::peer_auth::key_file::KeyFile;
 use super::system::os;
 use crate::address;
@@ -43,6 +43,7 @@ impl Started {
     pub fn requires_login(&self) -> bool {
         self.group.users().login_mode() == LoginMode::Required
             || (self.unjoined.is_some() && self.keys.ring.is_closed)
+            || Seed::read(self.disk.root()).is_ok_and(|seed| seed.requires_login)
     }
 }
 
@@ -50,26 +51,31 @@ impl Started {
 /// node that asks to join another one.
 pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
     let unusable = |error| StartError::DataDir(config.data_dir.clone(), explain(error));
-    from_backup::found_cluster(config)?;
+    let has_seed = from_backup::has_seed(config)?;
     // No other node has heard of a cluster whose founder was killed before its journal existed.
     let is_half_founded = |it: Identity| it.founder && !it.has_journal;
     let asks_again = || stored_identity(&config.data_dir).is_some_and(is_half_founded);
-    if !config.join.is_empty() && asks_again() {
+    if !has_seed && !config.join.is_empty() && asks_again() {
         let _lock = StdDisk::open(&config.data_dir).map_err(unusable)?;
         set_aside::put_aside(&config.data_dir).map_err(unusable)?;
     }
     // The same is checked again below, with the directory locked. This check comes first, so that a
     // node that is refused doesn't leave a lock file behind.
     let names = names_in(&config.data_dir).map_err(unusable)?;
-    if !names.iter().any(|name| name == Identity::NAME) {
+    if !has_seed && !names.iter().any(|name| name == Identity::NAME) {
         check_may_be_used(config)?;
     }
     let disk = StdDisk::open_with(&config.data_dir, os::file_calls()).map_err(unusable)?;
-    let identity = load_identity(config, &disk)?;
+    // A node with a seed is a new one, and stores nothing until it founds or joins a cluster.
+    let identity =
+        if has_seed { new_identity(config, false) } else { load_identity(config, &disk)? };
     if identity.founder && !identity.has_journal {
         Extras::of(&config.data_dir).check_may_found()?;
     }
-    let keys = load_keys(config, &disk, &identity).map_err(unusable)?;
+    let keys = match has_seed {
+        true => KeyFile::default(),
+        false => load_keys(config, &disk, &identity).map_err(unusable)?,
+    };
     permissions::restrict(&config.data_dir);
     let own = Peer {
         node: identity.node,
@@ -92,7 +98,9 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         }
         None => {
             let addresses = if config.join.is_empty() { &keys.addresses } else { &config.join };
-            log::info!("{}: looking for a cluster at {}", config.name, addresses.join(", "));
+            if !addresses.is_empty() {
+                log::info!("{}: looking for a cluster at {}", config.name, addresses.join(", "));
+            }
             let segment_bytes = config.segment_bytes;
             unjoined = Some(Unjoined { disk: disk.clone(), identity, segment_bytes });
             (Recovered::default(), Fsm::new(Limits::default()), None)
@@ -121,9 +129,18 @@ pub fn found(
     let (node, founder) =
         (identity.node, Identity { cluster: Some(cluster), founder: true, ..identity });
     founder.save(&disk)?;
-    let storage::Opened { wal, recovered, fsm, .. } =
-        recover(config, &disk, founder, cluster, voters, format)?;
-    Ok((wal, replica(config, node, Some(cluster), recovered, fsm, None)))
+    Ok(first_replica(config, node, recover(config, &disk, founder, cluster, voters, format)?))
+}
+
+/// Builds the replica of a node that has just founded its cluster.
+pub(super) fn first_replica(
+    config: &ServerConfig,
+    node: NodeId,
+    opened: storage::Opened<StdDisk>,
+) -> (Wal<StdDisk>, Group) {
+    let storage::Opened { wal, recovered, fsm, newest_snapshot } = opened;
+    let group = replica(config, node, Some(wal.cluster()), recovered, fsm, newest_snapshot);
+    (wal, group)
 }
 
 /// The settings of the group.
@@ -138,9 +155,9 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         machine_limit_bytes: config.machine_limit_bytes,
         credentials: config.credentials.as_ref().map(hashed),
         has_certificate: config.tls.as_ref().is_some_and(|tls| tls.serves_nodes()),
-        clock_note: clock_file::load(&config.data_dir),
+        clock_note: cluster.and_then(|_| clock_file::load(&config.data_dir)),
         run: config.run,
-        evidence: evidence_file::load(&config.data_dir).1,
+        evidence: evidence_file::load_own(&config.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         ..group::Config::new(config.name.clone(), config.memory.bytes)
@@ -254,6 +271,18 @@ pub fn is_only_member(group: &Group) -> bool {
     raft.membership().iter().map(|(node, _)| node).eq([raft.id()])
 }
 
+/// Draws the identity of a node, and that of its cluster if it `founds` one alone.
+pub(super) fn new_identity(config: &ServerConfig, founds: bool) -> Identity {
+    Identity {
+        node: NodeId(os::random_u128()),
+        cluster: founds.then(|| ClusterId(os::random_u128())),
+        founder: founds,
+        has_journal: false,
+        format: Format::V1,
+        name: config.name.clone(),
+    }
+}
+
 /// Loads the identity from the data directory, or creates one if the directory is unused.
 fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, StartError> {
     let (dir, founds) = (|| config.data_dir.clone(), config.founds_alone());
@@ -269,14 +298,7 @@ fn load_identity(config: &ServerConfig, disk: &StdDisk) -> Result<Identity, Star
         Some(identity) => Ok(identity),
         None => {
             check_may_be_used(config)?;
-            let identity = Identity {
-                node: NodeId(os::random_u128()),
-                cluster: founds.then(|| ClusterId(os::random_u128())),
-                founder: founds,
-                has_journal: false,
-                format: Format::V1,
-                name: config.name.clone(),
-            };
+            let identity = new_identity(config, founds);
             identity.save(disk)?;
             Ok(identity)
         }
@@ -399,6 +421,7 @@ mod tests {
             found(&founding, again.unjoined.unwrap(), ClusterId(8), &voters, Format::V2).unwrap(),
         ));
         assert_eq!(*start(&dir, &args).unwrap().group.raft().membership(), voters);
+        assert_eq!(stored_identity(&dir).unwrap().format, Format::V2);
     }
 
     #[test]
@@ -498,7 +521,12 @@ mod tests {
         storage::backup::plant_journal(&disk, journal).unwrap();
         drop(disk);
         assert!(refusal().contains("would be open") && log.exists());
-        assert!(!is_newcomer(&start(dir, &args[..2]).unwrap()));
+        let Started { own, disk, .. } = start(dir, &args[..2]).unwrap();
+        drop((
+            from_backup::found_cluster(&config(dir, &args[..2]), &disk, own.node, 7).unwrap(),
+            disk,
+        ));
+        assert!(!is_newcomer(&start(dir, &args).unwrap()) && log.exists());
     }
 
     #[test]

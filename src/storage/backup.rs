@@ -289,6 +289,18 @@ mod tests {
     }
 
     #[test]
+    fn the_requirement_of_tls_outlasts_the_users() {
+        let changes = [password("old"), vec![SecurityChange::RequireTls(true)]].concat();
+        let backup = backup(Format::V2, changes);
+        for (first, mode) in
+            [(Vec::new(), Users::default().login_mode()), (password("new"), LoginMode::Required)]
+        {
+            let fsm = restored(&backup, false, first);
+            assert_eq!((fsm.users().requires_tls, fsm.users().login_mode()), (true, mode));
+        }
+    }
+
+    #[test]
     fn a_backup_with_any_damage_leaves_no_seed() {
         let intact = backup(Format::V2, password("old"));
         let flipped = (0..intact.len()).map(|at| {

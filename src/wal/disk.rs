@@ -129,7 +129,7 @@ struct Shared {
     calls: SystemCalls,
     /// The operating system releases the lock when the last clone is dropped, or when the process
     /// ends in any way.
-    _lock: File,
+    lock: File,
 }
 
 impl StdDisk {
@@ -160,7 +160,12 @@ impl StdDisk {
             Err(TryLockError::Error(error)) => return Err(error),
         }
         let directory = File::open(&root)?;
-        Ok(Self { shared: Arc::new(Shared { root, directory, calls, _lock: lock }) })
+        Ok(Self { shared: Arc::new(Shared { root, directory, calls, lock }) })
+    }
+
+    /// Releases the lock, or takes it again. Without it, the caller must not use the files.
+    pub(crate) fn set_locked(&self, is_locked: bool) -> io::Result<()> {
+        if is_locked { Ok(self.shared.lock.try_lock()?) } else { self.shared.lock.unlock() }
     }
 
     /// The directory.

@@ -88,6 +88,12 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::RolledBackDiskCounts, "raft", "stories"),
     (Mutant::ReplacedTailIsLoss, "replicas", "wrong_disks"),
     (Mutant::SecondRunAdmitted, "replicas", "wrong_disks"),
+    (Mutant::FoundingIgnoresCalls, "lib", "founding::"),
+    (Mutant::RestoreIgnoresCluster, "lib", "founding::"),
+    (Mutant::RestoreForgetsLeader, "lib", "founding::"),
+    (Mutant::RestoreIgnoresSilence, "lib", "founding::"),
+    (Mutant::RestoreWithoutAgreement, "lib", "founding::"),
+    (Mutant::OldCopyRecovered, "end_to_end", "name_the_recovery"),
     (Mutant::NoPromiseAtStart, "raft", "stories"),
     (Mutant::PreVoteAgainstPromise, "raft", "stories"),
     (Mutant::VoteAgainstPromise, "raft", "stories"),
@@ -143,7 +149,7 @@ fn fails_elsewhere(mutant: Option<Mutant>, target: &str, names: &str) -> bool {
     };
     std::env::vars().filter(|(name, _)| is_of_test(name)).for_each(|it| _ = cargo.env_remove(it.0));
     cargo.args(["test", "--locked", "--profile", "sim", "--features", "mutants"]);
-    cargo.args(["--test", target]);
+    cargo.args(if target == "lib" { vec!["--lib"] } else { vec!["--test", target] });
     cargo.arg(names).env("RAFTCACHE_MUTANT", mutant.map_or("", Mutant::name));
     let output = cargo.output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);

@@ -102,6 +102,7 @@ mod tests {
             Step::Invitation("name".to_owned()),
             Step::Failed("reason".to_owned()),
             standing(Stage::Unwilling),
+            standing(Stage::Restored { backup: 7, index: 8, founder: 9 }),
             standing(Stage::Waiting { voters: vec![1, 2, 3], is_forced: true }),
             standing(Stage::Joined { cluster: 9, has_log: true, has_leader: false }),
             Step::Offer(vec![1, 2, 3], ring.clone()),

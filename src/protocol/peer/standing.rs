@@ -5,13 +5,14 @@
 //!  stage     0 unwilling
 //!            1 waiting: count u32, node u128 … | is forced u8
 //!            2 joined:  cluster u128 | has a log u8 | has a leader u8
+//!            3 restored: backup u64 | index u64 | founder u128 (only to readers of format 3)
 //! ```
 
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 use crate::raft::Membership;
 
 /// What a node tells another one that has it in its `--join` list.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The identity of the node.
     pub node: u128,
@@ -55,6 +56,15 @@ pub enum Stage {
         /// Whether the node knows a leader.
         has_leader: bool,
     },
+    /// It has no cluster, but the data of `cached restore` or `cached recover`.
+    Restored {
+        /// A digest of that data.
+        backup: u64,
+        /// The log index at which the data ends. This is only for the log.
+        index: u64,
+        /// The node that it has chosen to found the cluster; 0 while something forbids a founding.
+        founder: u128,
+    },
 }
 
 /// Texts end up in the log, where a line break could forge a line.
@@ -79,4 +89,5 @@ wire_enum! { Stage, "unknown stage of a node";
     0 (Stage::Unwilling);
     1 (Stage::Waiting { voters, is_forced }) voters = decode_voters, is_forced;
     2 (Stage::Joined { cluster, has_log, has_leader }) cluster, has_log, has_leader;
+    3 (Stage::Restored { backup, index, founder }) backup, index, founder;
 }

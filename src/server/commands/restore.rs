@@ -1,11 +1,12 @@
 //! `cached restore` and `cached recover`: a new cluster from a backup, or from what is left of one.
 //!
 //! Both only write the seed, a file with the data. The next start founds the cluster from it; see
-//! [`from_backup`](crate::server::lifecycle::from_backup). Until that start, deleting the file
-//! takes the command back.
+//! [`from_backup`]. Until that founding, deleting the file takes the command back.
 //!
 #![doc = include_str!("../../docs/disasters.md")]
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -13,10 +14,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use crate::raft::{EntryId, Membership, Payload};
+use crate::fsm::Fsm;
+use crate::group::Evidence;
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, Membership, Payload, Term};
 use crate::server::config::extras::Extras;
+use crate::server::disk::evidence_file;
 use crate::server::disk::set_aside::{own_names, unexpected_file};
-use crate::server::lifecycle::old_members;
+use crate::server::lifecycle::{from_backup, old_members};
 use crate::storage::backup::{self, SEED, UNFINISHED_SEED};
 use crate::wal::{self, Identity, StdDisk, Wal};
 
@@ -68,9 +73,8 @@ impl Restore {
             ));
         }
         let planted = backup::plant(&disk, &mut reader, self.copy, !self.without_users);
-        let keys = planted.map_err(|error| backup::explain(&error))?.keys();
-        hand_over(&self.data_dir, SEED)?;
-        Ok(format!("{dir} has the {keys} keys of the backup. {}", next_steps(&self.data_dir)))
+        let (keys, next_steps) = finish(&disk, planted)?;
+        Ok(format!("{dir} has the {keys} keys of the backup. {next_steps}"))
     }
 }
 
@@ -87,6 +91,10 @@ pub struct Recover {
     /// The data directory of a stopped member. Of several, the one with the latest entry is taken.
     #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
     data_dir: Vec<PathBuf>,
+
+    /// Takes the directory even if it is an old copy, which lacks writes that it had confirmed.
+    #[arg(long)]
+    force: bool,
 }
 
 /// The locked directory of a stopped member.
@@ -95,9 +103,35 @@ struct Remains<'a> {
     disk: StdDisk,
     name: String,
     journal: wal::Config,
+    term: Term,
     last: EntryId,
+    evidence: Evidence,
     /// The last members in its log.
     members: Membership,
+}
+
+impl Remains<'_> {
+    /// Whether the evidence in any of these directories shows that this one has lost entries.
+    fn is_old_copy(&self, all: &[Remains]) -> bool {
+        if mutants::on(Mutant::OldCopyRecovered) {
+            return false;
+        }
+        let mut own = all.iter().filter_map(|it| it.evidence.acknowledged.get(&self.journal.node));
+        self.evidence.is_lost || own.any(|it| it.is_missing_from(self.term, self.last))
+    }
+
+    /// Names the members outside of `all` that have acknowledged later entries, the latest first.
+    fn better_members(&self, all: &[Remains]) -> Option<String> {
+        let others =
+            self.members.iter().filter(|(node, _)| all.iter().all(|it| it.journal.node != *node));
+        let better = others.filter_map(|(node, member)| {
+            let known = all.iter().filter_map(|it| it.evidence.acknowledged.get(&node));
+            let latest = known.map(|it| it.entry).max().filter(|&it| it > self.last)?;
+            Some((Reverse(latest), format!("{:?}", member.name)))
+        });
+        let names = better.collect::<BTreeSet<_>>().into_iter().map(|(_, name)| name);
+        names.reduce(|all, next| format!("{all}, or else {next}"))
+    }
 }
 
 impl Recover {
@@ -105,20 +139,29 @@ impl Recover {
     pub fn run(self) -> Result<String, String> {
         let all = self.data_dir.iter().map(|dir| inspect(dir)).collect::<Result<Vec<_>, _>>()?;
         // Of equal ones, this takes the first.
-        let best = all.iter().rev().max_by_key(|it| it.last).expect("the flag has a default");
+        let best = all.iter().rev().max_by_key(|it| (it.last, !it.is_old_copy(&all)));
+        let best = best.expect("the flag has a default");
         let (cluster, dir) = (best.journal.cluster, best.dir.display());
         if let Some(other) = all.iter().find(|it| it.journal.cluster != cluster) {
             let other = other.dir.display();
             return Err(format!("{dir} and {other} belong to different clusters: leave one out"));
         }
+        let better = best.better_members(&all);
+        if best.is_old_copy(&all) && !self.force {
+            return Err(format!(
+                "{dir} is an old copy, which lacks writes that it had confirmed: recover {}; only \
+                 if no better directory is left, add --force",
+                better.as_deref().unwrap_or("another member")
+            ));
+        }
         check_none_answers(best, &all)?;
         let planted = backup::plant_journal(&best.disk, best.journal.clone());
-        let keys = planted.map_err(|error| backup::explain(&error))?.keys();
-        hand_over(best.dir, SEED)?;
+        let (keys, next_steps) = finish(&best.disk, planted)?;
+        let later = better.map_or(String::new(), |it| format!(" Later entries were on {it}."));
         let (name, index) = (&best.name, best.last.index);
         Ok(format!(
-            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}. {}",
-            next_steps(best.dir)
+            "{dir}, the directory of {name:?}, is recovered: {keys} keys, up to index {index}.{later} \
+             {next_steps}"
         ))
     }
 }
@@ -147,7 +190,8 @@ fn inspect(dir: &Path) -> Result<Remains<'_>, String> {
     });
     let members =
         in_log.or(recovered.snapshot.map(|meta| meta.membership)).ok_or_else(no_member)?;
-    Ok(Remains { dir, disk, name, journal, last: wal.last(), members })
+    let (term, evidence) = (recovered.hard_state.term, evidence_file::load(dir).1);
+    Ok(Remains { dir, disk, name, journal, term, last: wal.last(), evidence, members })
 }
 
 fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String> {
@@ -156,7 +200,7 @@ fn check_none_answers(best: &Remains, stopped: &[Remains]) -> Result<(), String>
     let Some(first) = survivors.first() else { return Ok(()) };
     let voters = || best.members.iter().filter(|(_, member)| member.voter);
     let left = voters().filter(|&(node, member)| {
-        stopped.iter().any(|it| it.journal.node == node)
+        stopped.iter().any(|it| it.journal.node == node && !it.is_old_copy(stopped))
             || survivors.iter().any(|it| it.member == *member)
     });
     let latest = if first.last > best.last { &first.member.name } else { &best.name };
@@ -187,10 +231,16 @@ fn hand_over(dir: &Path, name: &str) -> Result<(), String> {
     changed.map_err(|error| format!("cannot set the owner of {}: {error}", path.display()))
 }
 
-fn next_steps(dir: &Path) -> String {
-    format!(
-        "Start a node with --data-dir {}; it founds the new cluster. Then start the other nodes \
-         with empty directories, and with its address in --join.",
-        dir.display()
-    )
+/// Lets a new seed found a cluster. Returns the number of its keys, and the operator's next steps.
+fn finish(disk: &StdDisk, planted: wal::Result<Fsm>) -> Result<(u64, String), String> {
+    let (fsm, dir) = (planted.map_err(|error| backup::explain(&error))?, disk.root().display());
+    hand_over(disk.root(), SEED)?;
+    from_backup::release(disk).map_err(|error| format!("cannot write to {dir}: {error}"))?;
+    let tls =
+        if fsm.users().requires_tls { " The cluster requires TLS between nodes." } else { "" };
+    let next_steps = format!(
+        "Start a node with --data-dir {dir}; it founds the new cluster. Then start the other nodes \
+         with empty directories, and with its address in --join.{tls}"
+    );
+    Ok((fsm.keys(), next_steps))
 }

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use crate::encoding::{Reader, Wire};
 use crate::group::Evidence;
 use crate::router::Router;
+use crate::storage::backup::SEED;
 use crate::wal::{Disk, DiskFile, StdDisk};
 
 const NAME: &str = "acknowledged";
@@ -46,6 +47,12 @@ pub fn load(dir: &Path) -> (u64, Evidence) {
     slots.max_by_key(|&(number, _)| number).unwrap_or_default()
 }
 
+/// Does what [`load`] does, unless the directory has a seed. The file then belongs to the old member,
+/// and stays as it is in case the recovery is taken back.
+pub(crate) fn load_own(dir: &Path) -> (u64, Evidence) {
+    if dir.join(SEED).exists() { Default::default() } else { load(dir) }
+}
+
 /// The file of a running node.
 pub struct EvidenceFile {
     disk: StdDisk,
@@ -58,7 +65,7 @@ pub struct EvidenceFile {
 impl EvidenceFile {
     /// Continues the file in `dir`, which is the directory of `disk`.
     pub fn new(dir: &Path, disk: StdDisk) -> Arc<Self> {
-        Arc::new(Self { disk, saved: Mutex::new(load(dir)), warning: Once::new() })
+        Arc::new(Self { disk, saved: Mutex::new(load_own(dir)), warning: Once::new() })
     }
 
     /// Makes the evidence durable. This blocks. After a failure, the next call tries again.

@@ -25,10 +25,13 @@ pub const LEAVING: &str = "leaving";
 /// The name that [`LEAVING`] has from then on, until the node is a member.
 pub const INVITED: &str = "invited";
 
+/// The name of the file that marks a seed whose node has seen another cluster working.
+pub(crate) const HELD: &str = "restored-held";
+
 /// Whether a file may exist in an unused directory. Such files stay there when a rebuild moves the
 /// others away.
 pub fn may_remain(name: &str) -> bool {
-    matches!(name, StdDisk::LOCK | SEED | REBUILT | LEAVING | INVITED | "lost+found")
+    matches!(name, StdDisk::LOCK | SEED | HELD | REBUILT | LEAVING | INVITED | "lost+found")
         || name.starts_with(OLD)
 }
 

@@ -1,98 +1,137 @@
-//! The first start after `cached restore` or `cached recover`: it founds a cluster from the seed.
+//! The files of a node after `cached restore` or `cached recover`, up to the founding from its seed.
 //!
 //! The seed is deleted, durably, before the node serves. So whenever a start finds it, no client
 //! has seen the new cluster, and the founding can begin again.
 
-use std::error::Error;
+use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::time::Duration;
 
-use super::old_members;
-use crate::group::KeyChange;
-use crate::raft::{ClusterId, NodeId};
+use ring::digest::{SHA256, digest};
+
+use super::founding::decision::Restored;
+use crate::encoding::Wire;
+use crate::group::{KeyChange, KeyRing};
+use crate::raft::{ClusterId, Membership, NodeId};
+use crate::request::security::LoginMode;
 use crate::server::StartError;
 use crate::server::config::ServerConfig;
 use crate::server::config::extras::Extras;
-use crate::server::disk::set_aside::{self, may_remain, own_names, unexpected_file};
+use crate::server::disk::journal::wal_config;
+use crate::server::disk::set_aside::{self, HELD, may_remain, own_names, unexpected_file};
 use crate::server::peer_auth::key_file::KeyFile;
-use crate::server::start::{first_member, group_config};
+use crate::server::start::{first_member, group_config, new_identity};
 use crate::server::system::os;
 use crate::storage::backup::{self, Founder, SEED, UNFINISHED_SEED};
-use crate::wal::{self, Disk, SnapshotReader, StdDisk, WalError};
+use crate::storage::{self, Opened};
+use crate::wal::{self, Disk, Identity, SnapshotReader, StdDisk, WalError};
 
-/// The time between two questions to the members of the old cluster.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
-
-fn failure(dir: &Path, error: Box<dyn Error>) -> StartError {
-    let reason = error.downcast_ref::<WalError>().map_or(error.to_string(), backup::explain);
-    StartError::Seed(dir.join(SEED), reason)
+/// The header of a seed.
+pub(crate) struct Seed {
+    pub restored: Restored,
+    /// The members of the old cluster; none for a copy.
+    pub old_members: Membership,
+    pub requires_login: bool,
 }
 
-/// Waits while a member of the seed's old cluster answers. Otherwise clients could reach both
-/// clusters, and each would miss the writes of the other. This comes before the node listens,
-/// because it may have the address of an old member.
-pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
-    let (path, mut logged) = (config.data_dir.join(SEED), String::new());
-    // The file is read in each round, because the operator may replace or delete it.
-    while path.exists() && !config.rebuild {
-        let find = || {
-            let seed = backup::open(std::fs::File::open(&path)?, &path.display().to_string())?;
-            Ok(old_members::find(seed.cluster(), &seed.meta().membership)?)
-        };
-        let names = old_members::list(&find().map_err(|it| failure(&config.data_dir, it))?);
-        if names.is_empty() {
-            return Ok(());
+impl Seed {
+    /// Reads the seed of a data directory, and checks that this node may found a cluster from it.
+    pub fn read(dir: &Path) -> io::Result<Self> {
+        let reader = backup::open(File::open(dir.join(SEED))?, SEED).map_err(explain)?;
+        let (head, meta) = (backup::head_of(&reader).map_err(explain)?, reader.meta());
+        if !head.has_users() {
+            Extras::of(dir).check_may_found()?;
         }
-        if names != logged {
-            log::warn!(
-                "{}: waiting, because members of the old cluster still answer: {names}; stop them \
-                 for good. To keep the old cluster instead, delete {path:?}; to run a backup beside \
-                 it, repeat `cached restore` with --copy",
-                config.name
-            );
-        }
-        logged = names;
-        std::thread::sleep(ASK_AGAIN);
+        let (original, index) = (reader.cluster().0, meta.last.index.0);
+        let hash = digest(&SHA256, &(original, index, head.contents_hash).encoded());
+        let backup = u64::from_le_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
+        let (is_copy, is_held) = (meta.membership.is_empty(), dir.join(HELD).try_exists()?);
+        Ok(Self {
+            restored: Restored { backup, index, original, is_copy, is_held },
+            old_members: meta.membership.clone(),
+            requires_login: head.users().login_mode() == LoginMode::Required,
+        })
     }
-    // If the node went on with an empty directory, it might found an empty cluster.
-    if logged.is_empty() { Ok(()) } else { Err(StartError::Seed(path, "it was deleted".into())) }
 }
 
-/// Founds a new cluster if the data directory has a seed. All other files are set aside.
-pub fn found_cluster(config: &ServerConfig) -> Result<(), StartError> {
+fn explain(error: WalError) -> io::Error {
+    io::Error::other(backup::explain(&error))
+}
+
+/// Returns whether the data directory has a seed. One that can't be used is an error.
+pub(crate) fn has_seed(config: &ServerConfig) -> Result<bool, StartError> {
     let dir = &config.data_dir;
+    let refusal = |name, reason: &str| StartError::Seed(dir.join(name), reason.to_owned());
     if dir.join(UNFINISHED_SEED).exists() {
         let reason = "`cached restore` or `cached recover` hasn't finished: run it again, or delete this file";
-        return Err(StartError::Seed(dir.join(UNFINISHED_SEED), reason.to_owned()));
+        Err(refusal(UNFINISHED_SEED, reason))
+    } else if !dir.join(SEED).exists() {
+        Ok(false)
+    } else if config.rebuild {
+        Err(refusal(SEED, "start without --rebuild, or delete this file to rebuild the node"))
+    } else {
+        Seed::read(dir).map(|_| true).map_err(|error| refusal(SEED, &error.to_string()))
     }
-    if !dir.join(SEED).exists() {
-        return Ok(());
+}
+
+/// Notes that the seed must found no cluster. The note is empty, so that it fits on a full disk.
+pub(crate) fn hold(dir: &Path) -> io::Result<()> {
+    File::create(dir.join(HELD))?.sync_all()?;
+    File::open(dir)?.sync_all()
+}
+
+/// Deletes that note, if there is one, and syncs the directory.
+pub(crate) fn release(disk: &StdDisk) -> io::Result<()> {
+    if disk.root().join(HELD).exists() {
+        disk.remove(HELD)?;
     }
-    let found = || {
-        if config.rebuild {
-            return Err("start without --rebuild, or delete this file to rebuild the node".into());
-        }
-        let disk = StdDisk::open_with(dir, os::file_calls())?;
-        let seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED))?;
-        if unexpected_file(&own_names(dir)?).is_some() {
-            set_aside::announce(&set_aside::move_aside(dir)?);
-        }
-        // A service that restarts on a full disk would otherwise set one attempt after the other
-        // aside.
-        write_cluster(config, &disk, seed).inspect_err(|_| drop(remove_attempt(dir, &disk)))?;
-        disk.remove(SEED)?;
-        Ok(disk.sync_dir()?)
-    };
-    found().map_err(|error| failure(dir, error))
+    disk.sync_dir()
+}
+
+/// Sets all other files aside, and replaces the seed by the files of `write`.
+fn replace_seed<T>(
+    dir: &Path,
+    disk: &StdDisk,
+    write: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    if unexpected_file(&own_names(dir)?).is_some() {
+        set_aside::announce(&set_aside::move_aside(dir)?);
+    }
+    // A service that restarts on a full disk would otherwise set one attempt after the other aside.
+    let written = write().inspect_err(|_| drop(remove_attempt(dir, disk)))?;
+    disk.remove(SEED)?;
+    release(disk).map(|()| written)
+}
+
+/// Makes this an empty node, because a cluster has the data of its seed already.
+pub(crate) fn give_up(config: &ServerConfig, disk: &StdDisk, node: NodeId) -> io::Result<()> {
+    log::info!("{}: joining the cluster that was founded from the same data", config.name);
+    let identity = Identity { node, ..new_identity(config, false) };
+    replace_seed(&config.data_dir, disk, || identity.save(disk).map_err(explain))
+}
+
+/// Founds a new cluster from the seed whose digest is `backup`, and loads its data.
+pub fn found_cluster(
+    config: &ServerConfig,
+    disk: &StdDisk,
+    node: NodeId,
+    backup: u64,
+) -> io::Result<(Opened<StdDisk>, KeyRing)> {
+    let cluster = ClusterId((os::random_u128() << 64) | u128::from(backup));
+    let write = || write_cluster(config, disk, node, cluster);
+    let (mut identity, ring) = replace_seed(&config.data_dir, disk, write)?;
+    let journal = wal_config(&identity, cluster, config.segment_bytes);
+    let founding = || unreachable!("the journal begins with a snapshot");
+    Ok((storage::open(disk, &mut identity, journal, founding).map_err(explain)?, ring))
 }
 
 fn write_cluster(
     config: &ServerConfig,
     disk: &StdDisk,
-    mut seed: SnapshotReader<<StdDisk as Disk>::File>,
-) -> Result<(), Box<dyn Error>> {
-    let (node, cluster) = (NodeId(os::random_u128()), ClusterId(os::random_u128()));
+    node: NodeId,
+    cluster: ClusterId,
+) -> io::Result<(Identity, KeyRing)> {
+    let mut seed = SnapshotReader::of_file(disk.open(SEED)?, disk.path(SEED)).map_err(explain)?;
     let founder = Founder {
         member: first_member(config),
         users: group_config(config, None).founding_changes(),
@@ -102,16 +141,13 @@ fn write_cluster(
         },
         now_ms: os::now().wall_ms,
     };
-    let (identity, head) = backup::found(disk, &mut seed, founder)?;
-    if head.users().is_initial() {
-        Extras::of(&config.data_dir).check_may_found()?;
-    }
+    let (identity, head) = backup::found(disk, &mut seed, founder).map_err(explain)?;
     let mut keys = KeyFile::default();
     keys.ring.cluster = cluster.0;
     keys.ring.change(KeyChange::Draw(head.users().key_epoch), 0, os::random_key());
     (keys.ring.is_demanded, keys.ring.is_closed) = (true, !head.users().admits_any_node());
     keys.save(disk)?;
-    identity.save(disk)?;
+    identity.save(disk).map_err(explain)?;
     log::info!(
         "{}: founded the new cluster {cluster} with {} keys of cluster {}; its log begins at {}",
         config.name,
@@ -119,7 +155,7 @@ fn write_cluster(
         seed.cluster(),
         head.applied
     );
-    Ok(())
+    Ok((identity, keys.ring))
 }
 
 fn remove_attempt(dir: &Path, disk: &StdDisk) -> io::Result<()> {

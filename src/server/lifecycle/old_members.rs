@@ -7,14 +7,18 @@
 use std::fmt;
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::task::{JoinSet, LocalSet};
 
+use super::founding::decision::Answer;
 use crate::client::Client;
 use crate::format::Program;
 use crate::group::Peer;
-use crate::protocol::peer::{Hello, Intent, LinkClass, Step};
+use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
 use crate::raft::{ClusterId, EntryId, Member, Membership, NodeId};
+use crate::request::Status;
 use crate::server::peer_auth::access::Access;
+use crate::server::peer_auth::handshake::within;
 use crate::server::peers::dial::open;
 use crate::server::system::os;
 
@@ -27,6 +31,13 @@ pub struct Survivor {
     pub member: Member,
     /// The last entry of its log. Version 0.1 tells its current term instead of that of the entry.
     pub last: EntryId,
+}
+
+impl Survivor {
+    pub(crate) fn standing(&self, ClusterId(cluster): ClusterId, has_leader: bool) -> Standing {
+        let stage = Stage::Joined { cluster, has_log: true, has_leader };
+        Standing { name: self.member.name.clone(), stage, ..Standing::default() }
+    }
 }
 
 impl fmt::Display for Survivor {
@@ -43,16 +54,46 @@ pub fn list(survivors: &[Survivor]) -> String {
 /// Asks all members at once, and returns those that answer, the one with the latest entry first.
 pub fn find(cluster: ClusterId, members: &Membership) -> std::io::Result<Vec<Survivor>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (tasks, mut asking) = (LocalSet::new(), JoinSet::new());
-    for (_, member) in members.iter() {
-        asking.spawn_local_on(ask(cluster, member.clone()), &tasks);
-    }
-    let answers = tasks.block_on(&runtime, asking.join_all());
+    let survivors = LocalSet::new().block_on(&runtime, ask_all(cluster, members));
     // This doesn't wait for a lookup of a host name that is still running.
     runtime.shutdown_background();
-    let mut survivors: Vec<_> = answers.into_iter().flatten().collect();
-    survivors.sort_by(|a, b| (b.last, &a.member.name).cmp(&(a.last, &b.member.name)));
     Ok(survivors)
+}
+
+async fn ask_all(cluster: ClusterId, members: &Membership) -> Vec<Survivor> {
+    let mut asking = JoinSet::new();
+    for (_, member) in members.iter() {
+        asking.spawn_local(ask(cluster, member.clone()));
+    }
+    let mut survivors: Vec<_> = asking.join_all().await.into_iter().flatten().collect();
+    survivors.sort_by(|a, b| (b.last, &a.member.name).cmp(&(a.last, &b.member.name)));
+    survivors
+}
+
+/// Returns the members that answer, as if `--join` named them. A closed cluster doesn't tell
+/// whether it has a leader, so that is assumed if most of its voters answer.
+pub(crate) async fn survey(cluster: ClusterId, members: &Membership) -> Vec<Answer> {
+    let survivors = ask_all(cluster, members).await;
+    let Some(first) = survivors.first() else { return Vec::new() };
+    let has_leader = match status(cluster, &first.member).await {
+        Some(status) => status.leader.is_some(),
+        None => {
+            2 * survivors.iter().filter(|it| it.member.voter).count() > members.voters().count()
+        }
+    };
+    let answer = |it: &Survivor| Answer {
+        address: it.member.client_address.escape_debug().to_string(),
+        nodes: Ok(vec![it.standing(cluster, has_leader)]),
+        is_proved: false,
+    };
+    survivors.iter().map(answer).collect()
+}
+
+async fn status(cluster: ClusterId, member: &Member) -> Option<Status> {
+    // The client would keep trying a closed port until its timeout.
+    within(PATIENCE, TcpStream::connect(&member.client_address)).await.ok()?;
+    let status = Client::new([&member.client_address]).with_timeout(PATIENCE).status().await;
+    status.ok().filter(|status| status.cluster == cluster.0)
 }
 
 /// Asks one member whether it still belongs to the cluster.
@@ -76,7 +117,6 @@ pub async fn ask(cluster: ClusterId, member: Member) -> Option<Survivor> {
         let Ok(Step::LastEntry(term, index)) = it.talk.receive().await else { return None };
         return Some(Survivor { member, last: EntryId::new(term, index) });
     }
-    let status = Client::new([&member.client_address]).with_timeout(PATIENCE).status().await;
-    let status = status.ok().filter(|status| status.cluster == cluster.0)?;
+    let status = status(cluster, &member).await?;
     Some(Survivor { member, last: EntryId::new(status.term, status.last) })
 }

@@ -36,6 +36,8 @@ pub const NO_COMMON_KEY: &str = "the nodes have no node key in common; if one be
 const NEEDS_JOIN: &str = "a waiting node that has a password can't be added to a cluster of \
                           format 1: start it with a member's address in --join";
 
+const IS_RESTORED: &str = "the node waits to found a cluster from restored data: see its status";
+
 const NEEDS_TLS: &str = "the cluster requires TLS between nodes: check --tls-cert, --tls-key and \
                          --tls-ca";
 
@@ -89,8 +91,9 @@ pub async fn open(
     peers: &Peers,
 ) -> io::Result<Opening> {
     let access = &peers.access;
+    peers.founding.note_call(hello, source, access.cluster());
     if let Some(too_old) = hello.sender.program.explain_too_old("it", Format::V2) {
-        if access.trusts_unproved(hello) {
+        if access.trusts_unproved(hello) && !peers.founding.is_restored() {
             return Ok(Opening { intent: Intent::Link, proofs: Vec::new(), is_proved: false });
         }
         talk.write(&Welcome::Refused(Refusal::UnknownVersion).encode()).await?;
@@ -128,6 +131,9 @@ pub async fn check(
             || access.trusts_unproved(hello)
     };
     match intent {
+        Intent::Link | Intent::Deliver if peers.founding.is_restored() => {
+            talk.fail(IS_RESTORED).await
+        }
         Intent::Link if is_trusted() => Ok(Some(proofs)),
         Intent::Link => {
             let reason = match hello.to {
@@ -156,7 +162,7 @@ pub async fn check(
         }
         Intent::Invite if is_proved => Ok(None),
         Intent::Invite => invitation::answer(talk, hello, source, peers).await.map(|()| None),
-        Intent::Ask => questions::answer(talk, is_proved, peers).await.map(|()| None),
+        Intent::Ask => questions::answer(talk, hello, is_proved, peers).await.map(|()| None),
         Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }
 }

@@ -34,7 +34,8 @@ pub struct Access {
     /// The last entry of the log after the last turn.
     pub last_entry: Cell<EntryId>,
     inbox: Rc<Inbox>,
-    disk: Option<StdDisk>,
+    /// The data directory.
+    pub(crate) disk: Option<StdDisk>,
     cluster: Cell<Option<ClusterId>>,
     /// A member refuses rings of this term and later ones. A newcomer doesn't know the term.
     first_refused_term: Cell<Option<u64>>,

@@ -21,10 +21,11 @@ const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
 
 /// Runs a line of the shell in the cluster's directory, and returns all that it prints. `cachecli`
 /// asks the first node, and `$2` and `$3` are the addresses of the others.
-fn shell(cluster: &Cluster, line: &str, exit: i32) -> String {
+pub fn shell(cluster: &Cluster, line: &str, exit: i32) -> String {
     let path = format!("{}:/usr/bin:/bin", Path::new(CACHED).parent().unwrap().display());
     let mut command = Command::new("bash");
     command.current_dir(&cluster.dir).env_clear().env("PATH", path);
+    command.envs(std::env::vars_os().filter(|(name, _)| name == "RAFTCACHE_MUTANT"));
     command.env("CACHECLI_ADDR", &cluster.nodes[0].address);
     command.args(["-o", "pipefail", "-c", line, "bash"]).args(cluster.addresses());
     let output = command.output().unwrap();
@@ -57,10 +58,11 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
 
     // One member is left, so the restored node waits. Newcomers at old addresses don't hold it up.
     cluster.nodes[..2].iter_mut().for_each(lose);
+    cluster.nodes[2].wait_warning("no leader");
     shell(&cluster, "cached restore all.backup --data-dir node1", 0);
     cluster.nodes[..2].iter_mut().for_each(Node::start);
     cluster.nodes[0].wait_log("members of the old cluster still answer: \"node3\"");
-    assert!(cluster.nodes[0].user().status().is_err());
+    assert_eq!(cluster.nodes[0].wait_warning("still answer").cluster, 0);
     lose(&mut cluster.nodes[2]);
     cluster.nodes[2].start();
     cluster.wait_serving(0);
@@ -79,6 +81,52 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
         assert!(user.get("new").unwrap().is_some());
         assert_ne!(user.status().unwrap().cluster, old.cluster);
     }
+}
+
+#[test]
+fn nodes_with_the_same_backup_become_one_cluster_and_different_ones_wait() {
+    let mut cluster = Cluster::one(&SMALL);
+    shell(&cluster, "cachecli backup early && cachecli set k v && cachecli backup f", 0);
+    lose(&mut cluster.nodes[0]);
+    (0..3).for_each(|_| _ = cluster.add());
+    for (number, file) in ["f", "early", "f", "f"].into_iter().enumerate() {
+        shell(&cluster, &format!("cached restore {file} --data-dir node{}", number + 1), 0);
+        cluster.nodes[number].join = cluster.addresses()[..3].to_vec();
+    }
+    cluster.nodes[..3].iter_mut().for_each(Node::start);
+    for (node, other) in [(0, 1), (1, 0), (1, 2)] {
+        let other = &cluster.nodes[other].address;
+        cluster.nodes[node].wait_warning(&format!("{other} has restored different data"));
+    }
+    shell(&cluster, "cached restore f --data-dir node2", 0);
+    (0..3).for_each(|number| cluster.wait_voter(number));
+    cluster.nodes[3].start();
+    cluster.wait_voter(3);
+    assert_eq!(cluster.nodes[3].user().get("k").unwrap().unwrap(), "v");
+}
+
+#[test]
+fn a_recovered_node_that_has_seen_its_cluster_working_needs_the_command_again() {
+    let mut cluster = Cluster::of(3, &SMALL);
+    cluster.user().set("k", "v").unwrap();
+    cluster.wait_caught_up();
+    cluster.nodes.iter_mut().for_each(|node| _ = node.sigterm());
+    let (recover, dir) =
+        ("cached recover --unsafe-new-cluster --data-dir node1", cluster.nodes[0].data_dir.clone());
+    shell(&cluster, recover, 0);
+    let files = contents(&dir);
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    cluster.wait_serving(1);
+    cluster.nodes[0].start();
+    eventually("the note", || dir.join("restored-held").metadata().map_err(|it| it.to_string()));
+    cluster.nodes.iter_mut().for_each(|node| _ = node.sigterm());
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_warning("has seen another cluster working");
+    let now = contents(&dir);
+    assert!(files.iter().all(|file| now.contains(file)), "the recovery can't be taken back");
+    shell(&cluster, recover, 0);
+    cluster.wait_serving(0);
+    assert_eq!(cluster.nodes[0].user().get("k").unwrap().unwrap(), "v");
 }
 
 #[test]
@@ -103,15 +151,20 @@ fn a_copy_runs_beside_its_closed_original_with_or_without_its_users() {
     shell(&cluster, "mv node2/restored aside", 0);
     assert!(!cluster.nodes[1].wait_for_end().success());
     shell(&cluster, "mv aside node2/restored", 0);
+    cluster.nodes[1].join = vec![cluster.nodes[0].address.clone()];
     cluster.nodes[1].start();
+    cluster.nodes[1].wait_warning("restore with --copy");
     shell(&cluster, &format!("{admin} backup - | tee f | cachecli backup --check -"), 0);
     shell(&cluster, "cached restore f --copy --data-dir node2", 0);
     shell(&cluster, "cached restore f --copy --without-users --data-dir node3", 0);
     cluster.nodes[2].start();
     cluster.wait_serving(2);
     assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "v");
-    cluster.nodes[1].wait_log("serving on");
-    assert!(shell(&cluster, "cachecli --addr $2 get k", 4).contains("NOAUTH"));
+    cluster.nodes[1].wait_log("founded the new cluster");
+    eventually("the users of the backup count", || match cluster.nodes[1].user().status() {
+        Err(error) if error.to_string().contains("Authentication required") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
     assert_eq!(shell(&cluster, &format!("{admin} --addr $2 get k"), 0), "v\n");
 
     let key = fs::read(cluster.nodes[0].data_dir.join("node-key")).unwrap();

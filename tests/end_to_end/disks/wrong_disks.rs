@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use raftcache::format::Format;
 use raftcache::server::disk::evidence_file;
 
+use super::disasters::shell;
 use crate::support::processes::{Cluster, Node, contents, eventually};
 
 const SMALL: [&str; 2] = ["--segment-bytes", "1mb"];
@@ -83,8 +84,14 @@ fn two_copies_that_are_put_back_name_the_recovery() {
     }
     for node in &cluster.nodes {
         node.wait_warning("`cached recover`");
-        node.wait_log("`cached recover`");
+        node.wait_log("`cached recover` on node1");
     }
+    cluster.nodes.iter_mut().for_each(|node| _ = node.sigterm());
+    let recover = "cached recover --unsafe-new-cluster --data-dir node2";
+    let refusal = shell(&cluster, recover, 1);
+    assert!(refusal.contains("old copy") && refusal.contains("recover \"node1\""), "{refusal}");
+    assert!(shell(&cluster, &format!("{recover} --data-dir node1"), 0).starts_with("node1"));
+    shell(&cluster, &format!("{recover} --force"), 0);
 }
 
 #[test]

@@ -128,6 +128,35 @@ fn one_list_founds_one_cluster_and_lost_disks_found_no_second() {
 }
 
 #[test]
+fn emptied_nodes_found_nothing_while_their_cluster_calls() {
+    let mut cluster = listed(5);
+    let addresses = cluster.addresses();
+    for node in &mut cluster.nodes {
+        node.join = addresses[..2].to_vec();
+        node.start();
+    }
+    let id = wait_one_cluster(&cluster.nodes);
+    cluster.nodes[0].wait_warning("--join names no majority of the voters");
+    cluster.nodes[..2].iter_mut().for_each(lose_disk);
+    // Under its old name, the node would have to wait until that member is given up.
+    cluster.nodes[0].name = "new".to_owned();
+    for node in &mut cluster.nodes[..2] {
+        node.start();
+        assert_eq!(node.wait_warning("add that address to --join").cluster, 0);
+    }
+    // Without a list, a node founds at once. Its password keeps it from being taken in.
+    lose_disk(&mut cluster.nodes[1]);
+    cluster.nodes[1].join.clear();
+    set_password(&mut cluster.nodes[1], PASSWORD);
+    cluster.nodes[1].start();
+    let warned = wait_status(&cluster.nodes[1], |it| it.warnings.concat().contains("calls this"));
+    assert!(![0, id].contains(&warned.cluster));
+    cluster.nodes[0].join.push(addresses[2].clone());
+    cluster.nodes[0].restart();
+    wait_status(&cluster.nodes[0], |status| status.cluster == id);
+}
+
+#[test]
 fn only_nodes_with_the_same_password_found_a_closed_cluster_over_tls() {
     let mut cluster = listed(3);
     let dir = cluster.dir.path().join("certs");

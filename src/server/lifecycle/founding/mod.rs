@@ -21,15 +21,19 @@
 //! | [`decision`] | decides from the answers whether to found, join, wait or start over |
 //! | [`questions`] | asks and answers, and offers and stores the node key |
 //! | [`name`] | names a node that has no `--id` |
+//! | `restored` | waits and founds after `cached restore` or `cached recover` |
 //! | this one | repeats the question, and carries out the decisions |
 
 pub mod decision;
 pub mod name;
 pub mod questions;
+mod restored;
 #[cfg(test)]
 mod tests;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -38,9 +42,10 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::join::Joiner;
+use crate::address;
 use crate::format::Format;
 use crate::group::{Group, Input, KeyReport, KeyRing, Now, Ticket};
-use crate::protocol::peer::{Stage, Standing};
+use crate::protocol::peer::{Hello, Stage, Standing};
 use crate::raft::{ClusterId, Membership};
 use crate::request::{ErrorKind, Reply};
 use crate::router::Router;
@@ -51,7 +56,10 @@ use crate::server::peers::Peers;
 use crate::server::peers::dial::explain_failure;
 use crate::server::start;
 use crate::server::system::os;
-use decision::{Answer, Decision, Holdings, Own, Review, decide, first_present, review};
+use crate::storage::backup::SEED;
+use decision::{
+    Answer, Decision, HOLD_FOR, Holdings, Own, Restored, Review, decide, first_present, review,
+};
 use questions::{offer, survey};
 
 /// The pause between two surveys. It grows as long as nothing changes.
@@ -68,12 +76,30 @@ const LOG_AFTER: Duration = Duration::from_secs(1);
 /// second cluster long after the operator has forgotten it.
 const FORCED_FOR: Duration = Duration::from_secs(30);
 
+/// A node with a list founds nothing for this long after its start. Members try to reach a missing
+/// node once a second, so it would have been called by then.
+const LISTEN_FOR: Duration = Duration::from_millis(1500);
+
+/// The last connection from a member of another cluster.
+struct Call {
+    cluster: ClusterId,
+    /// One of its members, and that member's last call. It stays the same for as long as it calls,
+    /// because a reason to wait is shown only once it has lasted.
+    caller: (String, Instant),
+    at: Instant,
+}
+
 /// The state that the tasks of this module share with the event loop and with connections.
 #[derive(Default)]
 pub struct Shared {
     /// The stage of a node without a cluster, after its last survey.
     stage: RefCell<Stage>,
     list: RefCell<String>,
+    /// The addresses of a founding list, each with the name of the node that was last found there.
+    listed: RefCell<BTreeMap<String, String>>,
+    last_call: RefCell<Option<Call>>,
+    /// The cluster that this node ignores, because it was restored with `--copy`.
+    original: Cell<Option<ClusterId>>,
     has_log: Cell<bool>,
     has_leader: Cell<bool>,
     /// The addresses to leave out, and until when.
@@ -100,24 +126,87 @@ impl Shared {
         }
     }
 
+    /// Whether this node waits with a seed. No cluster may take it in meanwhile.
+    pub(crate) fn is_restored(&self) -> bool {
+        matches!(*self.stage.borrow(), Stage::Restored { .. })
+    }
+
+    /// Notes a hello if it comes from another cluster than `own`. It needs no proof, because a node
+    /// that has lost its disk can check none.
+    pub(crate) fn note_call(&self, hello: &Hello, source: IpAddr, own: Option<ClusterId>) {
+        let Hello { sender, to, .. } = hello;
+        if let Some(cluster) = sender.cluster
+            && ![own, self.original.get()].contains(&sender.cluster)
+            && (to.is_some() || (sender.member && own.is_none()))
+        {
+            let address = address::with_host(&sender.client_address, source);
+            let (name, address) = (&sender.name, address.escape_debug());
+            let caller = format!("the member {name:?} of cluster {cluster}, at {address},");
+            let (at, known) =
+                (Instant::now(), self.last_call.take().filter(|it| it.cluster == cluster));
+            let other =
+                known.map(|it| it.caller).filter(|it| it.0 != caller && at < it.1 + HOLD_FOR);
+            self.last_call.replace(Some(Call {
+                cluster,
+                caller: other.unwrap_or((caller, at)),
+                at,
+            }));
+        }
+    }
+
+    /// Describes the last caller of another cluster than `own`, unless that call is long ago.
+    fn caller(&self, own: Option<ClusterId>) -> Option<String> {
+        let call = self.last_call.borrow();
+        let call = call.as_ref().filter(|it| it.at.elapsed() < HOLD_FOR && Some(it.cluster) != own);
+        call.map(|it| it.caller.0.clone())
+    }
+
     /// Ends the warning that this node waits for a cluster.
     pub fn end_waiting(&self) {
         self.warning.take();
     }
 
-    /// Follows the replica after a turn, and adds this module's replies and its warning to the
+    /// Follows the replica after a turn, and adds this module's replies and its warnings to the
     /// replies of that turn.
     pub fn end_turn(&self, group: &Group, replies: &mut Vec<(Ticket, Reply)>) {
         self.has_log.set(!group.raft().membership().is_empty());
         self.has_leader.set(group.raft().leader().is_some());
         replies.append(&mut self.replies.borrow_mut());
-        let Some(warning) = &*self.warning.borrow() else { return };
         for (_, reply) in replies {
             if let Reply::Status(status) = reply {
-                status.warnings.push(warning.clone());
+                status.warnings.extend(self.warning.borrow().clone());
+                let caller = self.caller(Some(ClusterId(status.cluster)));
+                status.warnings.extend(caller.filter(|_| status.cluster != 0).map(|caller| {
+                    format!(
+                        "{caller} calls this node, which belongs to another cluster: stop that one \
+                         if it was replaced, or else start this node with a new, empty data \
+                         directory and that address in --join"
+                    )
+                }));
+                let listed = self.listed.borrow();
+                if status.leader.is_some() && listed.values().any(|name| *name == status.name) {
+                    status.warnings.extend(short_list(&listed, group.raft().membership()));
+                }
             }
         }
     }
+}
+
+/// Warns of a founding list whose nodes could all lose their disks while the cluster goes on.
+/// `listed` has each address with the name of the node that was last found there.
+fn short_list(listed: &BTreeMap<String, String>, members: &Membership) -> Option<String> {
+    let voters = members.iter().map(|(_, member)| member).filter(|member| member.voter);
+    let (named, missing): (Vec<_>, Vec<_>) = voters.partition(|voter| {
+        listed.iter().any(|(address, name)| *address == voter.client_address || *name == voter.name)
+    });
+    let missing: Vec<_> = missing.iter().map(|voter| &voter.client_address[..]).collect();
+    (listed.len() > 1 && missing.len() >= named.len().max(1)).then(|| {
+        format!(
+            "--join names no majority of the voters, so its nodes could found a second cluster \
+             after losing their disks: add {}, or set --bootstrap never",
+            missing.join(",")
+        )
+    })
 }
 
 /// Says what a node would lose if it left its cluster.
@@ -133,6 +222,7 @@ pub fn holdings(group: &Group) -> Holdings {
 pub struct Founder {
     config: ServerConfig,
     own: Own,
+    started_at: Instant,
     peers: Rc<Peers>,
     journal: Rc<Journal>,
     router: Rc<RefCell<Router>>,
@@ -155,10 +245,19 @@ impl Founder {
         let mut list = config.join.join(",").replace(char::is_control, "");
         list.truncate(list.floor_char_boundary(Standing::TEXT_LIMIT_BYTES));
         peers.founding.list.replace(list);
-        peers.founding.stage.replace(decide(own, &[], &[]).1);
-        let founder = Rc::new(Self { config: config.clone(), own, peers, journal, router });
+        // The digest follows once the seed is read. Until then, other restored nodes wait.
+        let is_restored = config.data_dir.join(SEED).exists();
+        peers.founding.stage.replace(match is_restored {
+            true => Restored::default().stage(0),
+            false => decide(own, &[], &[], None).1,
+        });
+        let (config, started_at) = (config.clone(), Instant::now());
+        let founder = Rc::new(Self { config, own, started_at, peers, journal, router });
         let task = Rc::clone(&founder);
         spawn_local(async move {
+            if is_restored && !task.use_seed().await {
+                return;
+            }
             if !is_rebuilt {
                 task.wait_for_cluster(&joiner).await;
             }
@@ -172,6 +271,20 @@ impl Founder {
         self.peers.access.cluster().is_none()
     }
 
+    /// Asks the list, and leaves out the original of a copy.
+    async fn survey(&self) -> Vec<Answer> {
+        let original = self.peers.founding.original.get();
+        let is_original = |node: &Standing| matches!(node.stage, Stage::Joined { cluster, .. } if Some(ClusterId(cluster)) == original);
+        let mut answers = survey(&self.config.join, &self.peers).await;
+        answers.retain(|it| !it.nodes.as_ref().is_ok_and(|nodes| nodes.iter().all(is_original)));
+        answers
+    }
+
+    /// Whether a cluster that knows this address has had the time to call.
+    fn has_listened(&self) -> bool {
+        self.config.join.is_empty() || self.started_at.elapsed() >= LISTEN_FOR
+    }
+
     async fn wait_for_cluster(&self, joiner: &Joiner) {
         let shared = &self.peers.founding;
         let mut last: Option<(Decision, Instant)> = None;
@@ -179,12 +292,13 @@ impl Founder {
             if !self.is_waiting() {
                 break;
             }
-            let answers = survey(&self.config.join, &self.peers).await;
+            let answers = self.survey().await;
             shared.without.borrow_mut().take_if(|(without, until)| {
                 *until <= Instant::now() || first_present(&answers, without).is_some()
             });
             let without = shared.without.borrow().clone().map_or(Vec::new(), |it| it.0);
-            let (decision, stage) = decide(self.own, &answers, &without);
+            let caller = shared.caller(None);
+            let (decision, stage) = decide(self.own, &answers, &without, caller.as_deref());
             shared.stage.replace(stage);
             last.take_if(|(last, _)| *last != decision);
             let (decision, since) = last.get_or_insert_with(|| (decision, Instant::now()));
@@ -207,6 +321,7 @@ impl Founder {
     ) -> Option<String> {
         let addresses = match decision {
             _ if !self.is_waiting() => return None,
+            Decision::Found(_) if !self.has_listened() => return None,
             Decision::Found(voters) => return self.found(voters).await.err(),
             Decision::Agree(reason) | Decision::Wait(reason) => return Some(reason.clone()),
             Decision::Join(addresses) => addresses,
@@ -224,26 +339,26 @@ impl Founder {
         let nodes: Vec<_> = voters.voters().map(|node| node.0).collect();
         let mut format = Format::NEWEST;
         for (node, member) in voters.iter().filter(|(node, _)| node.0 != self.own.node) {
-            let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
-            offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
-            // Every voter has to read the first entries.
+            // Every voter has to read the first entries. Version 0.1 agrees to no offer.
             let reads = peers.probe_address(&member.peer_address).await?.program.reads;
             format = reads.clamp(Format::V2, format);
+            let offered = offer((node, &member.peer_address), &nodes, &ring, peers).await;
+            offered.map_err(|error| explain_failure(&member.peer_address, &error))?;
         }
-        if access.ring() == ring && !peers.founding.is_stopping.get() {
-            self.write_first_entries(ring, voters, format);
+        let write = |dir| start::found(&self.config, dir, cluster, voters, format);
+        if access.ring() == ring
+            && !peers.founding.is_stopping.get()
+            && let Some(group) = self.journal.begin(write)
+        {
+            self.replace_replica(group, ring);
         }
         Ok(())
     }
 
-    /// Creates the journal, and replaces the empty replica by one that has read it.
-    fn write_first_entries(&self, ring: KeyRing, voters: &Membership, format: Format) {
+    /// Replaces the empty replica by one that has read the journal of the new cluster.
+    fn replace_replica(&self, group: Group, ring: KeyRing) {
         let (config, peers, cluster) = (&self.config, &self.peers, ClusterId(ring.cluster));
-        let Some(group) =
-            self.journal.begin(|dir| start::found(config, dir, cluster, voters, format))
-        else {
-            return;
-        };
+        peers.access.observe(&group);
         let mut old = self.router.replace(Router::new(group));
         // A turn after all their deadlines ends the requests that wait in the old replica.
         let late = || Now { time: os::now().time + 2 * config.request_timeout, ..os::now() };
@@ -253,7 +368,9 @@ impl Founder {
         // The new replica has to be told all that the old one was told.
         peers.inbox.submit(Input::ClockSynchronised(os::is_clock_synchronised()));
         peers.inbox.submit(Input::NodeKey(Box::new(KeyReport::Stored(ring))));
-        peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
+        if old.group().memory_limit() != config.memory {
+            peers.inbox.submit(Input::MemoryLimit(old.group().memory_limit()));
+        }
     }
 
     /// Serves `cachecli found --without`. The reply follows when this node has a cluster.
@@ -291,6 +408,9 @@ impl Founder {
     async fn leave_out(&self, without: &[String]) -> Result<(), String> {
         refuse_password("--without", &without.join(","))?;
         let (shared, list) = (&self.peers.founding, &self.config.join);
+        if shared.is_restored() {
+            return Err("this node is restored, and leaves silent nodes out by itself".to_owned());
+        }
         let listed = |address: &String| {
             let found = parse_join_address(address).ok().filter(|it| list.contains(it));
             found.ok_or_else(|| {
@@ -302,7 +422,7 @@ impl Founder {
         if let Some(address) = first_present(&answers, &without) {
             return Err(format!("a node answers at {address}, so it can't be left out"));
         }
-        match decide(self.own, &answers, &without).0 {
+        match decide(self.own, &answers, &without, shared.caller(None).as_deref()).0 {
             Decision::Found(_) | Decision::Agree(_) => {}
             Decision::Join(at) => return Err(format!("this node joins the cluster of {}", at[0])),
             Decision::Unlisted => return Err("--join doesn't name this node itself".to_owned()),
@@ -320,7 +440,12 @@ impl Founder {
         let holdings = || holdings(self.router.borrow().group());
         loop {
             if let Some(cluster) = self.peers.access.cluster().filter(|_| self.knows_holdings()) {
-                let answers = survey(&self.config.join, &self.peers).await;
+                let answers = self.survey().await;
+                for answer in answers.iter().filter(|_| self.config.bootstrap) {
+                    let mut listed = shared.listed.borrow_mut();
+                    let name = listed.entry(answer.address.clone()).or_default();
+                    answer.nodes.iter().flatten().for_each(|node| name.clone_from(&node.name));
+                }
                 let is_closed = !self.peers.access.users().admits_any_node();
                 match review(Own { is_closed, ..self.own }, cluster.0, holdings(), &answers) {
                     // The next start would set the directory aside again, whatever it holds by then.

@@ -10,10 +10,12 @@ use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
 use super::decision::{Answer, Failure, agrees};
+use crate::format::Format;
 use crate::group::KeyRing;
 use crate::protocol::peer::{Hello, Intent, LinkClass, Stage, Standing, Step};
-use crate::raft::{Membership, NodeId};
+use crate::raft::{Member, Membership, NodeId};
 use crate::server::lifecycle::join::{PROBE_TIMEOUT, find_peer_address, first_release_status};
+use crate::server::lifecycle::old_members;
 use crate::server::peer_auth::enrol::{check_caller, log_in};
 use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::Peers;
@@ -86,7 +88,12 @@ async fn ask_socket(
                 io::ErrorKind::PermissionDenied => error,
                 _ => denied(explain_failure(&address, &error)),
             };
-            found.push(ask_node(&address, peers).await.map_err(refusal)?);
+            found.push(match ask_node(&address, peers).await.map_err(refusal) {
+                Err(error) if peers.founding.is_restored() => {
+                    (find_harmless(&address, peers).await.ok_or(error)?, false)
+                }
+                answer => answer?,
+            });
         }
     }
     Ok(())
@@ -102,6 +109,17 @@ async fn ask_node(address: &str, peers: &Peers) -> io::Result<(Standing, bool)> 
     };
     let (Step::Standing(standing), is_proved) = answer else { return Err(out_of_turn()) };
     Ok((standing, is_proved))
+}
+
+/// Recognises an empty node, and the original of a copy, without their password. A restored node
+/// needs none, because its users come from the backup.
+async fn find_harmless(address: &str, peers: &Peers) -> Option<Standing> {
+    if peers.probe_address(address).await.is_ok_and(|peer| peer.cluster.is_none()) {
+        return Some(Standing::default());
+    }
+    let (original, (name, client_address)) = (peers.founding.original.get()?, Default::default());
+    let member = Member { name, client_address, peer_address: address.to_owned(), voter: false };
+    Some(old_members::ask(original, member).await?.standing(original, false))
 }
 
 /// Asks a node of version 0.1 as a client would.
@@ -122,7 +140,12 @@ async fn ask_first_release(socket: &str) -> io::Result<Standing> {
 }
 
 /// Tells a caller the standing of this node, if it has the node key or could be admitted.
-pub async fn answer(talk: &mut Conversation, is_proved: bool, peers: &Peers) -> io::Result<()> {
+pub async fn answer(
+    talk: &mut Conversation,
+    hello: &Hello,
+    is_proved: bool,
+    peers: &Peers,
+) -> io::Result<()> {
     if !is_proved {
         // The reason that the caller gets would read as if it were about this node.
         check_caller(talk, &peers.access).await.map_err(|error| match error.kind() {
@@ -133,7 +156,10 @@ pub async fn answer(talk: &mut Conversation, is_proved: bool, peers: &Peers) -> 
         })?;
     }
     let Hello { sender, peer_address, .. } = peers.hello(LinkClass::Urgent, None);
-    let (stage, list) = peers.founding.stage(sender.cluster);
+    let (mut stage, list) = peers.founding.stage(sender.cluster);
+    if matches!(stage, Stage::Restored { .. }) && hello.sender.program.reads < Format::V3 {
+        stage = Stage::Unwilling;
+    }
     let (node, name, client_address) = (sender.node.0, sender.name, sender.client_address);
     talk.send(Step::Standing(Standing { node, name, client_address, peer_address, list, stage }))
         .await

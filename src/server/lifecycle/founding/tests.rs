@@ -1,12 +1,15 @@
 //! Tables of decisions, and a model of nodes that are started, killed and lose their disks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::decision::*;
+use super::short_list;
 use crate::protocol::peer::{Stage, Standing};
+use crate::raft::{Member, Membership, NodeId};
 
 /// The nodes behind each address of a list.
 type Nodes<'a> = &'a [&'a [&'a Standing]];
@@ -82,7 +85,7 @@ fn an_empty_node_decides_by_the_answers() {
         (1, &[&[one], &[led], &[foreign]], "Wait(\"b:1 … 007 and c:1 … 008 … neither"),
     ];
     for (node, nodes, expected) in table {
-        let (decision, stage) = decide(own(node), &list(nodes), &[]);
+        let (decision, stage) = decide(own(node), &list(nodes), &[], None);
         let is_ready = expected.starts_with("Found")
             || expected.starts_with("Agree")
             || expected.contains("waits for other");
@@ -97,15 +100,15 @@ fn a_founding_needs_the_will_and_the_password_of_all() {
     let [one, two] = &[1, 2].map(|node| waiting(node, &[1, 2]));
     let mut answers = list(&[&[one], &[two]]);
     let never = Own { is_willing: false, ..own(1) };
-    assert_says(decide(never, &answers, &[]), "Wait … --bootstrap never … Unwilling");
-    assert_says(decide(never, &list(&[&[one], &[&member(2, 7, true)]]), &[]), "Join");
+    assert_says(decide(never, &answers, &[], None), "Wait … --bootstrap never … Unwilling");
+    assert_says(decide(never, &list(&[&[one], &[&member(2, 7, true)]]), &[], None), "Join");
     let closed = Own { is_closed: true, ..own(1) };
     answers[0].is_proved = true;
-    assert_says(decide(closed, &answers, &[]), "Wait(\"b:1 has no password");
+    assert_says(decide(closed, &answers, &[], None), "Wait(\"b:1 has no password");
     answers[1].is_proved = true;
-    assert_says(decide(closed, &answers, &[]), "Found");
+    assert_says(decide(closed, &answers, &[], None), "Found");
     answers.push(Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(2, vec![]) });
-    assert_says(decide(closed, &answers, &[address(2)]), "Wait(\"wrong");
+    assert_says(decide(closed, &answers, &[address(2)], None), "Wait(\"wrong");
 }
 
 #[test]
@@ -122,7 +125,7 @@ fn only_a_silent_minority_is_left_out() {
     ];
     for (nodes, without, expected) in table {
         let without: Vec<_> = without.iter().copied().map(address).collect();
-        assert_says(decide(own(1), &list(nodes), &without), expected);
+        assert_says(decide(own(1), &list(nodes), &without, None), expected);
     }
     let answers = list(&[&[one], &[two], &[]]);
     assert_eq!(first_present(&answers, &[address(2)]), None);
@@ -154,6 +157,60 @@ fn a_member_leaves_only_a_cluster_in_which_it_has_nothing() {
     assert_says(review(closed, 7, Holdings::UnusedCluster, &refused), "Warn … wrong");
 }
 
+/// A backup of cluster 7.
+const BACKUP: Restored =
+    Restored { backup: 5, index: 9, original: 7, is_copy: false, is_held: false };
+
+#[test]
+fn a_restored_node_decides_by_the_answers() {
+    let (copy, held) = (Restored { is_copy: true, ..BACKUP }, Restored { is_held: true, ..BACKUP });
+    let [smaller, agreed, unaware] =
+        &[(1, 2), (3, 2), (3, 3)].map(|(node, to)| standing(node, BACKUP.stage(to)));
+    let different = &standing(3, Restored { backup: 6, ..BACKUP }.stage(0));
+    let (old, unled, same) =
+        (&member(3, 7, true), &member(3, 7, false), &member(4, (1 << 64) | 5, true));
+    // The number is the time in milliseconds for which the node has got these answers.
+    let table: [(Restored, Nodes, u64, &str); 16] = [
+        (BACKUP, &[], 0, "Found"),
+        (BACKUP, &[&[agreed], &[&waiting(1, &[])]], 0, "Found"),
+        (BACKUP, &[&[&waiting(3, &[3, 4])]], 0, "Wait … an empty cluster"),
+        (BACKUP, &[&[smaller]], 0, "Wait … founder: 1"),
+        (BACKUP, &[&[unaware]], 0, "Wait … founder: 2"),
+        (BACKUP, &[&[different]], 60_000, "Wait … n3 … a:1 … different data … founder: 0"),
+        (BACKUP, &[&[]], 9_900, "Wait(\"a:1 doesn't answer"),
+        (BACKUP, &[&[]], 10_000, "Found"),
+        (BACKUP, &[&[old]], 900, "Wait … old cluster … n3 … repeat … --copy"),
+        (BACKUP, &[&[old]], 1000, "Hold"),
+        (BACKUP, &[&[unled]], 60_000, "Wait … old cluster"),
+        (BACKUP, &[&[same], &[unled]], 0, "Wait … old cluster"),
+        (held, &[], 60_000, "Wait … repeat"),
+        (held, &[&[same], &[different], &[]], 0, "Join"),
+        (copy, &[&[old]], 1000, "Found"),
+        (copy, &[&[&member(3, 8, true)]], 1000, "Hold"),
+    ];
+    for (restored, nodes, ms, expected) in table {
+        let mut seen = Sightings::default();
+        let at = |ms| restored.decide(2, &list(nodes), None, &mut seen, Duration::from_millis(ms));
+        assert_says(&[1, 1 + ms].map(at)[1], expected);
+    }
+    let refused = [Answer { nodes: Err(Failure::Refused("wrong".into())), ..answer(0, vec![]) }];
+    let seen = &mut Sightings::default();
+    assert_says(BACKUP.decide(2, &[], Some("x"), seen, HOLD_FOR), "Wait(\"x calls");
+    assert_says(BACKUP.decide(2, &refused, None, seen, HOLD_FOR * 2), "Wait(\"wrong");
+    assert_says(BACKUP.decide(2, &[], None, seen, HOLD_FOR * 5 / 2), "Wait(\"a:1 doesn't answer");
+}
+
+#[test]
+fn a_founding_list_has_to_name_most_voters() {
+    let listed =
+        ["a", "b", "gone"].map(|name| (format!("{name}.example:1"), name.to_owned())).into();
+    let mut members = Membership::default();
+    for (name, node) in ["a", "b", "c", "learner", "d"].into_iter().zip(1..) {
+        members.insert(NodeId(node), Member::test(name, name != "learner"));
+        assert_eq!(short_list(&listed, &members).is_some(), name == "d");
+    }
+}
+
 /// A data directory. `key` is the cluster whose node key it has.
 #[derive(Clone, Default)]
 struct Disk {
@@ -161,6 +218,7 @@ struct Disk {
     key: u128,
     is_bound: bool,
     has_log: bool,
+    seed: Option<Restored>,
 }
 
 /// The memory of a running node.
@@ -171,12 +229,16 @@ struct Process {
     answers: Vec<Answer>,
     /// The cluster that it offers, its voters, and the number of those that have agreed.
     offer: Option<(u128, Vec<u128>, usize)>,
+    seen: Sightings,
+    uptime: Duration,
 }
 
 /// Nodes with one list. Each step is one answer, one offer or one write of one node.
 struct Model {
     rng: SmallRng,
     disks: Vec<Disk>,
+    /// The number of nodes in the list. The other ones call them if they are members.
+    listed: usize,
     processes: Vec<Option<Process>>,
     /// The voters of each cluster whose first entry was written.
     founded: BTreeMap<u128, Vec<u128>>,
@@ -185,6 +247,13 @@ struct Model {
 }
 
 impl Model {
+    fn new(rng: SmallRng, count: usize) -> Self {
+        let ((disks, founded, stored), processes) = (Default::default(), vec![None; count]);
+        let mut model = Self { rng, disks, listed: count, processes, founded, stored };
+        model.disks = (0..count).map(|_| model.new_disk()).collect();
+        model
+    }
+
     fn new_disk(&mut self) -> Disk {
         Disk { node: self.rng.random(), ..Disk::default() }
     }
@@ -202,7 +271,7 @@ impl Model {
     }
 
     fn ask(&self, place: usize) -> Answer {
-        let Disk { node, key, is_bound, has_log } = self.disks[place];
+        let Disk { node, key, is_bound, has_log, .. } = self.disks[place];
         let stage = |process: &Process| match is_bound {
             true => Stage::Joined { cluster: key, has_log, has_leader: self.has_leader(key) },
             false => process.stage.clone(),
@@ -212,7 +281,7 @@ impl Model {
 
     fn step(&mut self, place: usize) {
         let Some(mut process) = self.processes[place].clone() else { return };
-        let Disk { node, key, is_bound, has_log } = self.disks[place];
+        let Disk { node, key, is_bound, has_log, .. } = self.disks[place];
         if let Some((cluster, voters, agreed)) = process.offer.take() {
             if agreed < voters.len() {
                 let found = self.running().find(|(_, disk)| disk.node == voters[agreed]);
@@ -226,7 +295,7 @@ impl Model {
                 self.founded.insert(cluster, voters);
                 self.store(place);
             }
-        } else if process.answers.len() < self.disks.len() {
+        } else if process.answers.len() < self.listed {
             process.answers.push(self.ask(process.answers.len()));
         } else if is_bound {
             let holdings = if has_log { Holdings::Data } else { Holdings::Nothing };
@@ -245,7 +314,24 @@ impl Model {
         if first_present(&answers, &process.without).is_some() {
             process.without.clear();
         }
-        let (decision, stage) = decide(own(self.disks[place].node), &answers, &process.without);
+        let caller = self.running().find(|it| it.0 >= self.listed && it.1.has_log).map(|_| "x");
+        let disk = &mut self.disks[place];
+        if let Some(seed) = &mut disk.seed {
+            let step;
+            (step, process.stage) =
+                seed.decide(disk.node, &answers, caller, &mut process.seen, process.uptime);
+            match step {
+                Restoring::Found => {
+                    disk.key = (self.rng.random::<u128>() << 64) | u128::from(seed.backup);
+                    process.offer = Some((disk.key, vec![disk.node], 1));
+                }
+                Restoring::Join => disk.seed = None,
+                Restoring::Hold => seed.is_held = true,
+                Restoring::Wait(_) => {}
+            }
+            return;
+        }
+        let (decision, stage) = decide(own(disk.node), &answers, &process.without, caller);
         process.stage = stage;
         match decision {
             Decision::Found(voters) => {
@@ -293,6 +379,7 @@ impl Model {
     }
 
     fn work(&mut self) {
+        self.processes.iter_mut().flatten().for_each(|it| it.uptime += Duration::from_millis(10));
         let [from, to] = [(); 2].map(|()| self.rng.random_range(0..self.disks.len()));
         if self.rng.random_bool(0.9) { self.step(from) } else { self.link(from, to) }
     }
@@ -304,9 +391,7 @@ fn play(seed: u64) -> usize {
     let mut rng = SmallRng::seed_from_u64(seed);
     let (count, late_until) = (rng.random_range(3..=5), rng.random_range(-1500..1500));
     let (fragile, kill_rate) = (rng.random_range(0..count), rng.random_range(0.0..0.02));
-    let (founded, stored) = Default::default();
-    let mut model = Model { rng, disks: Vec::new(), processes: vec![None; count], founded, stored };
-    model.disks = (0..count).map(|_| model.new_disk()).collect();
+    let mut model = Model::new(rng, count);
     let (mut unmounted, loses_disks) = (model.new_disk(), !seed.is_multiple_of(4));
     for step in 0..2000 {
         let place = model.rng.random_range(0..count);
@@ -339,13 +424,63 @@ fn play(seed: u64) -> usize {
     model.founded.len()
 }
 
-#[test]
-fn no_order_of_starts_kills_and_answers_founds_two_clusters() {
+/// An operator restores or empties nodes of a working cluster. A step takes 10 ms.
+fn play_restore(seed: u64) {
+    let mut model = Model::new(SmallRng::seed_from_u64(seed), 5);
+    let (same, other) = (Some(BACKUP), Some(Restored { backup: 6, ..BACKUP }));
+    // Each row has the working cluster, the new disks, the step by which their nodes have started,
+    // the steps during which the other nodes are down, and the number of clusters to be founded.
+    let (cluster, seeds, started_by, down, expected): (_, &[_], _, _, _) = match seed % 8 {
+        0 => (7, &[same; 5], 2000, 0..0, 1),
+        1 => (7, &[same, same, None, None, None], 1500, 0..0, 1),
+        2 => (7, &[same, other, same, None, None], 600, 0..0, 0),
+        3 => (8, &[same], 100, 0..0, 0),
+        4 => (7, &[same, same], 100, 0..0, 0),
+        5 => (7, &[same], 100, 0..700, 0),
+        6 => (7, &[same], 100, 700..2500, 0),
+        _ => (7, &[None, None], 500, 0..0, 0),
+    };
+    model.listed = if seeds[0].is_none() { 2 } else { 5 };
+    model.founded.insert(cluster, model.disks.iter().map(|disk| disk.node).collect());
+    for place in 0..5 {
+        model.disks[place].key = cluster;
+        model.store(place);
+        if let Some(&seed) = seeds.get(place) {
+            model.disks[place] = Disk { seed, ..model.new_disk() };
+        }
+    }
+    let starts: Vec<_> = seeds.iter().map(|_| model.rng.random_range(0..started_by)).collect();
+    for step in 0..3000 {
+        for (place, process) in model.processes.iter_mut().enumerate() {
+            let is_killed = step > 700 && step < 1500 && model.rng.random_bool(0.001);
+            let is_up =
+                starts.get(place).map_or(!down.contains(&step), |&at| step >= at && !is_killed);
+            let stage = model.disks[place].seed.map_or(Stage::Unwilling, |it| it.stage(0));
+            *process =
+                is_up.then(|| process.take().unwrap_or(Process { stage, ..Process::default() }));
+        }
+        model.work();
+    }
+    assert_eq!(model.founded.len() - 1, expected);
+    assert!(expected == 0 || model.disks.iter().all(|it| it.is_bound && it.key as u64 == 5));
+}
+
+fn with_seeds<T>(count: u64, play: fn(u64) -> T) -> Vec<T> {
     let first = std::env::var("FUZZ_SEED").map_or(0, |it| it.parse::<u64>().unwrap());
     let play = |seed| {
         let played = std::panic::catch_unwind(|| play(seed));
         played.unwrap_or_else(|_| panic!("FUZZ_SEED={seed} cargo test --lib founds_two"))
     };
-    let repeated = (first..first + 500).filter(|&seed| play(seed) > 1).count();
+    (first..first + count).map(play).collect()
+}
+
+#[test]
+fn no_order_of_starts_kills_and_answers_founds_two_clusters() {
+    let repeated = with_seeds(500, play).into_iter().filter(|&founded| founded > 1).count();
     assert!(repeated > 10, "only {repeated} founders have lost their first entry");
+}
+
+#[test]
+fn no_restore_and_no_emptied_list_founds_two_clusters() {
+    with_seeds(240, play_restore);
 }
