@@ -66,6 +66,7 @@ pub struct Credentials {
     pub files: Files,
     pub accept_clients: Arc<ServerConfig>,
     pub nodes: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    read_at_s: i64,
     begins_at_s: i64,
     pub expires_at_s: i64,
     /// The names of the certificate or authority that expires first.
@@ -122,7 +123,16 @@ impl Credentials {
         clients.ticketer = Ticketer::new().map_err(|error| TlsError(reason(&error)))?;
         clients.send_tls13_tickets = 1;
         let (accept_clients, first_to_expire) = (Arc::new(clients), names(first));
-        Ok(Self { files, accept_clients, nodes, begins_at_s, expires_at_s, first_to_expire, path })
+        Ok(Self {
+            files,
+            accept_clients,
+            nodes,
+            read_at_s: now_s(),
+            begins_at_s,
+            expires_at_s,
+            first_to_expire,
+            path,
+        })
     }
 
     /// Whether the dates allow a renewal. A chain for clients may end with an expired
@@ -131,6 +141,13 @@ impl Credentials {
         let is_as_good = self.nodes.is_none() && self.last_issuer(now_s) == old.last_issuer(now_s);
         let end_s = if is_as_good { self.path[0].0 } else { self.expires_at_s };
         (self.begins_at_s..=end_s).contains(&now_s)
+    }
+
+    /// When the certificate stops working. In a chain for clients, an authority that had expired
+    /// before the files were read counts as a cross-signature that clients ignore.
+    pub fn usable_until_s(&self) -> i64 {
+        let counts = |end_s: &i64| self.nodes.is_some() || *end_s >= self.read_at_s;
+        self.path[1..].iter().map(|it| it.0).take_while(counts).fold(self.path[0].0, i64::min)
     }
 
     /// The issuer at which the path ends, or reaches an expired authority.

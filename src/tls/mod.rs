@@ -123,9 +123,9 @@ impl Tls {
         self.flags.tls_ca.is_some()
     }
 
-    /// Whole days until the certificate or one of its authorities expires. Negative afterwards.
+    /// Whole days until the certificate or a needed authority expires. Negative afterwards.
     pub fn days_left(&self) -> i64 {
-        (self.current().expires_at_s - now_s()).div_euclid(DAY_S)
+        (self.current().usable_until_s() - now_s()).div_euclid(DAY_S)
     }
 
     /// The settings for accepting a client.
@@ -196,7 +196,7 @@ impl Watch {
     }
 
     fn expiry(&mut self, tls: &Tls) -> Option<String> {
-        let days = tls.days_left();
+        let days = (tls.current().expires_at_s - now_s()).div_euclid(DAY_S);
         let is_new_day = self.days_left.replace(days) != Some(days);
         let state = match days {
             _ if !is_new_day || days > WARNING_DAYS => return None,

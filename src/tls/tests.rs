@@ -259,6 +259,7 @@ fn an_expired_authority_stops_a_renewal_only_if_clients_may_need_it() {
         install(&expired);
         (0..2).for_each(|_| drop(watch.reload(&tls)));
         assert_eq!(tls.current().files == Files::read(&tls.flags).unwrap(), is_renewed);
+        assert!((89..=90).contains(&tls.days_left()));
     }
 }
 
