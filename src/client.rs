@@ -21,6 +21,7 @@
 mod calls;
 mod connection;
 mod pending;
+pub(crate) mod sockets;
 
 use std::time::Duration;
 
@@ -104,7 +105,8 @@ impl Client {
     }
 
     /// Sets the maximum time for a connection and for each reply. The default is 5 seconds, which
-    /// is longer than a node needs to reply that it can't execute a request.
+    /// is longer than a node needs to reply that it can't execute a request. The lookup of a host
+    /// name has 30 seconds of its own.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -329,7 +331,8 @@ impl Client {
 
     async fn open(&self) -> Result<Connection, String> {
         let address = self.addresses.get(self.address_index).ok_or("no address")?;
-        match timeout(self.timeout, Connection::open(address, self.trust.as_ref())).await {
+        let found = sockets::look_up(address).await.map_err(|it| format!("{address}: {it}"))?;
+        match timeout(self.timeout, Connection::open(address, &found, self.trust.as_ref())).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => Err(format!("{address}: {error}")),
             Err(_) => Err(format!("{address}: no connection in {} ms", self.timeout.as_millis())),

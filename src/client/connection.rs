@@ -6,12 +6,14 @@
 
 use std::collections::VecDeque;
 use std::io::{Error, ErrorKind, Result};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
+use super::sockets;
 use crate::protocol::binary::{Awaited, decode_reply, encode_request};
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{Reply, Request};
@@ -39,8 +41,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(address: &str, trust: Option<&Trust>) -> Result<Self> {
-        let stream = TcpStream::connect(address).await?;
+    pub(super) async fn open(
+        address: &str,
+        found: &[SocketAddr],
+        trust: Option<&Trust>,
+    ) -> Result<Self> {
+        let stream = sockets::connect(found).await?;
         stream.set_nodelay(true)?;
         let (input, output) = (BytesMut::new(), BytesMut::new());
         let tls = trust.map(|trust| trust.begin(address)).transpose()?;
