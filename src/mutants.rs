@@ -178,6 +178,10 @@ mutants! {
     ReturnedMemberReplaced,
     /// A member is replaced before the new one has caught up.
     ReplacedBeforeCatchUp,
+    /// A node is ready before it is a committed voter.
+    ReadyBeforeVoter,
+    /// A voter that stores nothing counts towards the tolerated failures.
+    HangingDiskCounts,
     /// A living member is removed before its replacement is promoted, and a dead one after that.
     ReplacedInWrongOrder,
     /// A leadership transfer that fails is never given up.

@@ -203,6 +203,7 @@ impl User {
             (Request::OpenSession, _) => return Err(Denial::Command(self.name.clone(), "session")),
             (Request::Ping, _) => PING,
             (Request::Status | Request::Security | Request::Usage(_), _) => INFO,
+            (Request::Problems, _) => INFO,
             (Request::Members, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. }, _) => JOIN,

@@ -34,6 +34,7 @@ impl PendingCall {
             Request::Ping
             | Request::OpenSession
             | Request::Members
+            | Request::Problems
             | Request::Status
             | Request::Version
             | Request::Login { .. }

@@ -211,7 +211,7 @@ impl Group {
             PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
             PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
             PeerMessage::Removed => core.raft.note_removed(),
-            PeerMessage::KeyProofs(_) => {}
+            PeerMessage::KeyProofs(_) | PeerMessage::Problems(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
             | PeerMessage::Inquiry(_)

@@ -8,7 +8,7 @@ use super::time::log_clock::{ClockReading, WallReading};
 use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
-use crate::request::{MemoryValues, Reply, Request};
+use crate::request::{MemoryValues, Problem, Reply, Request};
 
 /// The messages between replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +26,8 @@ pub enum PeerMessage {
     WallClock(WallReading),
     /// What a member tells its leader about memory, once a second from format 2 on.
     Memory(MemoryReport),
+    /// The problems that the sender sees, in place of those it has sent before. This needs format 3.
+    Problems(Vec<Problem>),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.

@@ -72,6 +72,7 @@ mod op {
     pub const REPLACE: u8 = 0x0d;
     pub const FOUND: u8 = 0x0e;
     pub const BACKUP: u8 = 0x0f;
+    pub const PROBLEMS: u8 = 0x10;
 }
 
 /// The status codes of replies.

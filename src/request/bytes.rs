@@ -122,6 +122,7 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
         Request::Ping
         | Request::Login { .. }
         | Request::Security
+        | Request::Problems
         | Request::Found { .. }
         | Request::Backup(_) => buffer.put_u8(0),
         Request::Run { batch, consistency, session } => {

@@ -1,5 +1,7 @@
 //! Whether a node can serve clients, and how well its cluster is.
 
+use crate::encoding::{Malformed, Reader, wire_enum, wire_structs};
+
 /// Whether clients should use a node. PING tells it to load balancers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Availability {
@@ -8,7 +10,7 @@ pub enum Availability {
     Serving,
     /// The node has had no leader for an election timeout, or leads without a majority.
     Interrupted,
-    /// The node has started, and hasn't caught up with a leader yet.
+    /// The node hasn't caught up with a leader since its start, or isn't a committed voter.
     Loading,
     /// The node has been without a leader for longer than a slow election takes.
     NoLeader,
@@ -48,4 +50,107 @@ pub struct Replica {
     pub client_address: String,
     /// The last entry that it is known to have on its disk; 0 if that isn't known.
     pub durable: u64,
+}
+
+/// What a [`Problem`] means for the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// The member or link doesn't count, and the status has a warning.
+    Broken,
+    /// The member doesn't count, because it is down or catches up. This adds no warning.
+    Absent,
+    /// The member or link still counts, but the status has a warning.
+    Warning,
+}
+
+/// Something that is wrong with a member, or with the link between two.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Problem {
+    /// Its consequence.
+    pub severity: Severity,
+    /// A sentence for the operator, which names the members.
+    pub text: String,
+    /// The member's incarnation.
+    pub node: u128,
+    /// The other end of the link; equal to `node` for a problem of the member itself.
+    pub peer: u128,
+}
+
+impl Problem {
+    /// Creates a problem. Its text is made safe to print.
+    pub fn new([node, peer]: [u128; 2], severity: Severity, text: &str) -> Self {
+        Self { severity, text: printable(text), node, peer }
+    }
+
+    /// Whether the problem is one of this member, or of a link of it.
+    pub fn concerns(&self, node: u128) -> bool {
+        self.node == node || self.peer == node
+    }
+}
+
+fn printable(text: &str) -> String {
+    const MAX_CHARS: usize = 500;
+    text.chars().filter(|it| !it.is_control()).take(MAX_CHARS).collect()
+}
+
+fn decode_text(reader: &mut Reader) -> Result<String, Malformed> {
+    Ok(printable(&reader.string()?))
+}
+
+wire_enum! { Severity, "unknown severity";
+    0 (Severity::Broken);
+    1 (Severity::Absent);
+    2 (Severity::Warning);
+}
+
+wire_structs! { Problem { severity, node, peer, text = decode_text } }
+
+/// The number of voters beyond a majority that work, and can all connect to each other. `None` if
+/// they are no majority.
+pub fn spare_voters(voters: &[u128], problems: &[Problem]) -> Option<usize> {
+    // A cluster has at most 31 members, so a set of voters fits into the bits of a number.
+    let known = &voters[..voters.len().min(31)];
+    let (mut working, mut cut_off) = ((1 << known.len()) - 1, vec![0; known.len()]);
+    for problem in problems.iter().filter(|it| it.severity != Severity::Warning) {
+        match [problem.node, problem.peer].map(|node| known.iter().position(|&it| it == node)) {
+            [Some(node), Some(peer)] if node == peer => working &= !(1 << node),
+            [Some(node), Some(peer)] => {
+                cut_off[node] |= 1 << peer;
+                cut_off[peer] |= 1 << node;
+            }
+            _ => {}
+        }
+    }
+    largest_connected(working, &cut_off).checked_sub(voters.len() / 2 + 1)
+}
+
+/// The size of the largest part of `set` in which no voter is cut off from another.
+fn largest_connected(set: u32, cut_off: &[u32]) -> usize {
+    let voters = (0..cut_off.len()).filter(|voter| set & (1 << voter) != 0);
+    let worst = voters.map(|voter| ((cut_off[voter] & set).count_ones(), voter)).max();
+    let Some((cuts @ 1.., voter)) = worst else { return set.count_ones() as usize };
+    let others = set & !(1 << voter);
+    let with_it = 1 + largest_connected(others & !cut_off[voter], cut_off);
+    if cuts == 1 { with_it } else { with_it.max(largest_connected(others, cut_off)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spare_voters_agree_with_trying_every_subset_of_five() {
+        let pairs: Vec<_> = (0..5).flat_map(|a| (a..5).map(move |b| [a, b])).collect();
+        for chosen in 0..1_u32 << pairs.len() {
+            let broken = (0..pairs.len()).filter(|at| chosen & (1 << at) != 0).map(|at| pairs[at]);
+            let mut problems: Vec<_> =
+                broken.map(|it| Problem::new(it, Severity::Broken, "")).collect();
+            let works =
+                |set: &u32| problems.iter().all(|it| (set >> it.node) & (set >> it.peer) & 1 == 0);
+            let largest = (0..32).filter(works).map(u32::count_ones).max().unwrap() as usize;
+            problems.push(Problem::new([0, 0], Severity::Warning, "is harmless"));
+            problems.push(Problem::new([0, 9], Severity::Broken, "concerns a learner"));
+            assert_eq!(spare_voters(&[0, 1, 2, 3, 4], &problems), largest.checked_sub(3));
+        }
+    }
 }

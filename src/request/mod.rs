@@ -63,7 +63,7 @@ pub use eviction::{
     EvictionOrder, EvictionPolicy, MemoryChange, MemoryLimit, MemoryValues, SMALLEST_MEMORY_BYTES,
 };
 pub use expected::Expected;
-pub use health::{Availability, Health, Replica};
+pub use health::{Availability, Health, Problem, Replica, Severity, spare_voters};
 pub use many::{Many, Packer, Verb};
 pub use operation::Operation;
 pub use security::{Password, Security, SecurityChange};
@@ -195,6 +195,9 @@ pub enum Request {
     /// Changes the settings of the cluster or, in format 1, the memory settings of the node that is
     /// asked. Only CONFIG SET makes this request. The reply is [`Reply::Done`].
     Configure(SettingsChange),
+    /// Asks what is wrong with the members and their links. Every node answers it itself, with
+    /// [`Reply::Problems`].
+    Problems,
 }
 
 /// The reason why a node wants to set its data aside.
@@ -227,6 +230,7 @@ impl Request {
             | Self::Security
             | Self::OpenSession
             | Self::Members
+            | Self::Problems
             | Self::Status
             | Self::Version
             | Self::Upgrade { .. }
@@ -249,7 +253,7 @@ impl Request {
             Self::Leave { .. } => "leave",
             Self::Members => "members",
             Self::Transfer { .. } => "transfer",
-            Self::Status => "status",
+            Self::Status | Self::Problems => "status",
             Self::AwaitDurable { .. } => "await_durable",
             Self::Usage(_) => "usage",
             Self::Version => "version",
@@ -316,6 +320,8 @@ pub enum Reply {
     Security(Box<Security>),
     /// The reply to [`BackupStep::Read`].
     Backup(Box<BackupChunk>),
+    /// The reply to `Problems`.
+    Problems(Vec<Problem>),
 }
 
 impl Reply {
@@ -334,6 +340,7 @@ impl Reply {
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
             Self::Backup(chunk) => chunk.bytes.len(),
+            Self::Problems(all) => all.iter().map(|it| size_of::<Problem>() + it.text.len()).sum(),
             Self::Members(_)
             | Self::Status(_)
             | Self::Version(_)

@@ -75,6 +75,7 @@
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
+//! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
 //! | `peers` | the addresses of other nodes, and which of them can't be reached |
 
 mod clients;
@@ -83,9 +84,11 @@ mod forward_ids;
 mod monitor;
 mod path;
 mod peers;
+mod problems;
 mod queue;
 mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
 
+pub(crate) use problems::{STALLED_AFTER, stalled};
 pub use router::Router;

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::path::Path;
 use super::peers::Peers;
+use super::problems::{Problems, about};
 use crate::group::{Group, PeerMessage};
+use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
-use crate::request::{Availability, Health, Replica};
+use crate::request::{Availability, Health, Problem, Replica, Severity, spare_voters};
 
 /// A node without a leader says PONG for this long, and is ready for an election timeout.
 /// Otherwise a balancer could take all nodes out during an ordinary election.
@@ -16,6 +18,9 @@ const ELECTION_GRACE: Duration = Duration::from_secs(2);
 /// The age of the commit index that a starting node has to reach. Under a steady load, it may never
 /// have the very latest one. A leader of version 0.1 sends its heartbeats this often.
 const COMMIT_AGE: Duration = Duration::from_millis(50);
+
+/// The status names at most this many problems, the gravest first.
+const MAX_WARNINGS: usize = 32;
 
 /// Two commit indexes that leaders have sent, at least [`COMMIT_AGE`] apart.
 #[derive(Debug, Clone, Copy)]
@@ -35,12 +40,14 @@ pub struct Monitor {
     commits: Option<Commits>,
     /// The latest term whose leader has named its silent members, and those members.
     reported: (Term, Vec<NodeId>),
+    pub problems: Problems,
 }
 
 impl Monitor {
-    /// Notes what a message of a leader tells.
-    pub fn on_message(&mut self, raft: &Raft, now: Time, message: &PeerMessage) {
+    /// Notes what a message tells about the members and the log.
+    pub fn on_message(&mut self, raft: &Raft, now: Time, from: NodeId, message: &PeerMessage) {
         match message {
+            PeerMessage::Problems(problems) => self.problems.on_report(raft, now, from, problems),
             PeerMessage::Report(report) if report.leads && report.term >= self.reported.0 => {
                 self.reported = (report.term, report.silent.clone());
             }
@@ -78,12 +85,28 @@ impl Monitor {
         self.has_caught_up
     }
 
+    /// Whether this node has caught up, and a committed entry makes it a voter.
+    fn is_ready(&self, raft: &Raft) -> bool {
+        let votes = raft.applied_membership().is_voter(raft.id());
+        let votes = if mutants::on(Mutant::ReadyBeforeVoter) { true } else { votes };
+        self.has_caught_up && votes
+    }
+
+    /// Tells the other members about the problems that this node sees, if that is due.
+    pub fn report(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
+        let (raft, is_ready) = (group.raft(), self.is_ready(group.raft()));
+        if let Some(report) = self.problems.advance(group, now, is_ready) {
+            let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
+            out.extend(others.map(|(node, _)| (node, report.clone())));
+        }
+    }
+
     /// Whether clients should use this node.
     pub fn availability(&self, group: &Group, now: Time) -> Availability {
         let raft = group.raft();
         match self.leaderless_since {
             _ if !group.serves() => Availability::NotServing,
-            _ if !self.has_caught_up => Availability::Loading,
+            _ if !self.is_ready(raft) => Availability::Loading,
             Some(since) if now.since(since) >= ELECTION_GRACE => Availability::NoLeader,
             Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,
             _ if raft.leads_without_majority(now) => Availability::Interrupted,
@@ -91,23 +114,52 @@ impl Monitor {
         }
     }
 
+    /// The members that aren't heard; `None` if the leader hasn't named them.
+    fn silent(&self, group: &Group, peers: &Peers, now: Time) -> Option<Vec<NodeId>> {
+        match group.raft().leader() {
+            None => Some(peers.unreachable().collect()),
+            Some(leader) if leader == group.raft().id() => Some(group.silent_members(now)),
+            Some(_) => (self.reported.0 == group.raft().term()).then(|| self.reported.1.clone()),
+        }
+    }
+
+    /// The problems of all members, the gravest first.
+    pub fn all_problems(&self, group: &Group, peers: &Peers, now: Time) -> Vec<Problem> {
+        let mut all = self.problems.all(group, now);
+        // What a node without a leader can't reach may work for all others.
+        let silent = group.raft().leader().and_then(|_| self.silent(group, peers, now));
+        let absent =
+            |node| about(group.raft(), node, Severity::Absent, "isn't heard by the leader");
+        all.extend(silent.into_iter().flatten().map(absent));
+        all.sort();
+        all.dedup();
+        all
+    }
+
+    /// The warnings about these problems. If a member is silent or broken, the links of other nodes
+    /// to it would only repeat that.
+    pub fn warnings(&self, group: &Group, peers: &Peers, now: Time) -> Vec<String> {
+        let all = self.all_problems(group, peers, now);
+        let is_out = |node| {
+            all.iter().any(|it| [it.node, it.peer] == [node; 2] && it.severity != Severity::Warning)
+        };
+        let is_shown = |it: &&Problem| {
+            let is_of_others = ![it.peer, group.raft().id().0].contains(&it.node);
+            it.severity != Severity::Absent && !(is_of_others && is_out(it.peer))
+        };
+        all.iter().filter(is_shown).map(|it| it.text.clone()).take(MAX_WARNINGS).collect()
+    }
+
     /// What this node knows about the other members.
     pub fn health(&self, group: &Group, peers: &Peers, now: Time) -> Health {
         let (raft, members) = (group.raft(), group.raft().membership());
-        let known_silent = match raft.leader() {
-            None => Some(peers.unreachable().collect()),
-            Some(leader) if leader == raft.id() => Some(group.silent_members(now)),
-            Some(_) => (self.reported.0 == raft.term()).then(|| self.reported.1.clone()),
-        };
+        let known_silent = self.silent(group, peers, now);
         let silent: &[NodeId] = known_silent.as_deref().unwrap_or_default();
-        let works = |node: &NodeId| {
-            raft.leader().is_some() && !silent.contains(node) && !raft.has_rolled_back(*node)
-        };
         let mut health = Health::default();
         for (node, member) in members.iter() {
             if silent.contains(&node) {
                 health.silent_members.push(member.name.clone());
-            } else if node != raft.id() && works(&node) {
+            } else if node != raft.id() && raft.leader().is_some() && !raft.has_rolled_back(node) {
                 let told = || Some(group.evidence().acknowledged.get(&node)?.entry.index);
                 let durable = raft.durable_at(node).or_else(told).map_or(0, |index| index.0);
                 let client_address = member.client_address.clone();
@@ -116,8 +168,9 @@ impl Monitor {
         }
         health.silent_members.sort();
         health.replicas.sort_by(|a, b| a.client_address.cmp(&b.client_address));
-        let majority = members.voters().count() / 2 + 1;
-        let spare = members.voters().filter(works).count().saturating_sub(majority);
+        let voters: Vec<_> = members.voters().map(|node| node.0).collect();
+        let spare = spare_voters(&voters, &self.all_problems(group, peers, now));
+        let spare = raft.leader().and(spare).unwrap_or(0);
         health.tolerated_failures = known_silent.is_some().then_some(spare);
         health
     }

@@ -19,7 +19,9 @@ use crate::group::{
 };
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
-use crate::request::{Availability, Batch, Consistency, ErrorKind, Health, Reply, Request, Status};
+use crate::request::{
+    Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
+};
 
 /// How long a connection waits for its node to catch up. After that, it is judged by the users that
 /// the node has, so that operators can log in to a node without a leader.
@@ -68,10 +70,16 @@ impl Router {
         self.monitor.health(&self.group, &self.clients.peers, now)
     }
 
+    /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
+    pub fn set_checked(&mut self, problems: Vec<Problem>) {
+        self.monitor.problems.checked = problems;
+    }
+
     fn status(&self, now: Now) -> Status {
         let mut status = self.group.status(now);
         let warning = monitor::warning(self.group.raft(), self.path(), &self.health(now.time));
         status.warnings.extend(warning);
+        status.warnings.extend(self.monitor.warnings(&self.group, &self.clients.peers, now.time));
         status
     }
 
@@ -108,6 +116,7 @@ impl Router {
 
         let Self { group, clients, forwarding, pathfinder, .. } = self;
         clients.take_outputs(group);
+        self.monitor.report(group, now.time, &mut clients.messages);
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
@@ -192,7 +201,7 @@ impl Router {
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
         let Self { group, clients, pathfinder, monitor, .. } = self;
         clients.peers.set_reachable(group.raft(), from, true);
-        monitor.on_message(group.raft(), now.time, &message);
+        monitor.on_message(group.raft(), now.time, from, &message);
         match message {
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
@@ -240,6 +249,11 @@ impl Router {
             Request::Ping => Reply::Pong,
             Request::Status => Reply::Status(Box::new(self.status(now))),
             Request::Members => Reply::Members(self.group.members()),
+            Request::Problems => Reply::Problems(self.monitor.all_problems(
+                &self.group,
+                &self.clients.peers,
+                now.time,
+            )),
             Request::Version => Reply::Version(Box::new(self.group.version())),
             Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, &key),
             Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),

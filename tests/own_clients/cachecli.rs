@@ -601,3 +601,15 @@ fn the_history_is_private_and_has_no_passwords() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "#V2\nget a\n");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 }
+
+#[test]
+fn a_node_does_not_pass_for_a_lost_member_with_its_name_and_address() {
+    let fakes = cluster(3);
+    let mut lost = fakes[0].state.lock().unwrap().members[2].clone();
+    lost.node = 9;
+    fakes[0].state.lock().unwrap().members.push(lost);
+    let rows = prints(&fakes, &["status", "--output", "raw"], 0);
+    assert_eq!(["follower", "unreachable"].map(|it| rows.matches(it).count()), [2, 1], "{rows}");
+    let ran = run(&fakes, &["can-stop", "n3"]);
+    assert!(ran.code == 4 && ran.stderr.contains("0009 at"), "{ran:?}");
+}

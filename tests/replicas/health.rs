@@ -1,10 +1,11 @@
 //! What a node tells balancers and operators: whether it can serve, which members are silent, and
 //! how full its memory is.
 
-use raftcache::group::Input;
+use raftcache::group::{Input, PeerMessage};
 use raftcache::raft::NodeId;
 use raftcache::request::{
-    Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Reply, Request,
+    Answer, Availability, EvictionPolicy, Health, Key, MemoryLimit, Problem, Reply, Request,
+    Severity,
 };
 
 use crate::cluster::{Cluster, id, remaining_node};
@@ -171,4 +172,76 @@ fn a_leader_is_not_ready_once_its_links_to_a_majority_are_lost() {
         cluster.run_ms(1);
         assert_eq!(availability(&cluster, leader), expected);
     }
+}
+
+/// Otherwise the next disk could be replaced while the cluster can't spare another voter.
+#[test]
+fn a_new_node_is_ready_only_as_a_committed_voter() {
+    let mut cluster = Cluster::upgraded(3);
+    let [leader, old, hanging] = cluster.roles();
+    cluster.start_newcomer(4);
+    cluster.kill(old);
+    cluster.run_ms(1000);
+    let (old, peer_address) = (format!("node{}", old.0), "peer4".to_owned());
+    cluster.send(leader, 1, Request::Replace { old, peer_address });
+    cluster.run_until("a learner", |it| it.raft(leader).applied_membership().contains(id(4)));
+    cluster.stuck_disks.insert(hanging);
+    cluster.run_ms(500);
+    assert!(cluster.nodes[&id(4)].router.group().is_current());
+    assert_eq!(availability(&cluster, id(4)), Availability::Loading);
+    cluster.stuck_disks.clear();
+    cluster.run_until("readiness", |it| availability(it, id(4)) == Availability::Serving);
+    assert!(cluster.raft(leader).applied_membership().is_voter(id(4)));
+}
+
+/// Waits until all nodes tolerate this many failures, and checks a part of their warnings.
+fn expect_everywhere(cluster: &mut Cluster, tolerated: usize, warning: &str) {
+    cluster.run_ms(200);
+    cluster.run_until("all nodes to agree", |it| {
+        it.nodes.keys().all(|&node| health(it, node).tolerated_failures == Some(tolerated))
+    });
+    for node in (1..=3).map(id) {
+        let found = warnings(cluster, node);
+        assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{found}");
+    }
+}
+
+#[test]
+fn a_voter_with_a_hanging_or_full_disk_is_named_and_does_not_count() {
+    for role in 0..2 {
+        let mut cluster = Cluster::upgraded(3);
+        let node = cluster.roles()[role];
+        cluster.stuck_disks.insert(node);
+        assert!(is_stored(&cluster.call(cluster.roles()[0], 1, set("k", "v"))));
+        expect_everywhere(&mut cluster, 0, &format!("node{} stores nothing", node.0));
+        cluster.stuck_disks.clear();
+        expect_everywhere(&mut cluster, 1, "");
+        cluster.nodes.get_mut(&node).unwrap().set_room(0);
+        expect_everywhere(&mut cluster, 0, &format!("node{} has a full disk", node.0));
+    }
+}
+
+#[test]
+fn a_broken_link_between_followers_costs_a_tolerated_failure() {
+    let mut cluster = Cluster::upgraded(3);
+    let [_, one, another] = cluster.roles();
+    for (severity, tolerated) in [(Severity::Broken, 0), (Severity::Warning, 1)] {
+        let problem = Problem::new([one.0, another.0], severity, "a bad link");
+        cluster.nodes.get_mut(&one).unwrap().router.set_checked(vec![problem]);
+        cluster.run_ms(5000);
+        expect_everywhere(&mut cluster, tolerated, "a bad link");
+    }
+}
+
+#[test]
+fn before_format_3_the_leader_notices_a_hanging_disk_without_a_new_message() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_ms(200);
+    let [leader, follower, _] = cluster.roles();
+    cluster.stuck_disks.insert(follower);
+    cluster.send(leader, 1, set("k", "v"));
+    cluster.run_until("the disk to be noticed", |it| {
+        assert!(!it.network.iter().any(|it| matches!(it.2, PeerMessage::Problems(_))));
+        health(it, leader).tolerated_failures == Some(0)
+    });
 }

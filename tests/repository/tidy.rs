@@ -76,7 +76,7 @@ const FOLDERS: [(&str, &str); 5] = [
          capacity/admission requests/streams time/ticks requests/apply group status \
          requests/lease_reads requests/submit",
     ),
-    ("router", "peers path monitor queue forward_ids receipts clients forward router"),
+    ("router", "peers path problems monitor queue forward_ids receipts clients forward router"),
     (
         "frontend",
         "limits metrics pause worker listener sockets refusal replies gate host client common \

@@ -121,6 +121,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::NameTakenAtOnce, "replicas", "replacements"),
     (Mutant::ReturnedMemberReplaced, "replicas", "replacements"),
     (Mutant::ReplacedBeforeCatchUp, "replicas", "replacements"),
+    (Mutant::ReadyBeforeVoter, "replicas", "health"),
+    (Mutant::HangingDiskCounts, "replicas", "health"),
     (Mutant::ReplacedInWrongOrder, "replicas", "replacements"),
     (Mutant::SnapshotNeverRefused, "replicas", "too_small"),
     (Mutant::OldNodeAdmitted, "replicas", "upgrade"),

@@ -189,6 +189,7 @@ impl Fake {
             (Request::Login { .. }, _) => Reply::Done,
             (Request::Security, _) => Reply::Security(Box::default()),
             (Request::Secure(change), _) => state.apply(Action::Secure { change, by: None }),
+            (Request::Problems, _) => Reply::Problems(Vec::new()),
             (Request::Members, _) => Reply::Members(state.members.clone()),
             (Request::Status, _) => Reply::Status(Box::new(self.status(&state))),
             (Request::Leave { name }, _) if state.members.iter().all(|m| m.name != name) => {
@@ -214,7 +215,7 @@ impl Fake {
         let cluster = *self.cluster.lock().unwrap();
         Status {
             name: self.name.clone(),
-            node: 1,
+            node: self.name[1..].parse().unwrap(),
             cluster,
             role: if leads { RoleName::Leader } else { RoleName::Follower },
             leader: Some("n1".to_owned()),

@@ -251,6 +251,19 @@ pub enum Command {
     Status,
     /// List the members
     Members,
+    /// Tell whether the cluster would go on without a node
+    ///
+    /// It would if a majority of the voters is left that store entries and can connect to each
+    /// other. Then the exit code is 0, and otherwise 4. Nothing is stopped.
+    CanStop {
+        /// The member's name, one of its addresses, or its identity
+        #[arg(value_parser = node)]
+        node: String,
+        /// Wait for that, for at most this time, such as 30s
+        #[arg(long, value_name = "TIME", value_parser = duration)]
+        #[arg(num_args = 0..=1, default_missing_value = "5m")]
+        wait: Option<Duration>,
+    },
     /// Copy all data into a file while writes go on, or check such a file
     ///
     /// The backup holds every write that was acknowledged before the command began. `cached

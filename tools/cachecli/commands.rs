@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
-use crate::{backup, bench, cert, diagnosis, load, login, passwd, seed, status, upgrade};
+use crate::{backup, bench, can_stop, cert, diagnosis, load, login, passwd, seed, status, upgrade};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -257,6 +257,9 @@ impl Session {
                 Ok(done("the leader draws a new key; `cachecli status` names members that lack it"))
             }
             Command::Status => status::show(self).await,
+            Command::CanStop { node, wait } => {
+                can_stop::run(self, &node, wait.unwrap_or_default()).await
+            }
             Command::Upgrade { check } => upgrade::run(self, check).await,
             Command::Members => status::members(self).await,
             Command::Join { name, peer_address } => {
@@ -267,7 +270,7 @@ impl Session {
                 // A user may have the right to remove members, but not to list them.
                 let before = self.client.members().await.unwrap_or_default();
                 self.client.leave(name.clone()).await?;
-                status::warn_of_no_spare_voter(&self.options, &before).await;
+                can_stop::warn_of_no_spare_voter(&self.options, before).await;
                 Ok(done(&format!("{name} is removed; {}", Membership::WAY_BACK)))
             }
             Command::Replace { old, peer_address } => {
@@ -427,7 +430,8 @@ fn yes(is: bool) -> &'static str {
     if is { "yes" } else { "no" }
 }
 
-fn done(text: &str) -> Shown {
+/// The result of a command that returns no value.
+pub fn done(text: &str) -> Shown {
     Shown::text(text, json!({ "ok": true }))
 }
 

@@ -8,6 +8,7 @@
 mod args;
 mod backup;
 mod bench;
+mod can_stop;
 mod cert;
 mod commands;
 mod diagnosis;

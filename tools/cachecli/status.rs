@@ -1,8 +1,8 @@
 //! `status` and `members`: one table over all nodes.
 //!
 //! Any node knows the members, and each member is asked for its own status. The row of a member
-//! that doesn't answer says "unreachable". A member that belongs to another cluster than most gets
-//! a warning, and no lag, because its log can't be compared with theirs.
+//! that doesn't answer says "unreachable", also if a node with another identity answers in its
+//! place. A node that belongs to another cluster than most gets a warning, and no lag.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::upgrade::version_at;
 use crate::{memory, security};
 
 /// How long to wait for a node's status. A healthy node answers at once.
-const PATIENCE: Duration = Duration::from_secs(1);
+pub const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The exit code without a leader or with several clusters. It is that of a refused write.
 const UNHEALTHY: u8 = 4;
@@ -32,6 +32,8 @@ const HEADER: [&str; 11] =
 pub struct Node {
     pub member: MemberInfo,
     pub status: Result<Status, Error>,
+    /// The status of another node that has answered at the member's address.
+    stranger: Option<Status>,
     pub version: Option<Version>,
     /// `None` if the node didn't answer, or runs version 0.1.
     pub security: Option<Security>,
@@ -40,6 +42,11 @@ pub struct Node {
 }
 
 impl Node {
+    /// The status of the node at the member's address, whichever that is.
+    fn answer(&self) -> Option<&Status> {
+        self.status.as_ref().ok().or(self.stranger.as_ref())
+    }
+
     /// Returns the status if the node belongs to this cluster. A node that hasn't joined one yet
     /// (its cluster is 0) counts as a node of any cluster.
     pub fn of(&self, cluster: u128) -> Option<&Status> {
@@ -61,7 +68,7 @@ pub fn home(nodes: &[Node]) -> u128 {
 }
 
 /// Asks a node for the members. Nodes of version 0.1 answer only without a login.
-async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error> {
+pub async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error> {
     let Session { client, options, .. } = session;
     match client.members().await {
         Err(error @ Error::Unreachable(_)) if options.login.is_some() => {
@@ -72,13 +79,18 @@ async fn ask_members(session: &mut Session) -> Result<Vec<MemberInfo>, Error> {
 }
 
 /// Asks one member. It uses a single connection, which the count of clients can leave out.
-async fn ask(options: Options, member: MemberInfo) -> Node {
+pub async fn ask(options: Options, member: MemberInfo) -> Node {
     let (address, timeout) = ([&member.client_address], options.timeout().min(PATIENCE));
     let mut client = options.client(&address).with_timeout(timeout);
     let mut status = client.status().await;
     if matches!(&status, Err(Error::Unreachable(reason)) if reason.contains("version 0.1")) {
         client = options.anonymous_client(&address).with_timeout(timeout);
         status = client.status().await;
+    }
+    let stranger = status.as_ref().ok().filter(|it| it.node != member.node).cloned();
+    if let Some(Status { name, node, .. }) = &stranger {
+        let found = format!("another node answers there, {name:?} with the identity {node:032x}");
+        status = Err(Error::Unreachable(format!("{}: {found}", member.client_address)));
     }
     let (mut version, mut security) = (None, None);
     if !matches!(status, Err(Error::Unreachable(_))) {
@@ -93,7 +105,7 @@ async fn ask(options: Options, member: MemberInfo) -> Node {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
-    Node { member, status, version, security, policy }
+    Node { member, status, stranger, version, security, policy }
 }
 
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
@@ -104,7 +116,7 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     let asked: JoinSet<_> =
         members.into_iter().map(|member| ask(session.options.clone(), member)).collect();
     let mut nodes = asked.join_all().await;
-    nodes.sort_by(|a, b| a.member.name.cmp(&b.member.name));
+    nodes.sort_by(|a, b| (&a.member.name, a.member.node).cmp(&(&b.member.name, b.member.node)));
     Ok(nodes)
 }
 
@@ -149,7 +161,7 @@ pub async fn show(session: &mut Session) -> Outcome {
 }
 
 /// Returns the addresses at which a node tells its status, each with that status.
-async fn statuses(
+pub async fn statuses(
     options: &Options,
     addresses: impl Iterator<Item = &String>,
 ) -> Vec<(String, Status)> {
@@ -163,7 +175,7 @@ async fn statuses(
 /// Warns if the addresses of `--addr` lead to different clusters, and returns whether they do.
 async fn warn_of_several_clusters(options: &Options, nodes: &[Node]) -> bool {
     let is_silent = |address: &String| {
-        nodes.iter().any(|it| it.member.client_address == *address && it.status.is_err())
+        nodes.iter().any(|it| it.member.client_address == *address && it.answer().is_none())
     };
     let addresses = options.addr.iter().filter(|it| options.addr.len() > 1 && !is_silent(it));
     let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
@@ -180,25 +192,6 @@ async fn warn_of_several_clusters(options: &Options, nodes: &[Node]) -> bool {
         }
     }
     clusters.len() > 1
-}
-
-/// Warns if the cluster would stop with the next voter that fails. It asks the members from before a
-/// removal, because the node of the session may be the one that has left.
-pub async fn warn_of_no_spare_voter(options: &Options, before: &[MemberInfo]) {
-    let answers = statuses(options, before.iter().map(|it| &it.client_address)).await;
-    let status_of = |member: &MemberInfo| {
-        answers.iter().map(|(_, status)| status).find(|it| it.node == member.node)
-    };
-    let latest = before.iter().filter_map(status_of).max_by_key(|it| (it.commit, it.last));
-    let Some(latest) = latest else { return };
-    let voters = latest.members.iter().filter(|member| member.voter);
-    let (all, living) = (voters.clone().count(), voters.filter_map(status_of).count());
-    if living <= all / 2 + 1 {
-        eprintln!(
-            "cachecli: warning: the cluster now tolerates no failure, with {living} of {all} \
-             voters answering; add or repair a node"
-        );
-    }
 }
 
 /// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get
@@ -224,14 +217,14 @@ fn with_versions(
 /// Returns the warnings that a node reports, and one if it belongs to another cluster or doesn't
 /// answer.
 fn warnings(node: &Node, home: u128) -> String {
-    let status = match &node.status {
-        Ok(status) => status,
-        Err(error) => return format!("warning: {}: {error}\n", node.member.name),
-    };
-    let foreign = format!("belongs to another cluster ({:032x})", status.cluster);
-    let foreign = node.of(home).is_none().then_some(&foreign);
-    let warning = |text| format!("warning: {}: {text}\n", node.member.name);
-    status.warnings.iter().chain(foreign).map(warning).collect()
+    let mut texts = Vec::from_iter(node.status.as_ref().err().map(Error::to_string));
+    if let Some(status) = node.answer() {
+        texts.extend(status.warnings.iter().cloned());
+        if ![0, home].contains(&status.cluster) {
+            texts.push(format!("belongs to another cluster ({:032x})", status.cluster));
+        }
+    }
+    texts.iter().map(|text| format!("warning: {}: {text}\n", node.member.name)).collect()
 }
 
 /// Returns warnings if nodes have their own memory settings, and these differ.

@@ -97,6 +97,7 @@ impl Writer<'_> {
                 frame.name(to.as_deref().unwrap_or_default())
             }),
             Request::Status => self.frame(&[op::EXTENDED, op::STATUS], |_| Ok(())),
+            Request::Problems => self.frame(&[op::EXTENDED, op::PROBLEMS], |_| Ok(())),
             Request::Version => self.frame(&[op::EXTENDED, op::VERSION], |_| Ok(())),
             Request::Upgrade { check } => self.frame(&[op::EXTENDED, op::UPGRADE], |frame| {
                 frame.output.put_u8((*check).into());

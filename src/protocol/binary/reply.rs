@@ -64,6 +64,7 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
             put_reply(output, status::OK, |output| output.put_slice(&[from.0, to.0]));
         }
         Reply::Security(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
+        Reply::Problems(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
         Reply::Backup(of) => put_reply(output, status::OK, |it| it.put_slice(&of.encoded())),
         Reply::Error(kind, message) => put_error(output, *kind, message),
     }
@@ -211,6 +212,8 @@ pub enum Awaited {
     Upgrade,
     /// SECURITY.
     Security,
+    /// PROBLEMS.
+    Problems,
     /// A chunk of a backup.
     Backup,
     /// A single command.
@@ -268,6 +271,7 @@ impl Awaited {
             Request::Login { .. } | Request::Replace { .. } | Request::Found { .. } => Self::Done,
             Request::Backup(BackupStep::Read(_)) => Self::Backup,
             Request::Backup(_) | Request::Rebuild { .. } | Request::Configure(_) => Self::Done,
+            Request::Problems => Self::Problems,
             Request::Security => Self::Security,
             Request::Secure(_) => Self::One(Form::Integer),
             Request::AwaitDurable { .. } | Request::Usage(_) => Self::List(vec![Form::Integer; 2]),
@@ -338,6 +342,7 @@ fn reply(awaited: &Awaited, status: u8, payload: Bytes) -> Result<Reply, Malform
         (status::OK, Awaited::Security) => {
             return Ok(Reply::Security(Box::new(Wire::decode(&mut reader)?)));
         }
+        (status::OK, Awaited::Problems) => return Ok(Reply::Problems(Wire::decode(&mut reader)?)),
         (status::OK, Awaited::Backup) => Reply::Backup(Box::new(Wire::decode(&mut reader)?)),
         (status::OK, Awaited::Upgrade) => {
             Reply::Upgrade(Upgrade { from: Format(reader.u8()?), to: Format(reader.u8()?) })

@@ -909,6 +909,9 @@ fn the_frames_for_operators_have_the_documented_bytes() {
     let reply = "01 23000000 01 0200000000000000 0300000000000000 0400000000000000 \
                  01 01 ffffffffffffffff";
     check(Request::Security, "1f0b 00000000", Reply::Security(security.into()), reply);
+    let problem = crate::request::Problem::new([1, 2], crate::request::Severity::Warning, "a\n");
+    let reply = format!("01 2a000000 01000000 02 01{0} 02{0} 01000000 61", "00".repeat(15));
+    check(Request::Problems, "1f10 00000000", Reply::Problems(vec![problem]), &reply);
     let (done, old, peer_address) = ("01 00000000", "b".to_owned(), ":4".to_owned());
     let sent = "1f0d 0b000000 01000000 62 02000000 3a34";
     check(Request::Replace { old, peer_address }, sent, Reply::Done, done);

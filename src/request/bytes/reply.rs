@@ -27,6 +27,7 @@ pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
         | Reply::Status(_)
         | Reply::Version(_)
         | Reply::Security(_)
+        | Reply::Problems(_)
         | Reply::Backup(_) => {
             let why = "every node answers that itself".to_owned();
             encode_reply(buffer, &Reply::Error(ErrorKind::Invalid, why));

@@ -4,7 +4,7 @@
 //! CRC-32 of the rest u32 | log time u64 | offset i64 | wall clock u64 | boot id u128 | boot clock u64
 //! ```
 //!
-//! Times are in milliseconds. The file is never synced, and a damaged one counts as absent: an
+//! Times are in milliseconds. No write waits for a sync, and a damaged file counts as absent: an
 //! older note is nearly as good, and without one the node goes by its wall clock.
 
 use std::cell::RefCell;
@@ -23,7 +23,8 @@ use crate::server::event_loop::inbox::Inbox;
 use crate::server::system::os;
 use crate::wal::{Disk, DiskFile, StdDisk};
 
-const NAME: &str = "log-time";
+/// The name of the file.
+pub(crate) const NAME: &str = "log-time";
 
 /// The time between two looks at the replica. The first note is written at the first chance.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);

@@ -66,8 +66,7 @@ use super::lifecycle::join::{Joiner, MembershipStatus};
 use super::lifecycle::{change_cluster, rebuild};
 use super::peer_auth::access::Access;
 use super::peer_auth::key_rotation;
-use super::peers::Peers;
-use super::peers::incoming;
+use super::peers::{Peers, checks, incoming};
 use super::start::Started;
 use super::system::{memory, os};
 use super::{ServerConfig, StartError, start};
@@ -204,6 +203,8 @@ impl EventLoop {
         let founder =
             Founder::start(config, joiner, peers.clone(), journal.clone(), router.clone());
         spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
+        let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
+        spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             config: config.clone(),

@@ -25,7 +25,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
 use super::rebuild_approval::has_left;
@@ -40,6 +39,7 @@ use crate::server::peer_auth::access::Access;
 use crate::server::peer_auth::enrol;
 use crate::server::peer_auth::handshake::{denied, out_of_turn, within};
 use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::peers::names;
 
 const FIRST_WAIT: Duration = Duration::from_millis(300);
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
@@ -281,7 +281,7 @@ pub async fn first_release_status(address: &str) -> io::Result<Status> {
 
 /// Asks a port for clients for the address for nodes. `None` if it doesn't know the question.
 pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
-    let mut stream = TcpStream::connect(address).await?;
+    let mut stream = names::connect(address).await?;
     stream.write_all(JOIN_QUESTION.as_bytes()).await?;
     let mut lines = BufReader::new(stream.take(1024)).lines();
     let first = lines.next_line().await?.unwrap_or_default();
@@ -297,7 +297,7 @@ pub async fn find_peer_address(address: &str) -> io::Result<Option<String>> {
 /// Whether a server replies to PING as Redis does: with PONG, or with an error such as `-NOAUTH`.
 /// A port for nodes refuses it like that, too. This counts as a connection that was closed.
 pub async fn speaks_resp(address: &str) -> io::Result<bool> {
-    let mut stream = TcpStream::connect(address).await?;
+    let mut stream = names::connect(address).await?;
     stream.write_all(b"PING\r\n").await?;
     match BufReader::new(stream.take(1024)).lines().next_line().await? {
         Some(line) if line != NOT_FOR_CLIENTS.trim_end() => Ok(line.starts_with(['+', '-'])),

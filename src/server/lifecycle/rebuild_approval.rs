@@ -6,8 +6,6 @@
 use std::io;
 use std::time::Duration;
 
-use tokio::net::lookup_host;
-
 use super::join::{PROBE_TIMEOUT, find_peer_address};
 use super::old_members;
 use crate::address::is_known_as;
@@ -23,6 +21,7 @@ use crate::server::peer_auth::enrol::{check_caller, log_in};
 use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::peers::names;
 
 /// Maximum time to wait for one step. The leader may need its request timeout.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -99,10 +98,7 @@ pub async fn has_left(
     if members.is_empty() {
         return false;
     }
-    let resolve = async |address: &str| {
-        let found = within(PROBE_TIMEOUT, lookup_host(address)).await;
-        found.into_iter().flatten().collect::<Vec<_>>()
-    };
+    let resolve = async |address: &str| names::resolve(address).await.unwrap_or_default();
     let (asked, mut was_member) = (resolve(address).await, false);
     for member in members {
         was_member |=

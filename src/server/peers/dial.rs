@@ -2,15 +2,19 @@
 //! connected. Probes only find out which node is at an address.
 
 use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use super::names;
+use crate::client::sockets;
 use crate::format::{Format, Program};
 use crate::group::Peer;
 use crate::protocol::peer::{Hello, Intent, Refusal, Side, Step, Welcome};
+use crate::raft::NodeId;
 use crate::server::peer_auth::accept::NO_COMMON_KEY;
 use crate::server::peer_auth::access::Access;
 use crate::server::peer_auth::handshake::{
@@ -25,6 +29,9 @@ const KEEPALIVE: Duration = Duration::from_secs(2);
 
 /// After this number of unanswered checks, the connection counts as broken.
 const KEEPALIVE_RETRIES: u32 = 3;
+
+/// The beginning of [`Opened::tls_problem`] if one node has refused the certificate of the other.
+pub(super) const TLS_FAILED: &str = "TLS failed";
 
 /// A connection on which both nodes have shown what keys they have.
 pub struct Opened {
@@ -81,6 +88,32 @@ pub async fn dial(
     Err(if is_other_run { DialError::OtherRun(reason) } else { DialError::Failed(reason) })
 }
 
+/// Like [`dial`], but only this member may answer. Its address is remembered.
+pub(super) async fn dial_member(
+    node: NodeId,
+    address: &str,
+    hello: &Hello,
+    access: &Access,
+    patience: Duration,
+) -> Result<(Opened, Peer), DialError> {
+    let dialled = dial(address, hello, access, patience).await.and_then(|(opened, found)| {
+        // A new member learns its cluster from its first link, and not from a probe.
+        let is_ours =
+            found.cluster.map_or(hello.to.is_none(), |it| Some(it) == hello.sender.cluster);
+        if found.node == node && is_ours {
+            return Ok((opened, found));
+        }
+        let name = found.name.escape_debug();
+        Err(DialError::Failed(format!("another node is at {address}, {name}")))
+    });
+    let socket = dialled.as_ref().ok().map(|(opened, _)| match &opened.talk.stream {
+        Stream::Left(socket) => socket,
+        Stream::Right(tls) => tls.get_ref().0,
+    });
+    names::note_attempt(address, socket.and_then(|it| it.peer_addr().ok()));
+    dialled
+}
+
 /// Sends the hello, and sends it again in the form of version 0.1 if the node knows no other.
 async fn negotiate(
     address: &str,
@@ -103,6 +136,7 @@ async fn negotiate(
 }
 
 /// Connects, sends the hello, and exchanges the proofs. The caller has to judge the result.
+/// The lookup of a host name doesn't count towards `patience`.
 pub async fn open(
     address: &str,
     hello: &Hello,
@@ -110,8 +144,9 @@ pub async fn open(
     access: &Access,
     patience: Duration,
 ) -> io::Result<Opened> {
+    let found = names::resolve(address).await?;
     let exchange = async {
-        let mut opened = greet(address, hello, access, patience).await?;
+        let mut opened = greet(&found, hello, access, patience).await?;
         let Welcome::Challenge(challenge) = opened.welcome else { return Ok(opened) };
         let talk = &mut opened.talk;
         let binding = talk.exchange_keys(hello, Some(challenge)).await?;
@@ -134,13 +169,13 @@ pub async fn open(
 
 /// Sends the hello with TLS if that works, and otherwise without, unless the cluster forbids that.
 async fn greet(
-    address: &str,
+    found: &[SocketAddr],
     hello: &Hello,
     access: &Access,
     patience: Duration,
 ) -> io::Result<Opened> {
     let connect = async || {
-        let socket = TcpStream::connect(address).await?;
+        let socket = sockets::connect(found).await?;
         configure_socket(&socket, patience).map(|()| socket)
     };
     let say_hello = async |stream, tls_problem| {
@@ -160,7 +195,7 @@ async fn greet(
         problem = match attempt.await {
             Ok(opened) => return Ok(opened),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                format!("TLS failed: {}", tls::explain(&error))
+                format!("{TLS_FAILED}: {}", tls::explain(&error))
             }
             Err(_) => "it doesn't accept TLS".to_owned(),
         };

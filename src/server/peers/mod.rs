@@ -22,9 +22,11 @@
 //!   because no leader can write the new addresses to the log before the nodes have found each
 //!   other.
 
+pub(crate) mod checks;
 pub mod dial;
 mod frame_queue;
 pub mod incoming;
+pub(crate) mod names;
 pub mod outgoing;
 
 use std::cell::{Cell, RefCell};
@@ -47,7 +49,7 @@ use crate::format::Program;
 use crate::group::{Input, Peer, PeerMessage, Probe, Run, RunEvent, RunVerdict};
 use crate::protocol::peer::{Endpoints, Hello, LinkClass, Refusal};
 use crate::raft::{ClusterId, NodeId};
-use dial::{DialError, dial};
+use dial::{DialError, dial, dial_member};
 use outgoing::Link;
 
 /// The same warning is repeated only after this time.
@@ -274,8 +276,8 @@ impl Peers {
     pub async fn dial(&self, link: &Link) -> Result<(Conversation, String, Run), String> {
         let address = self.address_of(link.to).ok_or("its address is unknown")?;
         let hello = self.hello(link.class, Some(link.to));
-        match dial(&address, &hello, &self.access, self.limits.dial_timeout).await {
-            Ok((opened, found)) if self.is_peer(&found, link.to) => {
+        match dial_member(link.to, &address, &hello, &self.access, self.limits.dial_timeout).await {
+            Ok((opened, found)) => {
                 self.admit_run(&found).await.map_err(|_| explain_second_run(&address, &found))?;
                 Ok((opened.talk, address, found.run))
             }
@@ -283,19 +285,18 @@ impl Peers {
                 self.inbox.submit(Input::Run(link.to, RunEvent::Refuses));
                 Err(reason)
             }
-            outcome => {
+            Err(DialError::Failed(reason)) => {
                 // The node may have moved since a probe found it there.
                 self.probed_addresses
                     .borrow_mut()
                     .retain(|&n, found| (n, &*found) != (link.to, &address));
-                let (_, found) = outcome?;
-                Err(format!("another node is at {address}, {}", found.name.escape_debug()))
+                Err(reason)
             }
         }
     }
 
-    fn is_peer(&self, found: &Peer, node: NodeId) -> bool {
-        found.node == node && found.cluster.is_some() && found.cluster == self.own.borrow().cluster
+    fn is_peer(&self, found: &Peer) -> bool {
+        found.cluster.is_some() && found.cluster == self.own.borrow().cluster
     }
 
     /// The hello of this node.
@@ -334,11 +335,11 @@ impl Peers {
         if is_member && !opened.is_proved && self.access.ring().is_demanded {
             return Err(format!("the node at {address} has a member's id, but not the node key"));
         }
-        if self.is_peer(&peer, peer.node) && self.admit_run(&peer).await.is_err() {
+        if self.is_peer(&peer) && self.admit_run(&peer).await.is_err() {
             return Err(explain_second_run(address, &peer));
         }
         // If the probe has found a member, its links use this address from now on.
-        if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer, peer.node) {
+        if self.peer_addresses.borrow().contains_key(&peer.node) && self.is_peer(&peer) {
             self.probed_addresses.borrow_mut().insert(peer.node, address.to_owned());
             self.update_links();
         }

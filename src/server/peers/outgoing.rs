@@ -1,7 +1,7 @@
 //! A link: one connection to another node, for messages that this node sends.
 //!
-//! A link connects when there is a frame to send, and then stays connected. The frames of a turn
-//! are gathered in a buffer, and the event loop writes them to the socket at the end of the turn.
+//! A link connects when it is opened or has a frame to send, and then stays connected. The frames
+//! of a turn are gathered in a buffer, and the event loop writes them at the end of the turn.
 //! The link's task connects, writes what didn't fit into the socket and the further pieces of a
 //! large frame, and notices when the connection breaks.
 //!
@@ -71,6 +71,8 @@ struct State {
     dropped: u64,
     /// Whether the link accepts no more frames and ends when all waiting ones are written.
     closing: bool,
+    /// Whether the link has to connect even without a frame.
+    is_wanted: bool,
     /// Why the connection has to end now.
     broken: Option<String>,
 }
@@ -87,6 +89,7 @@ impl State {
             stalled_since: Instant::now(),
             dropped: 0,
             closing,
+            is_wanted: false,
             broken: None,
         }
     }
@@ -121,6 +124,15 @@ impl Link {
         let state = RefCell::new(State::new(false));
         let [wake, idle, retry] = Default::default();
         Self { to, class, endpoints, peers, state, wake, idle, retry }
+    }
+
+    /// Makes one attempt to connect, unless the link is connected.
+    pub(super) fn open(&self) {
+        let mut state = self.state.borrow_mut();
+        if state.stream.is_none() {
+            state.is_wanted = true;
+            self.wake.notify_one();
+        }
     }
 
     /// Queues a frame. [`Link::flush_queue`] writes it.
@@ -244,7 +256,7 @@ impl Link {
     pub async fn run(self: Rc<Self>) {
         let (peers, limits) = (&self.peers, &self.peers.limits);
         let mut backoff = limits.backoff_min;
-        while self.wait_for_frames().await {
+        while self.wait_until_needed().await {
             let started_at = Instant::now();
             let reason = match peers.dial(&self).await {
                 Ok((talk, address, run)) => self.use_connection(talk, address, run).await,
@@ -267,9 +279,10 @@ impl Link {
         }
     }
 
-    /// Waits until there are frames to send. Returns false if the link is closed.
-    async fn wait_for_frames(&self) -> bool {
-        let is_idle = |state: &State| !state.closing && state.queued_bytes() == 0;
+    /// Waits until the link is needed. Returns false if the link is closed.
+    async fn wait_until_needed(&self) -> bool {
+        let is_idle =
+            |state: &State| !state.closing && !state.is_wanted && state.queued_bytes() == 0;
         while is_idle(&self.state.borrow()) {
             self.wake.notified().await;
         }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use raftcache::client::{Error, Trust};
+use raftcache::request::SecurityChange;
 
 use crate::support::processes::{Cluster, PATIENCE, User, contents, eventually};
 
@@ -136,4 +137,38 @@ fn a_data_directory_is_private_unless_it_belongs_to_a_group() {
         contents(&dir).iter().for_each(|(file, _)| assert_eq!(mode(file), of_files, "{file:?}"));
         assert_eq!(cluster.nodes[0].log().contains("belongs to group"), of_files == 0o660);
     }
+}
+
+/// The open links go on working, so only a new connection shows the problem.
+#[test]
+fn only_the_node_with_a_foreign_certificate_or_that_is_down_can_stop() {
+    let mut cluster = start("optional");
+    let (dir, flags) = (cluster.dir.path().to_owned(), cluster.nodes[0].flags.clone());
+    for _ in 0..2 {
+        assert!(cachecli(&cluster, "can-stop node1 --wait 1d", 4).contains("one or two voters"));
+        let node = cluster.add_joining();
+        cluster.nodes[node].flags = flags.iter().map(|it| it.replace("/live/", "/a/")).collect();
+        cluster.nodes[node].start();
+        cluster.wait_voter(node);
+    }
+    let point_to = |authority| {
+        symlink(authority, dir.join("next")).unwrap();
+        fs::rename(dir.join("next"), dir.join("live")).unwrap();
+    };
+    eventually("TLS is required", || {
+        let change = SecurityChange::RequireTls(true);
+        cluster.user().ask(async |it| it.secure(change).await).map_err(|why| why.to_string())
+    });
+    cluster.nodes[1].wait_log("connected to node3");
+    cachecli(&cluster, "can-stop node2 --wait 1m", 0);
+    assert!(cachecli(&cluster, "can-stop node9 --wait 1d", 4).contains("no member"));
+    point_to("b");
+    cluster.nodes[1].wait_warning("node3 can't connect to node1");
+    assert!(cachecli(&cluster, "can-stop node2", 4).contains("TLS failed"));
+    cachecli(&cluster, "can-stop node1 --wait 1m", 0);
+    point_to("a");
+    cachecli(&cluster, "can-stop node2 --wait 1m", 0);
+    cluster.nodes[2].kill9();
+    assert!(cachecli(&cluster, "can-stop node2", 4).contains("node3: unreachable"));
+    cachecli(&cluster, "can-stop node3 --wait 1m", 0);
 }

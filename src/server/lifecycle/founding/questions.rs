@@ -6,7 +6,6 @@ use std::io;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
 use super::decision::{Answer, Failure, agrees};
@@ -20,6 +19,7 @@ use crate::server::peer_auth::enrol::{check_caller, log_in};
 use crate::server::peer_auth::handshake::{Conversation, denied, out_of_turn, within};
 use crate::server::peers::Peers;
 use crate::server::peers::dial::{Opened, explain_failure, open};
+use crate::server::peers::names;
 
 /// The number of connections to each port for clients. A load balancer shows itself by passing them
 /// to different nodes.
@@ -43,9 +43,9 @@ pub async fn survey(addresses: &[String], peers: &Rc<Peers>) -> Vec<Answer> {
 /// Asks every node that an address leads to.
 async fn ask_address(address: String, peers: &Peers) -> Answer {
     let (mut found, mut errors) = (Vec::new(), Vec::new());
-    match within(PATIENCE, lookup_host(&address)).await {
+    match within(PATIENCE, names::resolve(&address)).await {
         Ok(sockets) => {
-            for socket in sockets.collect::<BTreeSet<_>>().iter().take(Membership::LIMIT) {
+            for socket in BTreeSet::from_iter(sockets).iter().take(Membership::LIMIT) {
                 errors.extend(ask_socket(&socket.to_string(), peers, &mut found).await.err());
             }
         }

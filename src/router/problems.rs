@@ -1,0 +1,109 @@
+//! Collects the problems of the members, and from format 3 on tells the other members about them.
+//!
+//! Each node looks at itself, a leader also at its followers, and the server adds the results of
+//! its checks. A node that sees no problem sends nothing, so what isn't reported counts as healthy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::format::Format;
+use crate::group::{Group, PeerMessage};
+use crate::mutants::{self, Mutant};
+use crate::raft::{Index, NodeId, Raft, Time};
+use crate::request::{Problem, Severity};
+
+/// A member that needs this long to store an entry doesn't count.
+pub const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+/// The time between two looks at the members.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A report is repeated after this time, and forgotten after the second one.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+
+/// The problem of a member that doesn't store.
+pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
+    about(raft, node, Severity::Broken, "stores nothing, or lags far behind: check its disk")
+}
+
+/// A problem of one member. The text continues its name.
+pub fn about(raft: &Raft, node: NodeId, severity: Severity, text: &str) -> Problem {
+    Problem::new([node.0; 2], severity, &format!("{} {text}", raft.name_of(node)))
+}
+
+/// The problems that this node sees, and those that it was told.
+#[derive(Debug, Default)]
+pub struct Problems {
+    /// The results of the server's checks.
+    pub checked: Vec<Problem>,
+    /// For each member that this node watches: an entry that it has to store, and since when.
+    awaited: BTreeMap<NodeId, (Index, Time)>,
+    /// The last report of each member, and its time.
+    reports: BTreeMap<NodeId, (Vec<Problem>, Time)>,
+    sent: (Vec<Problem>, Time),
+    look_at: Time,
+    is_ready: bool,
+}
+
+impl Problems {
+    pub fn on_report(&mut self, raft: &Raft, now: Time, from: NodeId, problems: &[Problem]) {
+        if raft.membership().contains(from) {
+            self.reports.insert(from, (problems.to_vec(), now));
+        }
+    }
+
+    /// Follows the disks. Returns the report for the other members, if one is due.
+    pub fn advance(&mut self, group: &Group, now: Time, is_ready: bool) -> Option<PeerMessage> {
+        if now < self.look_at && is_ready == self.is_ready {
+            return None;
+        }
+        (self.look_at, self.is_ready) = (now + LOOK_INTERVAL, is_ready);
+        self.reports.retain(|_, (_, at)| now < *at + REPORT_LIFETIME);
+        let (raft, last) = (group.raft(), group.raft().last().index);
+        let next = |(node, _)| {
+            let durable = match node == raft.id() {
+                true => raft.durable_index(),
+                false if raft.heard_lately(node, now) => raft.durable_at(node).unwrap_or(Index(0)),
+                false => return None,
+            };
+            let lacking = self.awaited.get(&node).filter(|it| durable < it.0.min(last));
+            Some((node, lacking.copied().unwrap_or((last, now))))
+        };
+        self.awaited = raft.membership().iter().filter_map(next).collect();
+        let seen = self.seen(group, now);
+        let is_repeated = !seen.is_empty() && now >= self.sent.1 + REPEAT_INTERVAL;
+        ((is_repeated || seen != self.sent.0) && group.fsm().format() >= Format::V3).then(|| {
+            self.sent = (seen.clone(), now);
+            PeerMessage::Problems(seen)
+        })
+    }
+
+    fn seen(&self, group: &Group, now: Time) -> Vec<Problem> {
+        let raft = group.raft();
+        let judge = |(&node, &(_, since)): (&NodeId, &(Index, Time))| {
+            let since = if mutants::on(Mutant::HangingDiskCounts) { now } else { since };
+            Some(if raft.has_rolled_back(node) || (node == raft.id() && !group.serves()) {
+                about(raft, node, Severity::Broken, "can't trust its data: see its status")
+            } else if raft.is_full(node) {
+                about(raft, node, Severity::Broken, "has a full disk: free space")
+            } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
+                stalled(raft, node)
+            } else if node == raft.id() && !self.is_ready {
+                about(raft, node, Severity::Absent, "hasn't caught up yet")
+            } else {
+                return None;
+            })
+        };
+        self.awaited.iter().filter_map(judge).chain(self.checked.iter().cloned()).collect()
+    }
+
+    /// All known problems of the present members. Several nodes may have reported the same one.
+    pub fn all(&self, group: &Group, now: Time) -> Vec<Problem> {
+        let mut all = self.seen(group, now);
+        all.extend(self.reports.values().flat_map(|(problems, _)| problems).cloned());
+        let is_member = |node| group.raft().membership().contains(NodeId(node));
+        all.retain(|it| is_member(it.node) && is_member(it.peer));
+        all
+    }
+}

@@ -1,0 +1,121 @@
+//! Finds the problems that ordinary traffic hides, and keeps the links to all members open.
+//!
+//! Followers send each other nothing, an open link outlives its certificate and its host name, and
+//! an idle cluster writes nothing. So each node regularly makes a new connection to every other
+//! member, and syncs a file while its journal is idle. The router gets the results.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
+use tokio::time::{Instant, sleep};
+
+use super::dial::{TLS_FAILED, dial_member};
+use super::{Peers, names};
+use crate::group::Run;
+use crate::protocol::peer::LinkClass;
+use crate::raft::{Index, NodeId};
+use crate::request::{Problem, Severity};
+use crate::router::{Router, STALLED_AFTER, stalled};
+use crate::tls::Tls;
+
+/// The time between two looks at the members and at the results.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time between two checks of a member, or of an idle disk.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The checks of one member.
+#[derive(Default)]
+struct Check {
+    task: Option<JoinHandle<Vec<Problem>>>,
+    /// When the last check began, and the member's run that was connected then.
+    begun: Option<(Instant, Option<Run>)>,
+    found: Vec<Problem>,
+}
+
+/// Runs until the node stops. `file` is one in the data directory that is written regularly.
+pub async fn run(
+    router: Rc<RefCell<Router>>,
+    peers: Rc<Peers>,
+    tls: Option<Arc<Tls>>,
+    file: PathBuf,
+) {
+    let (own, mut checks) = (peers.own(), BTreeMap::<NodeId, Check>::new());
+    let (mut sync, mut synced_at, mut durable) = (None::<JoinHandle<_>>, Instant::now(), Index(0));
+    while !peers.founding.is_stopping.get() {
+        let members: Vec<_> =
+            router.borrow().group().raft().membership().iter().map(|it| it.0).collect();
+        checks.retain(|node, _| members.contains(node));
+        let mut problems = Vec::new();
+        for node in members.into_iter().filter(|&node| node != own.node) {
+            let check = checks.entry(node).or_default();
+            check.advance(&peers, node).await;
+            problems.extend_from_slice(&check.found);
+        }
+        if sync.as_ref().is_some_and(|it| !it.is_finished()) {
+            let hangs = synced_at.elapsed() >= STALLED_AFTER;
+            problems.extend(hangs.then(|| stalled(router.borrow().group().raft(), own.node)));
+        } else if synced_at.elapsed() >= CHECK_INTERVAL {
+            let (file, latest) = (file.clone(), router.borrow().group().raft().durable_index());
+            sync = (latest == durable).then(|| spawn_blocking(|| File::open(file)?.sync_data()));
+            (synced_at, durable) = (Instant::now(), latest);
+        }
+        if let Some(tls) = tls.as_ref().filter(|tls| tls.days_left() < 0) {
+            let is_needed = tls.serves_nodes() && peers.access.users().requires_tls;
+            let severity = if is_needed { Severity::Broken } else { Severity::Warning };
+            let text = format!("the TLS certificate of {} has expired: renew it", own.name);
+            problems.push(Problem::new([own.node.0; 2], severity, &text));
+        }
+        router.borrow_mut().set_checked(problems);
+        sleep(LOOK_INTERVAL).await;
+    }
+}
+
+impl Check {
+    /// Takes the result of a check, and begins the next one if it is due. It is due at once if the
+    /// member has connected or disconnected.
+    async fn advance(&mut self, peers: &Rc<Peers>, node: NodeId) {
+        if let Some(task) = self.task.take_if(|it| it.is_finished()) {
+            self.found = task.await.unwrap_or_default();
+        }
+        let run = peers.announced.borrow().get(&node).map(|it| it.run);
+        let is_due = self.begun.is_none_or(|(at, it)| it != run || at.elapsed() >= CHECK_INTERVAL);
+        if is_due && self.task.is_none() {
+            self.begun = Some((Instant::now(), run));
+            self.task = Some(spawn_local(check_member(Rc::clone(peers), node)));
+        }
+    }
+}
+
+/// Probes a member. If it answers, this opens the links that a failover needs.
+async fn check_member(peers: Rc<Peers>, node: NodeId) -> Vec<Problem> {
+    let Some(address) = peers.address_of(node) else { return Vec::new() };
+    let hello = peers.hello(LinkClass::Urgent, None);
+    let dialled = dial_member(node, &address, &hello, &peers.access, peers.limits.dial_timeout);
+    let (own, name) = (&hello.sender, peers.describe(node));
+    let problem = |severity, text: String| {
+        Problem::new([own.node.0, node.0], severity, &format!("{} {text}", own.name))
+    };
+    let of_link = match dialled.await {
+        Ok((opened, _)) => {
+            if !peers.founding.is_stopping.get() {
+                let links =
+                    [LinkClass::Urgent, LinkClass::Entries].map(|it| peers.link_to(node, it));
+                links.iter().flatten().for_each(|link| link.open());
+            }
+            let why = opened.tls_problem.filter(|why| why.starts_with(TLS_FAILED));
+            why.map(|why| problem(Severity::Warning, format!("reaches {name} unencrypted: {why}")))
+        }
+        Err(why) => Some(problem(Severity::Broken, format!("can't connect to {name}: {why}"))),
+    };
+    let of_name = names::error(&address).map(|why| {
+        problem(Severity::Warning, format!("can't resolve {address}, the address of {name}: {why}"))
+    });
+    of_link.into_iter().chain(of_name).collect()
+}

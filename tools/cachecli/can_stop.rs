@@ -1,0 +1,204 @@
+//! `can-stop`: whether the cluster would go on without a node.
+//!
+//! Every member is asked, because a node's knowledge of the others may be a second old. The rule is
+//! that of `tolerated_failures`. Older versions report no problems, so only their status counts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use raftcache::client::Error;
+use raftcache::format::Format;
+use raftcache::request::{
+    MemberInfo, Problem, Reply, Request, RoleName, Severity, Status, spare_voters,
+};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::args::Options;
+use crate::commands::{Failure, Outcome, Session, done};
+use crate::status::{PATIENCE, ask, ask_members, statuses};
+
+/// The pause between two rounds of questions.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time that members get to store what is committed, and to finish an election.
+const GRACE: Duration = Duration::from_millis(1500);
+
+/// The beginnings of the warnings by which every version says that its node doesn't count.
+const UNFIT: [&str; 3] = ["not serving", "the disk is full", "this node doesn't vote"];
+
+/// The result of one round of questions.
+#[derive(Default)]
+struct Survey {
+    members: Vec<MemberInfo>,
+    problems: Vec<Problem>,
+    has_leader: bool,
+    /// Whether there are at most two voters, and no running learner is about to change that.
+    is_too_small: bool,
+}
+
+impl Survey {
+    /// Asks the members until the result is good enough, or the grace is over.
+    async fn take(
+        options: &Options,
+        members: Vec<MemberInfo>,
+        ends: impl Fn(&Self) -> bool,
+    ) -> Self {
+        // A member's own address may not work from here, as outside of its container.
+        let is_other = |it: &&String| members.iter().all(|member| member.client_address != **it);
+        let given = statuses(options, options.addr.iter().filter(is_other)).await;
+        let given = given.into_iter().map(|(address, it)| (it.node, address)).collect();
+        let (mut survey, mut commit, mut until) = (Self { members, ..Self::default() }, None, None);
+        loop {
+            survey.renew(options, &given, &mut commit).await;
+            if ends(&survey) || Instant::now() >= *until.get_or_insert(Instant::now() + GRACE) {
+                return survey;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Asks all members once. `commit` is the first commit index that a leader has named.
+    async fn renew(
+        &mut self,
+        options: &Options,
+        given: &BTreeMap<u128, String>,
+        commit: &mut Option<u64>,
+    ) {
+        let mut asked = JoinSet::new();
+        for mut member in self.members.iter().cloned() {
+            member.client_address =
+                given.get(&member.node).cloned().unwrap_or(member.client_address);
+            let options = options.clone();
+            asked.spawn(async move { (member.node, ask_problems(options, member).await) });
+        }
+        let answers = BTreeMap::from_iter(asked.join_all().await);
+        let all = || answers.values().flatten();
+        let leaders = all().map(|it| &it.0).filter(|it| it.role == RoleName::Leader);
+        let leader = leaders.max_by_key(|it| it.term);
+        if let Some(leader) = leader {
+            self.members.clone_from(&leader.members);
+            commit.get_or_insert(leader.commit);
+        }
+        self.has_leader = leader.is_some();
+        self.problems = all().flat_map(|it| it.1.clone()).collect();
+        for member in &self.members {
+            let reason = match answers.get(&member.node) {
+                Some(Ok((status, _))) => explain_unfit(member, status, leader, *commit),
+                Some(Err(error)) => Some(error.to_string()),
+                None => Some("it has only just joined".to_owned()),
+            };
+            let text = reason.map(|reason| format!("{}: {reason}", member.name));
+            self.problems
+                .extend(text.map(|it| Problem::new([member.node; 2], Severity::Absent, &it)));
+        }
+        let runs = |it: &MemberInfo| answers.get(&it.node).is_some_and(Result::is_ok);
+        let count = self.members.iter().filter(|it| it.voter || runs(it)).count();
+        self.is_too_small = matches!(count, 1 | 2);
+    }
+
+    fn voters(&self) -> Vec<u128> {
+        self.members.iter().filter(|it| it.voter).map(|it| it.node).collect()
+    }
+
+    /// Checks that the cluster survives the stop of a node. An error tells whether waiting may help.
+    fn judge(&self, name: &str) -> Result<(), (String, bool)> {
+        let id = |it: &MemberInfo| format!("{:032x}", it.node);
+        let is_meant = |it: &&MemberInfo| {
+            [&it.name, &it.client_address, &it.peer_address, &id(it)].iter().any(|it| *it == name)
+        };
+        let member = match self.members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+            [member] => member,
+            [] => return Err((format!("no member is known as {name}"), !self.has_leader)),
+            ref several => {
+                let all = several.iter().map(|it| format!("{} at {}", id(it), it.peer_address));
+                let all = all.collect::<Vec<_>>().join(", ");
+                return Err((format!("{name} is ambiguous; name one of these: {all}"), true));
+            }
+        };
+        let refusal = format!("the cluster would stop without {name}");
+        if member.voter && self.voters().len() <= 2 {
+            let reason = format!("{refusal}: one or two voters tolerate no failure, so add a node");
+            return Err((reason, !self.is_too_small));
+        }
+        let stop = Problem::new([member.node; 2], Severity::Absent, "");
+        if spare_voters(&self.voters(), &[&self.problems[..], &[stop]].concat()).is_some() {
+            return Ok(());
+        }
+        let matters = |it: &&Problem| it.severity != Severity::Warning && !it.concerns(member.node);
+        let reasons: BTreeSet<_> =
+            self.problems.iter().filter(matters).map(|it| &*it.text).collect();
+        Err((format!("{refusal}:\n  {}", Vec::from_iter(reasons).join("\n  ")), true))
+    }
+}
+
+async fn ask_problems(
+    options: Options,
+    member: MemberInfo,
+) -> Result<(Status, Vec<Problem>), Error> {
+    let mut client = options.client(&[&member.client_address]).with_timeout(PATIENCE);
+    let node = ask(options, member).await;
+    let status = node.status?;
+    if node.version.is_none_or(|it| it.program.reads >= Format::V3)
+        && let Reply::Problems(problems) = client.call(Request::Problems).await?
+    {
+        return Ok((status, problems));
+    }
+    Ok((status, Vec::new()))
+}
+
+/// Says why a member doesn't count by its status, if so. `member` is what the leader knows of it.
+fn explain_unfit(
+    member: &MemberInfo,
+    status: &Status,
+    leader: Option<&Status>,
+    commit: Option<u64>,
+) -> Option<String> {
+    let warning = status.warnings.iter().find(|text| UNFIT.iter().any(|it| text.starts_with(it)));
+    if warning.is_some() {
+        warning.cloned()
+    } else if status.leader.is_none() || leader.is_none_or(|it| it.term != status.term) {
+        Some("it has no leader that answers".to_owned())
+    } else {
+        let lags = member.durable.min(Some(status.applied)) < commit;
+        lags.then(|| "it lacks committed entries".to_owned())
+    }
+}
+
+/// `can-stop`
+pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
+    let begun = Instant::now();
+    loop {
+        let failure = match ask_members(session).await {
+            Ok(members) => {
+                let ends = |it: &Survey| !matches!(it.judge(name), Err((_, true)));
+                match Survey::take(&session.options, members, ends).await.judge(name) {
+                    Ok(()) => return Ok(done(&format!("the cluster goes on without {name}"))),
+                    Err((reason, true)) => Failure::Condition(reason),
+                    Err((reason, false)) => return Err(Failure::Condition(reason)),
+                }
+            }
+            Err(error @ Error::Unreachable(_)) => error.into(),
+            Err(error) => return Err(error.into()),
+        };
+        if begun.elapsed() >= wait {
+            return Err(failure);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+/// Warns if the cluster would stop with the next voter that fails. It asks the members from before a
+/// removal, because the node of the session may be the one that has left.
+pub async fn warn_of_no_spare_voter(options: &Options, before: Vec<MemberInfo>) {
+    let has_spare = |it: &Survey| spare_voters(&it.voters(), &it.problems) > Some(0);
+    let ends = |it: &Survey| it.members.is_empty() || it.is_too_small || has_spare(it);
+    let survey = Survey::take(options, before, ends).await;
+    if survey.has_leader && !has_spare(&survey) {
+        eprintln!(
+            "cachecli: warning: the cluster of {} voters now tolerates no failure; add or repair a \
+             node",
+            survey.voters().len()
+        );
+    }
+}
