@@ -289,6 +289,8 @@ mutants! {
     OffsetNeverChanges,
     /// A clock that has gone back, or isn't synchronised, counts at once.
     DoubtedClocksCount,
+    /// An absolute deadline is accepted although the cluster's time is known to be wrong.
+    DeadlineByWrongTime,
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 

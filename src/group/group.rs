@@ -42,7 +42,7 @@ pub struct Group {
     pub(super) disk_check: DiskCheck,
     pub(super) runs: Runs,
     pub(super) memory: Memory,
-    wall_clocks: WallClocks,
+    pub(super) wall_clocks: WallClocks,
     agreement: Agreement,
     applier: Applier,
     stopping: Option<Stopping>,

@@ -268,6 +268,19 @@ impl Command {
         }
     }
 
+    /// Whether the command names a deadline by the wall clock. The time 0 doesn't count, because it
+    /// has passed by every clock, and also stands for a negative TTL.
+    pub(crate) fn has_absolute_deadline(&self) -> bool {
+        let expiry = |step: &Self| match step {
+            Self::Set { expiry, .. }
+            | Self::Expire { expiry, .. }
+            | Self::ExpireOnly { expiry, .. } => Some(*expiry),
+            Self::Operation(operation) => operation.expiry(),
+            _ => None,
+        };
+        self.steps().iter().any(|step| matches!(expiry(step), Some(Expiry::AtMs(1..))))
+    }
+
     /// The name in statistics.
     pub fn name(&self) -> &'static str {
         match self {

@@ -67,7 +67,7 @@ use bytes::Bytes;
 pub use definition::{Code, Definition, Functions, Scope, Stored, ValueType};
 
 use super::declaration::{Access, Category};
-use super::key::Key;
+use super::key::{Expiry, Key};
 use super::syntax::{CommandError, wrong_arity};
 use super::value::Value;
 use crate::encoding::Malformed;
@@ -154,6 +154,11 @@ impl Operation {
     /// The encoded arguments. Together they count as one value for the limits of a node.
     pub fn arguments(&self) -> &Bytes {
         &self.arguments
+    }
+
+    /// The expiry among the arguments, if the operation takes one.
+    pub(super) fn expiry(&self) -> Option<Expiry> {
+        strings::expiry(self.definition, &self.arguments)
     }
 
     /// Whether the operation can change data.

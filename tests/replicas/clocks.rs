@@ -6,7 +6,7 @@ use raftcache::request::{Answer, Command, Expiry, Key, Operation, Reply, Request
 use raftcache::server::start::is_pristine;
 
 use crate::cluster::{Cluster, id};
-use crate::{is_stored, set, set_for};
+use crate::{error, is_stored, set, set_for};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 const LIFE_MS: u64 = 3_600_000;
@@ -100,7 +100,7 @@ fn a_new_leader_waits_for_a_third_guess_if_two_differ() {
 fn absolute_deadlines_follow_the_clocks_of_a_majority() {
     for days in [3, -3] {
         let (mut cluster, end_ms) = three();
-        set_clocks(&mut cluster, [days * DAY_MS, 0, 59_000]);
+        set_clocks(&mut cluster, [days * DAY_MS, 0, 9000]);
         cluster.run_ms(3000);
         assert_eq!(cluster.nodes[&id(1)].router.group().fsm().wall_offset_ms(), 0);
         set_clocks(&mut cluster, [days * DAY_MS, days * DAY_MS + 500, 0]);
@@ -170,6 +170,41 @@ fn a_reboot_that_sets_all_clocks_right_expires_no_key() {
         cluster.run_ms(3000);
         restart_all(&mut cluster, true, [0; 3]);
         assert_ends(&mut cluster, id(1), "k", end_ms);
+    }
+}
+
+#[test]
+fn absolute_deadlines_are_refused_while_a_majority_finds_the_time_wrong() {
+    let cases = [
+        ([0, 0, 0], false),
+        ([DAY_MS, 0, 0], false),
+        ([-DAY_MS, 6000, 14_000], false),
+        ([12_000, 13_000, 0], true),
+        ([-DAY_MS; 3], true),
+    ];
+    for (ahead_ms, is_refused) in cases {
+        let (mut cluster, at_ms) = three();
+        (1..=3).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(false)));
+        set_clocks(&mut cluster, ahead_ms);
+        cluster.run_ms(100);
+        let expire = |ms| Command::Expire { key: Key::new("k"), expiry: Expiry::AtMs(ms) };
+        let words = ["increx", "count", "pxat", &at_ms.to_string()].map(|it| it.to_owned().into());
+        let absolute = [
+            set_for("at", "v", Expiry::AtMs(at_ms)),
+            Request::run(Command::When { tests: Vec::new(), then: vec![expire(at_ms)] }),
+            Request::run(Command::Operation(Operation::parse(0, &words).unwrap())),
+        ];
+        for (node, request) in (1..).zip(absolute) {
+            let reply = cluster.call(id(node), 1, request);
+            assert_eq!(matches!(reply, Reply::Error(..)), is_refused, "{ahead_ms:?}: {reply:?}");
+            assert!(!is_refused || error(&reply).1.contains("the cluster's time"));
+        }
+        for request in [set_for("k", "v", Expiry::AfterMs(5000)), Request::run(expire(0))] {
+            assert!(matches!(cluster.call(id(1), 1, request), Reply::Answers(_)));
+        }
+        (1..=3).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(true)));
+        cluster.run_ms(2500);
+        assert!(is_stored(&cluster.call(id(1), 1, set_for("at", "v", Expiry::AtMs(at_ms)))));
     }
 }
 

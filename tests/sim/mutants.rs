@@ -109,6 +109,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::NoThirdGuess, "replicas", "clocks"),
     (Mutant::OffsetNeverChanges, "replicas", "clocks"),
     (Mutant::DoubtedClocksCount, "replicas", "clocks"),
+    (Mutant::DeadlineByWrongTime, "replicas", "deadlines_are_refused"),
     (Mutant::RebuildWithoutMajority, "replicas", "rebuilds"),
     (Mutant::RepairBesideFault, "replicas", "rebuilds"),
     (Mutant::RepairByName, "end_to_end", "a_replaced_machine"),

@@ -219,7 +219,10 @@ impl Group {
                 {
                     return self.core.reply(ticket, error);
                 }
-                propose(self, Action::Run { batch, session });
+                match self.wall_clocks.check_deadlines(&self.core, now, &batch, session) {
+                    Ok(()) => propose(self, Action::Run { batch, session }),
+                    Err(reason) => self.core.refuse(ticket, ErrorKind::Refused, &reason),
+                }
             }
             Request::Usage(key) => {
                 let reply = self.usage(now, &key);

@@ -3,7 +3,8 @@
 //! Log time never jumps, so after a start with wrong clocks it can be days away from the true time.
 //! That does no harm to a TTL, but clients also name absolute deadlines. The offset translates
 //! those. Each voter tells the leader what its own wall clock makes of it, and the leader proposes
-//! a new offset if a majority agrees that the old one is far off.
+//! a new offset if a majority agrees that the old one is far off. Until it is applied, the leader
+//! refuses absolute deadlines.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Time};
+use crate::request::{Batch, Command, SessionStamp};
 
 /// The time between two readings of a node.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -23,7 +25,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LIFETIME: Duration = Duration::from_secs(3);
 
 /// A smaller error of the offset is left to the slow correction of log time.
-const TOLERATED_MS: u64 = 60_000;
+const TOLERATED_MS: u64 = 10_000;
+
+/// A reading that differs by more from the last one is sent at once, because the clock was set.
+const STEP_MS: u64 = 1000;
 
 /// Doubted clocks count once a majority of all clocks has agreed for this long.
 const PROBATION: Duration = Duration::from_secs(600);
@@ -38,6 +43,8 @@ pub struct WallClocks {
     agreement: Option<(i64, Time)>,
     /// The entry by which this node has last proposed an offset.
     proposed: EntryId,
+    /// This node's last reading of the offset, and when the next one is due.
+    last_offset_ms: i64,
     next_at: Time,
 }
 
@@ -51,11 +58,14 @@ impl WallClocks {
 
     /// Sends this node's reading to all voters. As the leader, corrects the offset.
     pub fn advance(&mut self, core: &mut Core, now: Now) {
-        if now.time < self.next_at || core.fsm.format() < Format::V2 || !core.is_current() {
+        if core.fsm.format() < Format::V2 || !core.is_current() {
             return;
         }
-        self.next_at = now.time + INTERVAL;
         let Some(own) = self.own_reading(core, now) else { return };
+        if now.time < self.next_at && own.offset_ms.abs_diff(self.last_offset_ms) <= STEP_MS {
+            return;
+        }
+        (self.last_offset_ms, self.next_at) = (own.offset_ms, now.time + INTERVAL);
         // Machines without a battery start in 1970.
         let is_possible = now.wall_ms >= core.config.built_ms;
         let voters: Vec<NodeId> = core.raft.membership().voters().collect();
@@ -67,7 +77,8 @@ impl WallClocks {
             }
         }
         self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
-        let agreed = self.agreed_offset_ms(now.time, voters.len() / 2 + 1);
+        let trusted = self.trusted_offsets(core, now.time);
+        let agreed = agreed(core, trusted.iter().copied());
         // A leader whose own clock is far off would otherwise pull log time away from the others.
         let error_ms = agreed.map_or(0, |it| own.offset_ms.saturating_sub(it));
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_possible);
@@ -76,13 +87,42 @@ impl WallClocks {
         if mutants::on(Mutant::OffsetNeverChanges) {
             return;
         }
-        let is_far_off = |it: &i64| it.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS;
-        if let Some(offset_ms) = agreed.filter(is_far_off)
+        if let Some(offset_ms) = agreed_far_off(core, trusted.into_iter())
             && self.proposed <= core.applied
             && let Ok((entry, _)) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
             self.proposed = entry;
         }
+    }
+
+    /// Refuses a write with an absolute deadline while a majority's clocks agree that the offset is
+    /// far off. Doubted clocks count here: they may be right, and a refusal loses no data.
+    pub fn check_deadlines(
+        &self,
+        core: &Core,
+        now: Now,
+        batch: &Batch,
+        session: Option<SessionStamp>,
+    ) -> Result<(), String> {
+        if mutants::on(Mutant::DeadlineByWrongTime) {
+            return Ok(());
+        }
+        if !batch.commands.iter().any(Command::has_absolute_deadline)
+            || core.fsm.format() < Format::V2
+            || session.is_some_and(|stamp| core.fsm.is_retry(stamp))
+        {
+            return Ok(());
+        }
+        // This node's clock may have been set since its last turn.
+        let own = self.own_reading(core, now).filter(|_| now.wall_ms >= core.config.built_ms);
+        let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
+        let offsets = others.map(|(_, &(_, reading))| reading).chain(own).map(|it| it.offset_ms);
+        let Some(offset_ms) = agreed_far_off(core, offsets) else { return Ok(()) };
+        Err(format!(
+            "the cluster's time is {} s off its nodes' clocks, not applied: use a TTL instead of \
+             an absolute deadline, or retry when it is corrected, within ten minutes",
+            offset_ms.abs_diff(core.fsm.wall_offset_ms()) / 1000
+        ))
     }
 
     /// `None` until this node has an estimate of log time.
@@ -93,25 +133,30 @@ impl WallClocks {
         Some(WallReading { offset_ms, is_doubted: went_back || self.is_unsynchronised })
     }
 
-    fn agreed_offset_ms(&mut self, now: Time, majority: usize) -> Option<i64> {
+    /// The offsets by those clocks that may change the cluster's time.
+    fn trusted_offsets(&mut self, core: &Core, now: Time) -> Vec<i64> {
         let readings = || self.readings.values().map(|(_, reading)| reading);
-        let of_all = agreed(readings(), majority);
+        let of_all = agreed(core, readings().map(|it| it.offset_ms));
         let since = |offset_ms: i64| match self.agreement {
             Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
             _ => now,
         };
         self.agreement = of_all.map(|offset_ms| (offset_ms, since(offset_ms)));
         let has_proved = self.agreement.is_some_and(|(_, since)| now.since(since) >= PROBATION);
-        if mutants::on(Mutant::DoubtedClocksCount) {
-            return of_all;
-        }
-        if has_proved { of_all } else { agreed(readings().filter(|it| !it.is_doubted), majority) }
+        let has_proved = if mutants::on(Mutant::DoubtedClocksCount) { true } else { has_proved };
+        readings().filter(|it| has_proved || !it.is_doubted).map(|it| it.offset_ms).collect()
     }
 }
 
-/// The median of a majority of readings that lie close together, if there is one.
-fn agreed<'a>(readings: impl Iterator<Item = &'a WallReading>, majority: usize) -> Option<i64> {
-    let mut offsets: Vec<i64> = readings.map(|reading| reading.offset_ms).collect();
+/// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.
+fn agreed_far_off(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    agreed(core, offsets.filter(|it| it.abs_diff(core.fsm.wall_offset_ms()) > TOLERATED_MS))
+}
+
+/// The median of a majority of the voters' offsets that lie close together, if there is one.
+fn agreed(core: &Core, offsets: impl Iterator<Item = i64>) -> Option<i64> {
+    let majority = core.raft.membership().voters().count() / 2 + 1;
+    let mut offsets: Vec<i64> = offsets.collect();
     offsets.sort_unstable();
     let is_close = |it: &&[i64]| it[0].abs_diff(it[majority - 1]) <= AGREEMENT_MS;
     offsets.windows(majority).find(is_close).map(|close| close[majority / 2])

@@ -36,6 +36,12 @@ pub(super) static DEFINITIONS: &[Definition] = &[
     },
 ];
 
+/// The expiry among the arguments of a call of INCREX; `None` for all other operations.
+pub(super) fn expiry(definition: &Definition, arguments: &Bytes) -> Option<Expiry> {
+    let arguments = (definition.declaration.name == "increx").then(|| arguments.clone())?;
+    Some(Increx::decode(&mut Reader::new(arguments)).ok()?.expiry)
+}
+
 /// The maximum length of a number that INCREX stores, with its sign and point.
 const NUMBER_BYTES: u32 = 40;
 

@@ -52,7 +52,12 @@ pub fn boot_id() -> u128 {
 #[cfg(target_os = "linux")]
 pub fn is_clock_synchronised() -> bool {
     // SAFETY: the struct holds only numbers. With `modes` 0, the call only fills it.
-    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    means_synchronised(unsafe { libc::adjtimex(&mut std::mem::zeroed()) })
+}
+
+/// Judges the result of `adjtimex`, which is -1 if the call has failed.
+#[cfg(target_os = "linux")]
+fn means_synchronised(state: i32) -> bool {
     (libc::TIME_OK..libc::TIME_ERROR).contains(&state)
 }
 
@@ -355,6 +360,13 @@ pub fn file_calls() -> SystemCalls {
 mod tests {
     use super::*;
     use crate::wal::{Disk, DiskFile, SECTOR_BYTES, StdDisk};
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_clock_whose_kernel_cannot_be_asked_is_not_synchronised() {
+        let states = [-1, libc::TIME_ERROR, libc::TIME_OK, libc::TIME_INS, libc::TIME_WAIT];
+        assert_eq!(states.map(means_synchronised), [false, false, true, true, true]);
+    }
 
     #[test]
     fn reserved_space_reads_as_zeros() {
