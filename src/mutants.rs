@@ -291,6 +291,12 @@ mutants! {
     DoubtedClocksCount,
     /// An absolute deadline is accepted although the cluster's time is known to be wrong.
     DeadlineByWrongTime,
+    /// A snapshot gets its name although its items differ from the state hash.
+    DamagedItemsWritten,
+    /// A node serves reads while it loads the keys of a snapshot.
+    ReadsWhileLoading,
+    /// A node keeps uncommitted entries that its full disk can't store, so its votes wait too.
+    OversizedEntryKept,
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 

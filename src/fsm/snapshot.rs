@@ -21,7 +21,8 @@
 //! the key doesn't expire. The order of items has no meaning and differs between nodes.
 //!
 //! [`Restore`] stores the items as they arrive, and so computes their number, memory and hash
-//! again. If these differ from the head, the snapshot is damaged and is refused.
+//! again. If these differ from the head, the snapshot is damaged and is refused. [`Check`] does
+//! the same without storing them.
 //!
 //! Files, checksums and the transfer to other nodes are the tasks of `wal` and `group`.
 
@@ -304,7 +305,7 @@ pub enum RestoreError {
     },
 }
 
-/// Builds a new state machine from a snapshot. The current one can be used in the meantime.
+/// Builds a new state machine from a snapshot.
 #[derive(Debug)]
 pub struct Restore {
     head: SnapshotHead,
@@ -314,7 +315,10 @@ pub struct Restore {
 impl Restore {
     /// Begins with the head. The pieces can follow in any order.
     pub fn new(head: Bytes, limits: Limits) -> Result<Self, RestoreError> {
-        let head = SnapshotHead::decode(head)?;
+        Ok(Self::of(SnapshotHead::decode(head)?, limits))
+    }
+
+    fn of(head: SnapshotHead, limits: Limits) -> Self {
         let mut fsm = Fsm::new(limits);
         fsm.format = head.format;
         fsm.store.set_hasher(Hasher::new(head.secret));
@@ -323,32 +327,33 @@ impl Restore {
         fsm.users = Arc::clone(&head.users);
         (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
         if mutants::on(Mutant::SessionsNotRestored) {
-            return Ok(Self { head, fsm });
+            return Self { head, fsm };
         }
         fsm.sessions = head.sessions.clone();
-        Ok(Self { head, fsm })
+        Self { head, fsm }
+    }
+
+    /// Returns the state without its keys, for a node that is loading them. It has the users, the
+    /// settings, the totals and the hash of the whole state, but must execute no command.
+    pub fn stand_in(&self) -> Fsm {
+        let mut fsm = Self::of(self.head.clone(), self.fsm.limits.clone()).fsm;
+        let sum = &mut fsm.store.unloaded;
+        for totals in &self.head.totals {
+            sum.keys = sum.keys.saturating_add(totals.keys);
+            sum.memory_bytes = sum.memory_bytes.saturating_add(totals.memory_bytes);
+            sum.hash = sum.hash.wrapping_add(totals.hash);
+        }
+        fsm
     }
 
     /// Stores the items of a piece, as [`Piece::encode`] wrote it.
     pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
-        let mut reader = Reader::new(piece);
-        for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
-            self.push_item(&mut reader)?;
-        }
-        Ok(reader.finish()?)
+        each_item(piece, |db, item| self.push_item(db, item))
     }
 
-    fn push_item(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
-        let (db, deadline_ms, version) = (reader.u8()?, reader.u64()?, reader.u64()?);
-        let (name, value) = (reader.bytes()?, reader.bytes()?);
-        if db >= DATABASES {
-            return Err(Malformed("there is no such database"));
-        }
-        if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
-            return Err(Malformed("a deadline is too large"));
-        }
+    fn push_item(&mut self, db: u8, item: &NewItem) -> Result<(), Malformed> {
         let keys = self.fsm.store.totals_of(db).keys;
-        self.fsm.store.put(db, &NewItem { name: &name, value: &value, deadline_ms, version });
+        self.fsm.store.put(db, item);
         // The number of keys tells whether the name was new. Looking for it first would take twice
         // as long.
         if self.fsm.store.totals_of(db).keys == keys {
@@ -359,6 +364,12 @@ impl Restore {
 
     /// Returns the state machine if it has exactly the contents that the head describes.
     pub fn finish(self) -> Result<Fsm, RestoreError> {
+        self.compare(|db| self.fsm.store.totals_of(db), &self.fsm)?;
+        Ok(self.fsm)
+    }
+
+    /// Compares the totals of each database, and the hash of a state, with the head.
+    fn compare(&self, totals_of: impl Fn(u8) -> Totals, fsm: &Fsm) -> Result<(), RestoreError> {
         if mutants::any([
             Mutant::SnapshotWithoutTtls,
             Mutant::SnapshotWithoutSessions,
@@ -366,12 +377,12 @@ impl Restore {
             Mutant::SessionsNotRestored,
             Mutant::VisitAfterWrite,
         ]) {
-            return Ok(self.fsm);
+            return Ok(());
         }
         let applied = self.head.applied;
         let mismatch = |what| Err(RestoreError::Mismatch { applied, what });
         for (expected, db) in self.head.totals.iter().zip(0..) {
-            let found = self.fsm.store.totals_of(db);
+            let found = totals_of(db);
             if found.keys != expected.keys {
                 return mismatch("numbers of keys");
             }
@@ -379,9 +390,62 @@ impl Restore {
                 return mismatch("contents");
             }
         }
-        if self.fsm.contents_hash() != self.head.contents_hash {
+        if fsm.contents_hash() != self.head.contents_hash {
             return mismatch("users, sessions or log time");
         }
-        Ok(self.fsm)
+        Ok(())
     }
+}
+
+/// Checks the encoded items of a snapshot against its head, with memory for one item.
+#[derive(Debug)]
+pub struct Check {
+    restore: Restore,
+    found: [Totals; DATABASES as usize],
+}
+
+impl Check {
+    /// Begins with the head.
+    pub fn new(head: Bytes) -> Result<Self, RestoreError> {
+        Ok(Self { restore: Restore::new(head, Limits::default())?, found: Default::default() })
+    }
+
+    /// Hashes the items of a piece anew.
+    pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
+        let (hasher, mut record) = (self.restore.fsm.store.hasher(), Vec::new());
+        each_item(piece, |db, new_item| {
+            record.resize(new_item.record_bytes(), 0);
+            new_item.write(&mut record);
+            let item = Item::small(&record);
+            let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
+            self.found[usize::from(db)].add(item, hash);
+            Ok(())
+        })
+    }
+
+    /// If the snapshot is intact, returns what will load it, which has none of the pieces yet.
+    pub fn finish(self) -> Result<Restore, RestoreError> {
+        self.restore.compare(|db| self.found[usize::from(db)], &self.restore.stand_in())?;
+        Ok(self.restore)
+    }
+}
+
+/// Decodes a piece, and calls `see` for each item with its database.
+fn each_item(
+    piece: Bytes,
+    mut see: impl FnMut(u8, &NewItem) -> Result<(), Malformed>,
+) -> Result<(), RestoreError> {
+    let mut reader = Reader::new(piece);
+    for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
+        let (db, deadline_ms, version) = (reader.u8()?, reader.u64()?, reader.u64()?);
+        let (name, value) = (reader.bytes()?, reader.bytes()?);
+        if db >= DATABASES {
+            return Err(Malformed("there is no such database").into());
+        }
+        if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
+            return Err(Malformed("a deadline is too large").into());
+        }
+        see(db, &NewItem { name: &name, value: &value, deadline_ms, version })?;
+    }
+    Ok(reader.finish()?)
 }

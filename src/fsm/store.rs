@@ -46,7 +46,7 @@ pub struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, item: Item, hash: u64) {
+    pub(super) fn add(&mut self, item: Item, hash: u64) {
         self.keys += 1;
         self.memory_bytes += item.memory_bytes();
         self.hash = self.hash.wrapping_add(hash);
@@ -126,6 +126,8 @@ pub struct Store {
     /// The number of the latest snapshot.
     pub(super) last_snapshot: u32,
     pub(super) walk: Option<Walk>,
+    /// The totals of a snapshot that is being loaded, if this empty store stands in for it.
+    pub(super) unloaded: Totals,
 }
 
 impl Store {
@@ -343,7 +345,7 @@ impl Store {
 
     /// The totals of all databases together.
     pub fn totals(&self) -> Totals {
-        let mut sum = Totals::default();
+        let mut sum = self.unloaded;
         for database in self.databases.iter().flatten() {
             sum.keys += database.totals.keys;
             sum.memory_bytes += database.totals.memory_bytes;

@@ -147,6 +147,8 @@ pub struct Effects {
     pub closed_runs: Vec<(NodeId, Run)>,
     /// Addresses of nodes to ask for their identity.
     pub probes: Vec<Probe>,
+    /// The entries after this index were deleted. The journal has to hear that before `write`.
+    pub truncated: Option<Index>,
     /// A write to the journal. Writes are done in order.
     pub write: Option<DiskWrite>,
     /// Entries to be read from the journal.

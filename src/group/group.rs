@@ -25,6 +25,7 @@ use super::time::offset::WallClocks;
 use super::time::ticks;
 use crate::format::Format;
 use crate::fsm::Fsm;
+use crate::mutants::{self, Mutant};
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
 use crate::request::{ErrorKind, MemoryChange, Reply};
 
@@ -142,7 +143,9 @@ impl Group {
             Input::Probed { id, found } => self.tasks.on_probed(core, id, found),
             Input::JoinedCluster(cluster) => core.config.cluster = Some(cluster),
             Input::NodeKey(report) => key_rotation::on_report(core, now.time, *report),
-            Input::Snapshot(report) => self.snapshots.on_report(core, now, report),
+            Input::Snapshot(report) => {
+                self.snapshots.on_report(core, &mut self.agreement, now, report)
+            }
             Input::MemoryLimit(limit) => {
                 let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
                 self.memory
@@ -292,7 +295,9 @@ impl Group {
             core.raft.set_election_timeout(now.time, timeout.duration());
         }
         if core.fault.is_none() {
-            turn.has_more_work |= streams.serve_ready(core, now);
+            let has_keys = !core.raft.is_loading();
+            let has_keys = if mutants::on(Mutant::ReadsWhileLoading) { true } else { has_keys };
+            turn.has_more_work |= has_keys && streams.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
             turn.has_more_work |= snapshots.advance(core, now);
@@ -334,6 +339,7 @@ impl Group {
         ready.messages.into_iter().for_each(|envelope| ticks::send(core, now, envelope));
         let has_stopped = self.stopping.is_some_and(|stopping| stopping.is_done(core, now.time));
         Effects {
+            truncated: ready.truncated,
             write: ready.write,
             fetch: ready.fetch,
             removed: core.raft.is_removed(),

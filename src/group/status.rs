@@ -248,6 +248,10 @@ impl Group {
 
     /// How a key is used, for OBJECT IDLETIME and OBJECT FREQ; a single `None` if it doesn't exist.
     pub(crate) fn usage(&mut self, now: Now, key: &Key) -> Reply {
+        if self.core.raft.is_loading() {
+            let reason = "this node is loading a snapshot: retry later";
+            return Reply::Error(crate::request::ErrorKind::NotServing, reason.to_owned());
+        }
         let now_ms = self.core.log_time_ms(now);
         if !self.core.fsm.find(key).is_some_and(|item| item.is_live(now_ms)) {
             return Reply::Answers(vec![Answer::Item(None)]);

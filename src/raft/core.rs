@@ -53,6 +53,8 @@ pub struct Core {
     /// that doesn't lead this is the maximum, because it has no followers.
     pub(super) held_by_all: Index,
     outbox: Vec<Envelope>,
+    /// The lowest index after which entries were deleted in this turn.
+    truncated: Option<Index>,
     /// An installed snapshot that the journal doesn't know yet.
     base: Option<SnapshotMeta>,
     /// A snapshot whose state the state machine has to take over before it applies more.
@@ -63,6 +65,8 @@ pub struct Core {
     pub(super) is_removed: bool,
     /// Whether the state machine can't apply entries any more.
     pub(super) suspended: bool,
+    /// Whether the state machine is loading the keys of an installed snapshot.
+    pub(super) is_loading: bool,
     /// Number of bytes of entries that still fit on the disk; `u64::MAX` unless it is full.
     pub(super) room_bytes: u64,
     /// Number of terms in which this node led and stepped down because it could commit
@@ -94,10 +98,12 @@ impl Core {
             unsent_vote: None,
             held_by_all: Index(u64::MAX),
             outbox: Vec::new(),
+            truncated: None,
             base: None,
             restore: None,
             is_removed: false,
             suspended: false,
+            is_loading: false,
             room_bytes: u64::MAX,
             terms_without_progress: 0,
             config,
@@ -172,10 +178,26 @@ impl Core {
                 .unwrap_or(usize::MAX)
                 .saturating_sub(self.unsynced_bytes()),
         };
-        let limit = self.config.log_tail_bytes + self.config.disk_lag_bytes;
-        let memory =
-            if self.suspended { limit.saturating_sub(self.log.bytes()) } else { usize::MAX };
-        disk.min(memory)
+        let limit = match (self.is_loading, self.suspended) {
+            (true, _) => self.config.log_tail_bytes,
+            (_, true) => self.config.log_tail_bytes + self.config.disk_lag_bytes,
+            _ => return disk,
+        };
+        disk.min(limit.saturating_sub(self.log.bytes()))
+    }
+
+    /// The first command that doesn't fit on the disk, unless it is committed. It was appended
+    /// before the disk was known to be full, and all later writes wait behind it, even votes.
+    pub fn oversized_entry(&self) -> Option<Index> {
+        let mut bytes = 0;
+        let mut unsynced = self.log.iter_from(self.durability.durable_index().next());
+        let first = unsynced.find(|entry| {
+            if matches!(entry.payload, Payload::Command(_)) {
+                bytes += entry.size() as u64;
+            }
+            bytes > self.room_bytes
+        });
+        first.map(|entry| entry.id.index).filter(|&index| index > self.commit())
     }
 
     /// Whether the disk is so far behind that it should get no more commands.
@@ -297,6 +319,7 @@ impl Core {
         self.log.truncate_after(index);
         self.durability.truncate_after(index);
         self.configurations.truncate_after(index);
+        self.truncated = Some(self.truncated.map_or(index, |earlier| earlier.min(index)));
     }
 
     /// Moves the commit index forward. This node must have the log up to it.
@@ -363,7 +386,7 @@ impl Core {
     /// Whether the state machine can apply entries now. It first has to take over the state of an
     /// installed snapshot.
     fn can_apply(&self) -> bool {
-        !self.suspended && self.restore.is_none()
+        !self.suspended && !self.is_loading && self.restore.is_none()
     }
 
     /// Returns the next entry to apply, which counts as applied from now on.
@@ -446,6 +469,7 @@ impl Core {
         self.reads.end_turn();
         self.send_vote_when_durable();
         ready.restore = self.restore.take();
+        ready.truncated = self.truncated.take();
         ready.write = self.issue_write(now);
         ready.messages = std::mem::take(&mut self.outbox);
         self.trim();

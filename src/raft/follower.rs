@@ -173,7 +173,7 @@ impl Follower {
             // Without this, the leader would think that the disk has lost entries.
             durable: core.durability.durable_index().max(core.log.base().index),
             has_room: core.has_room(),
-            is_serving: !core.suspended,
+            is_serving: !core.suspended && !core.is_loading,
         };
         core.send(from, Message::HeartbeatResponse(response));
     }

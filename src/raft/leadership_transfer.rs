@@ -60,7 +60,7 @@ impl Leader {
         match core.suspended {
             true => Some("it can't serve requests"),
             false if (hangs || lags) && others_store => Some("its disk is too slow"),
-            false if !core.has_room() && self.quorum_of_others(core, now, has_room) => {
+            false if !core.has_room() && self.has_quorum(core, now, false, has_room) => {
                 Some("its disk is full")
             }
             false => None,
@@ -93,7 +93,7 @@ impl Leader {
     }
 
     /// Whether nothing can be committed, because a majority responds but has no room for the next
-    /// entries of this log.
+    /// entries of this log. This node is among them if it holds such an entry only in memory.
     ///
     /// If this leader steps down, they can elect one of themselves, whose log has no entries that
     /// the others lack room for. It can commit no-ops and membership changes, for which space is
@@ -105,19 +105,21 @@ impl Leader {
     pub(super) fn cannot_make_progress(&self, core: &Core, now: Time) -> bool {
         let limit = core.config.election_timeout_max * (2 << core.terms_without_progress.min(7));
         let is_full = |progress: &Progress| !progress.has_room && !progress.rolled_back;
-        now.since(self.last_progress_at) >= limit && self.quorum_of_others(core, now, is_full)
+        now.since(self.last_progress_at) >= limit
+            && self.has_quorum(core, now, core.oversized_entry().is_some(), is_full)
     }
 
-    /// Whether a majority of the voters has responded lately and fulfils a condition, not counting
-    /// this node.
-    fn quorum_of_others(
+    /// Whether a majority of the voters has responded lately and fulfils a condition. `own` says
+    /// whether this node does.
+    fn has_quorum(
         &self,
         core: &Core,
         now: Time,
+        own: bool,
         condition: impl Fn(&Progress) -> bool,
     ) -> bool {
         let counts = |voter| {
-            self.progress.get(&voter).is_some_and(&condition) && self.heard_lately(core, voter, now)
+            self.progress.get(&voter).map_or(own, &condition) && self.heard_lately(core, voter, now)
         };
         reached_by_majority(core.voters().map(counts)) == Some(true)
     }

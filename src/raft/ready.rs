@@ -25,6 +25,8 @@ pub struct Ready {
     /// Messages to send. They can be sent at once, even before `write` is durable. Those to the
     /// same node have to stay in order.
     pub messages: Vec<Envelope>,
+    /// The entries after this index were deleted, so earlier writes needn't store them any more.
+    pub truncated: Option<Index>,
     /// Data to make durable, after all earlier writes.
     pub write: Option<DiskWrite>,
     /// An installed snapshot whose state the state machine has to take over before it applies more.

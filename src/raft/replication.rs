@@ -58,8 +58,8 @@ impl Leader {
         }
         (progress.heard_at, progress.is_link_lost) = (Some(now), false);
         if round > progress.confirmed {
-            if has_room && !progress.has_room {
-                // Entries that the disk had no room for are sent again soon.
+            if (has_room && !progress.has_room) || (is_serving && !progress.is_serving) {
+                // Entries that the follower had no room for are sent again soon.
                 progress.retries = 0;
             }
             (progress.has_room, progress.is_serving) = (has_room, is_serving);

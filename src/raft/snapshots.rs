@@ -8,6 +8,20 @@ use super::ready::Fault;
 use super::time::Time;
 
 impl Raft {
+    /// Sets whether the state machine is loading the keys of a snapshot. Meanwhile the node stores
+    /// some entries and votes, but applies nothing and doesn't lead.
+    pub fn set_loading(&mut self, now: Time, is_loading: bool) {
+        self.core.is_loading = is_loading;
+        if is_loading && !matches!(self.role, Role::Follower(_)) {
+            self.become_follower(now, self.core.term(), None);
+        }
+    }
+
+    /// Whether the state machine is loading the keys of a snapshot.
+    pub fn is_loading(&self) -> bool {
+        self.core.is_loading
+    }
+
     /// Handles the leader's offer of a snapshot that ends with `last`. Returns whether this node
     /// needs it.
     ///

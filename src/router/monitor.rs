@@ -76,6 +76,10 @@ impl Monitor {
         let raft = group.raft();
         let since = self.leaderless_since.unwrap_or(now);
         self.leaderless_since = (!has_path).then_some(since);
+        if raft.is_loading() {
+            self.has_caught_up = false;
+            return false;
+        }
         if self.has_caught_up || !group.is_current() {
             return false;
         }

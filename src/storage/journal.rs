@@ -32,6 +32,8 @@ const PIECE_BYTES: usize = 1 << 20;
 pub enum JournalJob {
     /// Make a write durable, after all earlier ones.
     Write(DiskWrite),
+    /// Leave the entries after this index out of the writes that still wait.
+    Withdraw(Index),
     /// Read entries back from the disk.
     Fetch(Fetch),
     /// This node has written a snapshot file that ends with this entry. List it in the journal, and
@@ -97,6 +99,11 @@ impl<D: Disk> JournalWorker<D> {
                 self.written_bytes += SECTOR_BYTES + bytes;
                 self.writes.push(write);
                 self.idle_work = IdleWork::NotDue;
+            }
+            JournalJob::Withdraw(after) => {
+                for write in &mut self.writes {
+                    write.entries.retain(|entry| entry.id.index <= after);
+                }
             }
             JournalJob::Fetch(fetch) => self.fetch(fetch, report)?,
             JournalJob::SnapshotTaken(last) => self.unrecorded_snapshot = Some(last),
@@ -377,6 +384,32 @@ mod tests {
         let settled = reported(|mut report| worker.flush(&mut report).unwrap());
         assert_eq!(settled, [(last + 1, u64::MAX)]);
         assert_eq!(after_a_power_cut(&disk).entries.len() as u64, last + 1);
+    }
+
+    #[test]
+    fn an_entry_that_is_withdrawn_from_a_full_disk_holds_up_nothing_wherever_the_log_ends() {
+        for entries in 0..25 {
+            let disk = FaultyDisk::default();
+            let mut worker = worker(&disk);
+            let mut run = |job| {
+                worker.accept_job(job, &mut |_| ()).unwrap();
+                worker.flush(&mut |_| ()).unwrap();
+            };
+            (1..=entries).map(write).for_each(&mut run);
+            let JournalJob::Write(mut large) = write(entries + 1) else { unreachable!() };
+            large.entries[0].payload = Payload::Command(Bytes::from(vec![7; 1 << 20]));
+            let (seq, hard_state) =
+                (WriteSeq(entries + 2), HardState { term: Term(2), ..large.hard_state });
+            let vote = DiskWrite { seq, hard_state, base: None, entries: Vec::new() };
+            let withdraw = JournalJob::Withdraw(Index(entries));
+            for job in [JournalJob::Write(large), JournalJob::Write(vote), withdraw] {
+                // Another program takes whatever space becomes free.
+                disk.set_capacity(Some(disk.used_bytes()));
+                run(job);
+            }
+            let found = after_a_power_cut(&disk);
+            assert_eq!((found.hard_state.term, found.entries.len() as u64), (Term(2), entries));
+        }
     }
 
     /// A worker on a directory whose identity has format 1.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::fsm::snapshot::Check;
 use crate::fsm::{Fsm, Limits, Restore};
 use crate::group::{SnapshotInfo, SnapshotJob, SnapshotReport};
 use crate::mutants::{self, Mutant};
@@ -41,10 +42,24 @@ pub fn restore<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<Fsm> {
         restore.push(block).map_err(|error| reader.damaged(error))?;
     }
     let fsm = restore.finish().map_err(|error| reader.damaged(error))?;
+    check_index(reader, &fsm).map(|()| fsm)
+}
+
+/// Checks a snapshot like [`restore`], without the memory for its keys.
+fn check<F: DiskFile>(reader: &mut SnapshotReader<F>) -> Result<Restore> {
+    let mut check = Check::new(reader.state().clone()).map_err(|error| reader.damaged(error))?;
+    while let Some(block) = reader.next_block()? {
+        check.push(block).map_err(|error| reader.damaged(error))?;
+    }
+    let restore = check.finish().map_err(|error| reader.damaged(error))?;
+    check_index(reader, &restore.stand_in()).map(|()| restore)
+}
+
+fn check_index<F: DiskFile>(reader: &SnapshotReader<F>, fsm: &Fsm) -> Result<()> {
     if fsm.applied() != reader.meta().last.index.0 {
         return Err(reader.damaged("the state belongs to another index than the snapshot"));
     }
-    Ok(fsm)
+    Ok(())
 }
 
 /// Passes a report on to the replica.
@@ -59,6 +74,9 @@ pub struct SnapshotWorker<D: Disk> {
     cluster: ClusterId,
     config: SnapshotConfig,
     writing: Option<SnapshotWriter<D>>,
+    /// The check of the snapshot that is being written; `None` once it has failed.
+    check: Option<Check>,
+    loading: Option<SnapshotReader<D::File>>,
     receiving: Option<(EntryId, u64, SnapshotReceiver<D>)>,
     /// The snapshot that is being sent to each node. An open file can be read to its end, even if
     /// compaction deletes it.
@@ -75,8 +93,8 @@ impl<D: Disk> SnapshotWorker<D> {
 
     /// Creates a worker.
     pub fn with_config(disk: D, cluster: ClusterId, config: SnapshotConfig) -> Self {
-        let (open, backups) = Default::default();
-        Self { disk, cluster, config, writing: None, receiving: None, open, backups }
+        let (writing, check, loading, receiving, open, backups) = Default::default();
+        Self { disk, cluster, config, writing, check, loading, receiving, open, backups }
     }
 
     /// Does one job, and reports the result. After an error that is returned, the disk can't be
@@ -84,14 +102,16 @@ impl<D: Disk> SnapshotWorker<D> {
     pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {
-                let begun =
-                    SnapshotWriter::create(&self.disk, self.cluster, &meta, &head.encoded());
+                let head = head.encoded();
+                let begun = SnapshotWriter::create(&self.disk, self.cluster, &meta, &head);
+                self.check = Check::new(head.into()).ok();
                 self.writing = self.give_up_if_full(begun, report)?;
             }
             SnapshotJob::Piece(piece) => {
                 let mut block = Vec::new();
                 piece.encode(&mut block);
                 self.write(&block, report)?;
+                self.check.take_if(|check| check.push(block.into()).is_err());
                 report(SnapshotReport::PieceWritten);
             }
             SnapshotJob::Finish(durable) => self.finish(durable, report)?,
@@ -108,6 +128,7 @@ impl<D: Disk> SnapshotWorker<D> {
                 report(self.receive(last, size_bytes, resume)?);
             }
             SnapshotJob::Drop(fsm) => drop(fsm),
+            SnapshotJob::Load(last) => report(self.load(last)?),
             SnapshotJob::StoreChunk { last, offset, bytes } => {
                 if let Some(said) = self.store_chunk(last, offset, &bytes)? {
                     report(said);
@@ -157,6 +178,13 @@ impl<D: Disk> SnapshotWorker<D> {
 
     fn finish(&mut self, durable: Index, report: &mut Report) -> Result<()> {
         let Some(writer) = &mut self.writing else { return Ok(()) };
+        let is_intact = self.check.take().is_some_and(|check| check.finish().is_ok());
+        let is_intact = if mutants::on(Mutant::DamagedItemsWritten) { true } else { is_intact };
+        if !is_intact {
+            report(SnapshotReport::Damaged(writer.last()));
+            self.abandon_writing();
+            return Ok(());
+        }
         let finished = writer.finish(durable);
         let size_bytes = writer.size_bytes();
         if let Some(last) = self.give_up_if_full(finished, report)? {
@@ -165,6 +193,21 @@ impl<D: Disk> SnapshotWorker<D> {
             report(SnapshotReport::Written { last, size_bytes });
         }
         Ok(())
+    }
+
+    /// Reads about a chunk of pieces of an installed snapshot.
+    fn load(&mut self, last: EntryId) -> Result<SnapshotReport> {
+        let open = || SnapshotReader::open(&self.disk, self.cluster, last);
+        let mut reader = self.loading.take().map_or_else(open, Ok)?;
+        let (mut pieces, end) = (Vec::new(), reader.read_bytes() + self.config.chunk_bytes as u64);
+        while let Some(piece) = reader.next_block()? {
+            pieces.push(piece);
+            if reader.read_bytes() >= end {
+                self.loading = Some(reader);
+                break;
+            }
+        }
+        Ok(SnapshotReport::Loaded { pieces, is_last: self.loading.is_none() })
     }
 
     fn read(&mut self, to: NodeId, last: EntryId, offset: u64) -> Result<SnapshotReport> {
@@ -259,18 +302,18 @@ impl<D: Disk> SnapshotWorker<D> {
         // identity before the file gets its name.
         let mut is_intact = false;
         let finished = receiver.finish(|reader| {
-            let fsm = restore(reader)?;
+            let restore = Box::new(check(reader)?);
             is_intact = true;
             if mutants::on(Mutant::SnapshotBeforeFormatMark) {
-                return Ok(fsm);
+                return Ok(restore);
             }
-            Identity::mark(&self.disk, fsm.format())?;
-            Ok(fsm)
+            Identity::mark(&self.disk, restore.stand_in().format())?;
+            Ok(restore)
         });
         match finished {
-            Ok((meta, fsm)) => {
+            Ok((meta, restore)) => {
                 log::info!("received the leader's snapshot at {last}: {size_bytes} bytes");
-                Ok(Some(SnapshotReport::Complete { meta, size_bytes, fsm: Box::new(fsm) }))
+                Ok(Some(SnapshotReport::Complete { meta, size_bytes, restore }))
             }
             // The file was damaged on the way, or this version can't restore it. The leader will
             // offer a snapshot again.
@@ -335,8 +378,10 @@ mod tests {
             chunks += 1;
         }
         assert_eq!(chunks, size_bytes.div_ceil(100));
-        let [SnapshotReport::Complete { meta, fsm, .. }] = &said[..] else { panic!("{said:?}") };
-        assert_eq!((meta.last, fsm.applied()), (LAST, LAST.index.0));
+        let [SnapshotReport::Complete { meta, restore, .. }] = &said[..] else {
+            panic!("{said:?}")
+        };
+        assert_eq!((meta.last, restore.stand_in().applied()), (LAST, LAST.index.0));
         let name = snapshot_file::name(LAST);
         assert_eq!(to.crash(Crash::Lost).content(&name).unwrap(), from.content(&name).unwrap());
         let another = SnapshotJob::Read { to: NodeId(3), last: LAST, offset: 0 };

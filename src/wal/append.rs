@@ -307,7 +307,13 @@ impl<D: Disk> Wal<D> {
     fn make_room(&mut self, bytes: u64) -> Result<()> {
         let free = self.current().header.size - self.end;
         if bytes > free {
-            return self.rotate(bytes);
+            let had_next =
+                self.spare.as_ref().is_some_and(|it| it.size >= self.next_segment_bytes());
+            let rotated = self.rotate(bytes);
+            if had_next && matches!(rotated, Err(WalError::Full { .. })) {
+                self.restore_reserve()?;
+            }
+            return rotated;
         }
         if free - bytes < self.config.reserve_bytes && !self.disk_full {
             match self.prepare(self.next_segment_bytes()) {

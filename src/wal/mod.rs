@@ -72,8 +72,9 @@
 //! then on this node stores only the client writes that still fit beside the reserve, which is kept
 //! for hard states, no-ops and membership changes. The cluster goes on, unless the disks of a
 //! majority are full. A batch that is larger than both the next segment and the free space has to
-//! wait for space, and so do all later ones. On a file system that promises more space than it has,
-//! such as a thin-provisioned volume, a write fails, and the process ends.
+//! wait, with all later ones, until there is space or Raft withdraws its entries. On a file system
+//! that promises more space than it has, such as a thin-provisioned volume, a write fails, and the
+//! process ends.
 //!
 //! # Not implemented on purpose
 //!
@@ -127,7 +128,7 @@ pub struct Config {
     pub create: bool,
     /// The size that segments grow to. The first one has at most 2 MiB, and each is twice as large
     /// as the one before. A segment is larger if a single batch needs more space, and smaller if the
-    /// identity had to be marked on a full disk.
+    /// prepared one had to be given up on a full disk.
     pub segment_bytes: u64,
     /// The part of the current segment that is kept free for the writes that a node needs even when
     /// the disk is full.

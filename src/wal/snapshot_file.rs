@@ -149,6 +149,11 @@ impl<D: Disk> SnapshotWriter<D> {
         header
     }
 
+    /// The last entry that the snapshot covers.
+    pub fn last(&self) -> EntryId {
+        self.last
+    }
+
     /// The number of bytes written so far.
     pub fn size_bytes(&self) -> u64 {
         self.file.size

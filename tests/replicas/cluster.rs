@@ -440,6 +440,9 @@ impl Cluster {
         node.wake_at = effects.wake_at;
         node.drained |= effects.drained;
         node.removed |= effects.removed;
+        if let Some(last) = effects.truncated {
+            node.disk.iter_mut().for_each(|it| it.entries.retain(|entry| entry.id.index <= last));
+        }
         node.disk.extend(effects.write.clone());
         self.route(id, effects);
     }

@@ -24,6 +24,10 @@ pub struct Files {
     pub received: usize,
     /// Whether the disk has no space for the last chunk of a file from a leader.
     pub is_too_small: bool,
+    /// Whether the pieces of an installed snapshot are held back.
+    pub loads_slowly: bool,
+    /// Whether the next own snapshot fails its check.
+    pub finds_damage: bool,
 }
 
 #[derive(Clone)]
@@ -83,6 +87,9 @@ impl Files {
                     durable >= last.index,
                     "a file must not get its name before the journal is durable up to there"
                 );
+                if std::mem::take(&mut self.finds_damage) {
+                    return Some(SnapshotReport::Damaged(last));
+                }
                 let size_bytes = file.bytes.len() as u64;
                 self.files.insert(last, file);
                 Some(SnapshotReport::Written { last, size_bytes })
@@ -99,6 +106,13 @@ impl Files {
                 Some(SnapshotReport::BackupRead { connection, offset, bytes })
             }
             SnapshotJob::Close(_) | SnapshotJob::CloseBackup(_) | SnapshotJob::Drop(_) => None,
+            SnapshotJob::Load(_) if self.loads_slowly => {
+                Some(SnapshotReport::Loaded { pieces: Vec::new(), is_last: false })
+            }
+            SnapshotJob::Load(last) => {
+                let pieces = blocks(&self.files[&last].bytes).split_off(2);
+                Some(SnapshotReport::Loaded { pieces, is_last: true })
+            }
             SnapshotJob::Receive { last, size_bytes, resume } => {
                 if !resume || self.receiving.as_ref().is_none_or(|(known, ..)| *known != last) {
                     self.begun += 1;
@@ -133,10 +147,10 @@ impl Files {
         }
         let mut first = Reader::new(blocks(&bytes)[0].clone());
         let meta = SnapshotMeta::decode(&mut first).expect("the file is complete");
+        let restore = Restore::new(blocks(&bytes)[1].clone(), Limits::default()).expect("a head");
         self.files.insert(last, File { meta: meta.clone(), bytes });
         self.received += 1;
-        let fsm = Box::new(self.load(last));
-        Some(SnapshotReport::Complete { meta, size_bytes, fsm })
+        Some(SnapshotReport::Complete { meta, size_bytes, restore: Box::new(restore) })
     }
 
     pub fn load(&self, last: EntryId) -> Fsm {

@@ -447,3 +447,31 @@ fn a_disk_that_is_too_small_for_a_snapshot_refuses_it_for_longer_each_time() {
     cluster.run_ms(100);
     assert_eq!(crate::warnings(&mut cluster, small), "");
 }
+
+/// The disks turn out to be full only when they get the entry, and votes would wait behind it.
+#[test]
+fn one_large_write_on_full_disks_stops_neither_reads_nor_expiry() {
+    // The leader comes first.
+    for (count, full) in [(1, 0..1), (3, 0..3), (3, 0..2), (3, 1..3), (5, 0..3)] {
+        let mut cluster = Cluster::upgraded(count);
+        let leader = cluster.leader().unwrap();
+        let nodes = [vec![leader], followers(&cluster)].concat();
+        cluster.call(leader, 1, set("k", "v"));
+        cluster.call(leader, 1, set_for("short", "v", Expiry::AfterMs(1000)));
+        cluster.stuck_disks.extend(&nodes[full.clone()]);
+        let large = cluster.send(leader, 2, set("k", &"x".repeat(100_000)));
+        cluster.run_ms(10);
+        for node in &nodes[full] {
+            cluster.nodes.get_mut(node).unwrap().set_room(3000);
+        }
+        cluster.run_until("the entry to be withdrawn", |cluster| {
+            cluster.stuck_disks.iter().all(|&node| !has_uncommitted(cluster, node))
+        });
+        cluster.stuck_disks.clear();
+        assert!(!is_stored(&cluster.wait_for(large)));
+        for node in nodes {
+            assert_eq!(value(&cluster.call(node, 3, get("k"))).as_deref(), Some("v"));
+            assert_eq!(value(&cluster.call(node, 3, get("short"))), None);
+        }
+    }
+}

@@ -30,6 +30,7 @@ mod released;
 mod removals;
 mod replacements;
 mod slow_links;
+mod snapshots;
 mod turns;
 mod upgrade;
 mod users;

@@ -632,7 +632,8 @@ impl World {
             self.invariants.logs.check_turn(process.raft());
         }
         let mut jobs: VecDeque<JournalJob> =
-            effects.write.map(JournalJob::Write).into_iter().collect();
+            effects.truncated.map(JournalJob::Withdraw).into_iter().collect();
+        jobs.extend(effects.write.map(JournalJob::Write));
         jobs.extend(effects.fetch.into_iter().map(JournalJob::Fetch));
         jobs.extend(effects.snapshot_taken.map(JournalJob::SnapshotTaken));
         if std::mem::replace(&mut process.pinned, effects.pinned) != effects.pinned {

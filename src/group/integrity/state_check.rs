@@ -1,7 +1,7 @@
 //! State checks: the leader compares the states of all replicas.
 //!
-//! All replicas apply the same entries, so they should have the same state. A bit that flips in
-//! memory, or two versions that execute an entry differently, would make them differ without a
+//! All replicas apply the same entries, so they should have the same state. A fault of the
+//! machine, or two versions that execute an entry differently, would make them differ without a
 //! trace. So each node keeps the hash of its state at every [`SAMPLE_EVERY`]th index, and the
 //! leader asks all members for it, one index at a time:
 //!
@@ -131,7 +131,8 @@ impl StateCheck {
 /// Why this node doesn't trust its state.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::group) enum Doubt {
-    /// A majority has another state. This node last requested a snapshot at this time.
+    /// The state is damaged, or a majority has another one.
+    /// This node last requested a snapshot at this time.
     Wrong(Time),
     /// The states differ, and no majority agrees.
     Undecided,
@@ -425,6 +426,16 @@ impl Agreement {
                 ),
             ),
             None => {}
+        }
+    }
+
+    /// Treats the state as wrong, because its items differ from its own hash.
+    pub fn on_damage(&mut self, core: &mut Core) {
+        // A snapshot would mend no other kind of fault.
+        if core.fault.is_none() || self.doubt.is_some() {
+            let why = "this node's keys differ from its state hash, so check its memory: the \
+                       leader's snapshot will replace them; if it is the only node, restart it";
+            self.distrust_state(core, Doubt::Wrong(Time::ZERO), why.to_owned());
         }
     }
 

@@ -88,8 +88,8 @@ impl Group {
             return if self.core.fsm.is_applying() { Route::Queue } else { Route::Local };
         }
         if let Request::Run { batch, consistency, .. } = &pending.request {
-            // A follower with a full disk falls behind the leader.
-            let can_read = self.core.leads || raft.has_room() || *consistency == Consistency::Stale;
+            let keeps_up = raft.has_room() && !raft.is_loading();
+            let can_read = self.core.leads || keeps_up || *consistency == Consistency::Stale;
             if can_read && !is_at_leader && !batch.is_write() {
                 return Route::Local;
             }

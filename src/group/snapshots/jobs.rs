@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::fsm::{Fsm, Piece, SnapshotHead};
+use crate::fsm::{Fsm, Piece, Restore, SnapshotHead};
 use crate::raft::{EntryId, Index, NodeId, SnapshotMeta};
 
 /// What nodes send each other about a snapshot. A snapshot is identified by its last entry.
@@ -98,6 +98,8 @@ pub enum SnapshotJob {
     },
     /// Free the memory of a replaced state, which takes a while.
     Drop(Box<Fsm>),
+    /// Read the next pieces of the installed snapshot with this last entry.
+    Load(EntryId),
 }
 
 /// The result of a job.
@@ -114,6 +116,9 @@ pub enum SnapshotReport {
     },
     /// This node's own snapshot could not be written, because the disk is full.
     NotWritten,
+    /// This node's own snapshot with this last entry was deleted, because its items differ from the
+    /// state hash.
+    Damaged(EntryId),
     /// A chunk was read.
     Read {
         /// The node that requested the chunk.
@@ -147,9 +152,15 @@ pub enum SnapshotReport {
         meta: SnapshotMeta,
         /// The size of the file.
         size_bytes: u64,
-        /// The state that was built from the file. It is built before the log is replaced by the
-        /// snapshot, so that a file with an unusable state can't replace a log.
-        fsm: Box<Fsm>,
+        /// The head of the file, to which [`SnapshotJob::Load`] brings the pieces.
+        restore: Box<Restore>,
+    },
+    /// The next pieces of the installed snapshot were read.
+    Loaded {
+        /// The encoded pieces.
+        pieces: Vec<Bytes>,
+        /// Whether the file has no further ones.
+        is_last: bool,
     },
     /// Another node's snapshot with this last entry is damaged.
     NotReceived(EntryId),

@@ -66,7 +66,8 @@ impl OwnSnapshots {
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
         let is_due =
             is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
-        let is_busy = self.current.is_some() || self.awaits_compaction || core.fsm.is_applying();
+        let is_incomplete = core.fsm.is_applying() || core.raft.is_loading();
+        let is_busy = self.current.is_some() || self.awaits_compaction || is_incomplete;
         let last = core.raft.applied();
         if !is_due || is_busy || newest >= last.index || now < self.rest_until {
             return;
@@ -128,6 +129,10 @@ impl OwnSnapshots {
             }
         }
         false
+    }
+
+    pub fn is_taking(&self, last: EntryId) -> bool {
+        self.current.is_some_and(|own| own.last == last)
     }
 
     pub fn abandon(&mut self, core: &mut Core) {

@@ -7,20 +7,25 @@
 //! - *Sending:* the leader offers its newest snapshot to a follower that needs entries which the
 //!   journal no longer has. The follower requests one chunk after the other, each from where the
 //!   last one ended. So a lost link costs one chunk, and a slow follower sets the pace.
-//! - *Receiving:* once the file is complete and durable, its state is built on another thread. Then
-//!   Raft decides whether it is newer than what this node has. If so, it replaces the old state in
-//!   one step.
+//! - *Receiving:* once the file is checked and durable, Raft decides whether it is newer than what
+//!   this node has.
+//! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
+//!   never holds both. Another thread would take them from its own pool of the allocator, whose
+//!   memory later writes couldn't reuse.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::backups::Backups;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 use super::take::OwnSnapshots;
-use crate::fsm::Fsm;
+use crate::fsm::Restore;
 use crate::group::core::Core;
+use crate::group::integrity::state_check::Agreement;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
@@ -97,8 +102,8 @@ pub struct Snapshots {
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     refusal: Option<Refusal>,
-    /// The state of a received snapshot, until Raft asks for it.
-    received_state: Option<Box<Fsm>>,
+    /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
+    loading: Option<Box<Restore>>,
 }
 
 impl Snapshots {
@@ -183,8 +188,9 @@ impl Snapshots {
                 }
             }
             // The journal keeps the entries behind the snapshot until the follower needs none of
-            // them.
-            let is_done = has_snapshot && !core.raft.needs_journal(node);
+            // them. It falls behind while it loads the keys.
+            let is_done =
+                has_snapshot && !core.raft.needs_journal(node) && core.raft.is_serving(node);
             if is_done || now.since(sending.heard_at) >= TRANSFER_TIMEOUT {
                 ended.push(node);
             } else if !has_snapshot && now.since(sending.offered_at) >= RESEND_DELAY {
@@ -328,7 +334,13 @@ impl Snapshots {
     }
 
     /// Handles the result of a job.
-    pub fn on_report(&mut self, core: &mut Core, now: Now, report: SnapshotReport) {
+    pub fn on_report(
+        &mut self,
+        core: &mut Core,
+        agreement: &mut Agreement,
+        now: Now,
+        report: SnapshotReport,
+    ) {
         match report {
             SnapshotReport::PieceWritten => {
                 self.own.on_piece_written();
@@ -338,6 +350,9 @@ impl Snapshots {
                 self.own.on_written(core, now.time, last, size_bytes);
             }
             SnapshotReport::NotWritten => self.own.on_not_written(core, now.time),
+            // If the snapshot was given up, its state may have been replaced already.
+            SnapshotReport::Damaged(last) if self.own.is_taking(last) => agreement.on_damage(core),
+            SnapshotReport::Damaged(_) => {}
             SnapshotReport::Read { to, last, offset, bytes: Some(bytes) } => {
                 if let Some(sending) = self.sending.get_mut(&to)
                     && sending.what.last == last
@@ -371,17 +386,19 @@ impl Snapshots {
                     self.request_chunk(core, now.time);
                 }
             }
-            SnapshotReport::Complete { meta, size_bytes, fsm } => {
+            SnapshotReport::Complete { meta, size_bytes, restore } => {
                 let last = meta.last;
                 self.refusal = None;
                 let receiving = self.receiving.take_if(|it| it.last == last);
-                let term = receiving.map(|receiving| receiving.term);
+                let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
                 if term.is_some_and(|term| core.raft.snapshot_received(now.time, term, meta)) {
                     self.own.newest = Some(SnapshotInfo { last, size_bytes });
-                    self.received_state = Some(fsm);
-                } else {
-                    core.out.snapshots.push(SnapshotJob::Drop(fsm));
+                    self.loading = Some(restore);
+                    core.raft.set_loading(now.time, true);
                 }
+            }
+            SnapshotReport::Loaded { pieces, is_last } => {
+                self.load(core, agreement, now.time, pieces, is_last);
             }
             SnapshotReport::NotReceived(last) => {
                 self.receiving.take_if(|receiving| receiving.last == last);
@@ -400,17 +417,36 @@ impl Snapshots {
         log::error!("{}: {}", core.config.name, self.warning().unwrap_or_default());
     }
 
-    /// Replaces the state by that of a received snapshot, because Raft asks for it.
+    /// Drops the state and begins to load that of a received snapshot, because Raft asks for it.
     pub fn restore(&mut self, core: &mut Core, last: EntryId) {
-        let fsm = self.received_state.take().expect("a snapshot comes with its state");
+        let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
         assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
         self.own.abandon(core);
         core.counts.snapshots_installed += 1;
-        log::info!("{} has installed the snapshot at {last}", core.config.name);
-        let old = std::mem::replace(&mut core.fsm, *fsm);
-        core.out.snapshots.push(SnapshotJob::Drop(Box::new(old)));
+        log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
+        let old = std::mem::replace(&mut core.fsm, fsm);
+        core.out.snapshots.extend([SnapshotJob::Drop(Box::new(old)), SnapshotJob::Load(last)]);
         core.applied = last;
         core.evictions.on_skipped(last);
+    }
+
+    fn load(
+        &mut self,
+        core: &mut Core,
+        agreement: &mut Agreement,
+        now: Time,
+        pieces: Vec<Bytes>,
+        is_last: bool,
+    ) {
+        self.loading.take_if(|state| pieces.into_iter().any(|piece| state.push(piece).is_err()));
+        if !is_last {
+            return core.out.snapshots.push(SnapshotJob::Load(core.applied));
+        }
+        core.raft.set_loading(now, false);
+        match self.loading.take().and_then(|state| state.finish().ok()) {
+            Some(fsm) => core.fsm = fsm,
+            None => agreement.on_damage(core),
+        }
     }
 }
 

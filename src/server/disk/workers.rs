@@ -8,6 +8,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use crate::group::{Input, SnapshotJob};
 use crate::server::event_loop::disk_reports::Reports;
+use crate::server::system::os;
 use crate::storage::{Gathering, JournalJob, JournalWorker, SnapshotWorker};
 use crate::wal::{StdDisk, WalError};
 
@@ -114,8 +115,13 @@ pub(super) fn run_snapshot_jobs(
 ) {
     let send = |report| reports.send(report);
     for job in queue.iter().take_while(|_| !is_closing.load(Ordering::Relaxed)) {
+        let frees_keys = matches!(job, SnapshotJob::Drop(_));
         if let Err(error) = worker.run_job(job, &mut |report| send(Ok(Input::Snapshot(report)))) {
             return send(Err(error));
+        }
+        if frees_keys {
+            // The keys that are loaded next may have other sizes, and so can't reuse that memory.
+            os::return_free_memory();
         }
     }
 }

@@ -349,6 +349,9 @@ impl EventLoop {
             std::mem::take(&mut effects.messages),
             std::mem::take(&mut effects.probes),
         );
+        if let Some(index) = effects.truncated {
+            self.journal.submit(JournalJob::Withdraw(index));
+        }
         if let Some(write) = effects.write.take() {
             self.journal.submit(JournalJob::Write(write));
         }
