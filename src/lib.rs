@@ -118,17 +118,22 @@
 //! | ordering thread | The thread of the event loop. It owns the replica, and puts all requests in order. |
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
 
-// The simulated disk belongs to the tests, which import this library by its name.
+// These files belong to the tests, which import this library by its name.
 #[cfg(test)]
 extern crate self as raftcache;
 #[cfg(test)]
 #[expect(dead_code, reason = "other tests use the rest")]
 #[path = "../tests/support/faulty_disk.rs"]
 mod faulty_disk;
+#[cfg(test)]
+#[expect(dead_code, reason = "other tests use the rest")]
+#[path = "../tests/support/templates.rs"]
+mod templates;
 
 pub mod acl;
 pub mod address;
 pub mod client;
+pub mod collection;
 pub mod command_line;
 pub mod encoding;
 pub mod format;

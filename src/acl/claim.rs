@@ -136,7 +136,7 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         Command::Exists(_) => (EXISTS, KeyAccess::INSPECT),
         Command::Ttl(_) | Command::Deadline(_) => (TTL, KeyAccess::READ),
         Command::Count { .. } | Command::CountExpiring { .. } => (DBSIZE, KeyAccess::INSPECT),
-        Command::Scan { .. } => (SCAN, KeyAccess::INSPECT),
+        Command::Scan { .. } | Command::ScanKind { .. } => (SCAN, KeyAccess::INSPECT),
         Command::Set { .. } => (SET, KeyAccess::WRITE),
         Command::Delete(_) => (DEL, KeyAccess::WRITE),
         Command::Expire { expiry: Expiry::Never, .. } => (PERSIST, KeyAccess::WRITE),
@@ -152,6 +152,7 @@ fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
         // Their steps are judged one by one.
         Command::When { .. } | Command::Chain { .. } => (EXISTS, KeyAccess::INSPECT),
         Command::Operation(operation) => (&operation.definition().declaration, KeyAccess::ALL),
+        Command::Call(call) => (call.declaration(), KeyAccess::ALL),
         Command::Many(many) => match many.verb() {
             Verb::Get => (GET, KeyAccess::READ),
             Verb::Exists => (EXISTS, KeyAccess::INSPECT),
@@ -182,10 +183,11 @@ impl User {
         !(self.named_commands().all(is_harmless) && self.commands().all(|it| is_harmless(it.name)))
     }
 
-    /// The native commands and the operations that the user may run.
+    /// The native commands, the operations and the calls that the user may run.
     fn commands(&self) -> impl Iterator<Item = &'static Declaration> {
         let operations = definitions().map(|definition| &definition.declaration);
-        NATIVE_COMMANDS.iter().copied().chain(operations).filter(|it| self.may_run(it))
+        let calls = crate::request::call::definitions().map(|definition| &definition.declaration);
+        NATIVE_COMMANDS.iter().copied().chain(operations).chain(calls).filter(|it| self.may_run(it))
     }
 
     fn may_write(&self) -> bool {
@@ -264,6 +266,15 @@ impl User {
             Command::Operation(operation) => operation
                 .accesses()
                 .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
+            Command::Call(call)
+                if call.reads_other_keys() && !self.has_keys_with_prefix(b"", KeyAccess::READ) =>
+            {
+                Err(Denial::Key(self.name.clone(), "*".to_owned()))
+            }
+            Command::Call(call) => call
+                .keys()
+                .iter()
+                .try_for_each(|(key, access)| self.check_key(&key.name, (*access).into())),
             Command::Many(many) if self.has_keys_with_prefix(many.common_prefix(), needed) => {
                 Ok(())
             }

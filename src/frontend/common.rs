@@ -120,6 +120,11 @@ impl Common {
     pub fn count_reply(&mut self, reply: &Reply) {
         match reply {
             Reply::Answers(answers) => answers.iter().for_each(|answer| {
+                let answer = match answer {
+                    // This is the answer to GETDEL or one of its relatives.
+                    Answer::Nested(Some(two)) if two.len() == 2 => &two[0],
+                    answer => answer,
+                };
                 self.info.hits += u64::from(matches!(answer, Answer::Item(Some(_))));
                 self.info.misses += u64::from(matches!(answer, Answer::Item(None)));
             }),

@@ -85,11 +85,11 @@ impl ReplyQueue {
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
                 values += match command {
-                    Command::Get(_) | Command::Operation(_) => 1,
+                    Command::Get(_) | Command::Operation(_) | Command::Call(_) => 1,
                     Command::Many(many) if many.verb() == Verb::Get => many.count(),
                     _ => 0,
                 };
-                has_names |= matches!(command, Command::Scan { .. });
+                has_names |= matches!(command, Command::Scan { .. } | Command::ScanKind { .. });
             }
         }
         // Names of keys may be long, and their number isn't known in advance. So no other request

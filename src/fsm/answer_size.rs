@@ -13,13 +13,17 @@ use std::collections::BTreeMap;
 use super::command::DECIMAL_BYTES;
 use super::execute::View;
 use super::limits::GROWN_VALUE_BYTES;
-use crate::request::{Answer, Batch, Command, Key, Verb};
+use crate::request::answer::ANSWER_BYTES;
+use crate::request::{Batch, Category, Command, Key, Verb};
 
 /// The most that an operation answers besides the values of its keys, such as an error.
 const OPERATION_BYTES: usize = 256;
 
 /// The size that is counted for a scan: ten thousand names of more than 150 bytes.
 const SCAN_BYTES: usize = 2 << 20;
+
+/// No string that a command on HyperLogLogs writes is longer.
+const HYPERLOGLOG_BYTES: usize = 16 << 10;
 
 /// Values of a list up to this length aren't noted key by key, because there may be a million.
 const SHORT_VALUE_BYTES: usize = 512;
@@ -33,13 +37,17 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
             operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
         }
         Command::Many(many) if many.verb() == Verb::Get => {
-            many.count() * (size_of::<Answer>() + GROWN_VALUE_BYTES)
+            many.count() * (ANSWER_BYTES + GROWN_VALUE_BYTES)
         }
-        Command::Scan { .. } => SCAN_BYTES,
+        Command::Scan { .. } | Command::ScanKind { .. } => SCAN_BYTES,
         Command::IncrementFloat { .. } => DECIMAL_BYTES as usize,
         _ => 0,
     };
-    let Some(room_bytes) = limit_bytes.checked_sub(batch.parts() * size_of::<Answer>()) else {
+    // Calls check their replies as they run, and keep within the other half.
+    let has_calls = batch.commands.iter().any(|command| matches!(command, Command::Call(_)));
+    let limit_bytes = if has_calls { limit_bytes / 2 } else { limit_bytes };
+    let parts = batch.parts() + batch.commands.iter().filter(|it| it.is_exchange()).count();
+    let Some(room_bytes) = limit_bytes.checked_sub(parts * ANSWER_BYTES) else {
         return false;
     };
     // Most batches read too few values to come near the limit, so no key has to be looked up.
@@ -60,7 +68,7 @@ struct Sizes<'a> {
 
 impl Sizes<'_> {
     fn of(&self, key: &Key) -> usize {
-        let stored = || self.view.find_live(key).map_or(0, |item| item.value().len());
+        let stored = || self.view.find_live(key).map_or(0, |item| item.string_len());
         self.written.get(key).copied().unwrap_or_else(stored).max(self.longest_in_list)
     }
 
@@ -72,7 +80,7 @@ impl Sizes<'_> {
     fn follow(&mut self, command: &Command) -> usize {
         match command {
             Command::Get(key) => return self.of(key),
-            Command::Scan { .. } => return SCAN_BYTES,
+            Command::Scan { .. } | Command::ScanKind { .. } => return SCAN_BYTES,
             Command::Operation(operation) => {
                 let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();
                 let grown = bytes + operation.growth_bytes().unwrap_or(0) as usize;
@@ -81,7 +89,7 @@ impl Sizes<'_> {
             }
             Command::Many(many) if many.verb() == Verb::Get => {
                 let bytes: usize = Command::all_of(many).map(|read| self.follow(&read)).sum();
-                return many.count() * size_of::<Answer>() + bytes;
+                return many.count() * ANSWER_BYTES + bytes;
             }
             Command::Many(many) if many.verb() == Verb::Set => {
                 let mut at = 0;
@@ -93,6 +101,19 @@ impl Sizes<'_> {
                         self.raise(&key, value.len());
                     }
                 }
+            }
+            Command::Call(call) if call.is_write() => {
+                let is_in = |category| call.declaration().is_in(category);
+                let bytes = match () {
+                    () if is_in(Category::HyperLogLog) => HYPERLOGLOG_BYTES,
+                    () if is_in(Category::Bitmap) => {
+                        (call.definition().size)(call.words()) as usize
+                    }
+                    () if is_in(Category::Keyspace) => GROWN_VALUE_BYTES,
+                    () => return 0,
+                };
+                let bytes = call.keys().iter().map(|(key, _)| self.of(key)).fold(bytes, usize::max);
+                call.keys().iter().for_each(|(key, _)| self.raise(key, bytes));
             }
             Command::Set { key, value, .. } => self.raise(key, value.len()),
             Command::Append { key, value } => self.raise(key, self.of(key) + value.len()),

@@ -11,6 +11,7 @@
 //! - Log time, the next deadline, [`Fsm::find`], [`Fsm::choose`] and the estimates for new writes
 //!   do follow the store. They decide only what a leader proposes, not what an entry does.
 
+use super::call::ROW_COST_BYTES;
 use super::command::{Action, Proposal};
 use super::execute::{COMMAND_COST_BYTES, Execution, Progress};
 use super::hasher::Hasher;
@@ -28,7 +29,7 @@ pub(super) struct Unfinished {
     pub hash_before: u64,
     pub keys_before: u64,
     pub memory_bytes_before: u64,
-    progress: Progress,
+    pub progress: Progress,
     /// The write of a session whose reply has to be kept for retries.
     record_as: Option<SessionStamp>,
 }
@@ -40,7 +41,8 @@ impl Fsm {
     }
 
     /// Begins or continues an entry with a command, until the work reaches `max_bytes`; see
-    /// [`Fsm::last_work_bytes`]. If there is no reply yet, call this again with the same entry.
+    /// [`Fsm::last_work_bytes`]. If there is no reply yet, call this again with the same entry,
+    /// after running the job of [`Fsm::take_job`] if there is one.
     pub fn apply_part(
         &mut self,
         index: u64,
@@ -162,7 +164,9 @@ impl Fsm {
     fn advance_log_time(&mut self, stamp_ms: u64) {
         self.log_time_ms = self.log_time_ms.max(stamp_ms);
         self.last_expired_count = self.store.remove_due(self.log_time_ms, MAX_EXPIRED_PER_ENTRY);
-        self.last_work_bytes = self.last_expired_count * COMMAND_COST_BYTES;
+        let (now_ms, index) = (self.log_time_ms, self.applied + 1);
+        let members = self.store.remove_due_members(now_ms, index, MAX_EXPIRED_PER_ENTRY);
+        self.last_work_bytes = (self.last_expired_count + members) * COMMAND_COST_BYTES;
         self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
     }
 
@@ -203,6 +207,7 @@ impl Fsm {
         if let Some(entry) = &mut self.unfinished {
             execution.progress = std::mem::take(&mut entry.progress);
             execution.max_work_bytes = max_bytes;
+            execution.short_rows = max_bytes / ROW_COST_BYTES;
             record_as = record_as.or(entry.record_as);
         }
         let reply = execution.run(batch);
@@ -220,7 +225,8 @@ impl Fsm {
 /// Whether a batch has a place to pause at. Most have one simple command, and need no preparation.
 fn may_pause(batch: &Batch) -> bool {
     let is_long = |command: &Command| {
-        command.parts() > 1 || matches!(command, Command::Clear { .. } | Command::Many(_))
+        command.parts() > 1
+            || matches!(command, Command::Clear { .. } | Command::Many(_) | Command::Call(_))
     };
     batch.commands.len() > 1 || batch.commands.iter().any(is_long)
 }

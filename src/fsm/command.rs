@@ -126,6 +126,7 @@ fn growth_of(command: &Command) -> u64 {
         Command::IncrementFloat { key, .. } => {
             OVERHEAD_BYTES + key.name.len() as u64 + DECIMAL_BYTES
         }
+        Command::Call(call) => super::call::growth_by_words(call),
         Command::Copy { to, .. } => OVERHEAD_BYTES + to.name.len() as u64,
         // The difference between the lengths of both names.
         Command::Rename { from, to, .. } => to.name.len().saturating_sub(from.name.len()) as u64,

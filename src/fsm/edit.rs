@@ -2,6 +2,8 @@
 //!
 //! All of them keep the key's deadline. If one fails, it changes nothing.
 
+use std::borrow::Cow;
+
 use super::execute::Execution;
 use super::item::{Item, NEVER};
 use super::limits::GROWN_VALUE_BYTES;
@@ -10,16 +12,17 @@ use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
 
 impl Execution<'_> {
     /// The value and the deadline of a key. An absent key has an empty value and no deadline.
-    fn current(&self, key: &Key) -> (&[u8], u64) {
-        self.view().find_live(key).map_or((&[], NEVER), |item| (item.value(), item.deadline_ms()))
+    fn current(&self, key: &Key) -> (Cow<'_, [u8]>, u64) {
+        let item = self.view().find_live(key);
+        (item.and_then(Item::string).unwrap_or_default(), item.map_or(NEVER, Item::deadline_ms))
     }
 
     pub(super) fn append(&mut self, key: &Key, tail: &[u8]) -> Result<Answer, Failure> {
-        let (old, _) = self.current(key);
-        let length = checked_length(old.len(), tail.len())?;
+        let old_length = self.view().find_string(key)?.map_or(0, Item::string_len);
+        let length = checked_length(old_length, tail.len())?;
         self.spend(length)?;
         let (old, deadline_ms) = self.current(key);
-        let value = [old, tail].concat();
+        let value = [&old, tail].concat();
         self.put(key, &value, deadline_ms);
         Ok(integer(length))
     }
@@ -30,15 +33,15 @@ impl Execution<'_> {
         offset: u32,
         part: &[u8],
     ) -> Result<Answer, Failure> {
-        let (old, _) = self.current(key);
+        let old_length = self.view().find_string(key)?.map_or(0, Item::string_len);
         if part.is_empty() {
-            return Ok(integer(old.len()));
+            return Ok(integer(old_length));
         }
         let end = checked_length(offset as usize, part.len())?;
-        self.spend(old.len().max(end))?;
+        self.spend(old_length.max(end))?;
         let (old, deadline_ms) = self.current(key);
         let mut value = vec![0; old.len().max(end)];
-        value[..old.len()].copy_from_slice(old);
+        value[..old.len()].copy_from_slice(&old);
         value[end - part.len()..end].copy_from_slice(part);
         self.put(key, &value, deadline_ms);
         Ok(integer(value.len()))
@@ -46,8 +49,8 @@ impl Execution<'_> {
 
     pub(super) fn increment_float(&mut self, key: &Key, by: &[u8]) -> Result<Answer, Failure> {
         let number = |text: &[u8]| Decimal::parse(text).ok_or(Failure::NotAFloat);
-        let (old, deadline_ms) = match self.view().find_live(key) {
-            Some(item) => (number(item.value())?, item.deadline_ms()),
+        let (old, deadline_ms) = match self.view().find_number(key)? {
+            Some((old, deadline_ms)) => (number(old)?, deadline_ms),
             None => (Decimal::ZERO, NEVER),
         };
         let sum = old.checked_add(number(by)?).ok_or(Failure::NotAFloat)?;
@@ -83,12 +86,13 @@ impl Execution<'_> {
 
     pub(super) fn copy(&mut self, from: &Key, to: &Key, replace: bool) -> Result<Answer, Failure> {
         let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
-        let (value, deadline_ms) = (item.value_bytes(), item.deadline_ms());
+        // The copy of a tree shares its rows, so only the record counts.
+        let (object, bytes, index) = (item.object(), item.value().len(), self.index);
         let may = replace || self.view().find_live(to).is_none();
         // Copying a key to itself would change nothing but its version.
         if may && from != to {
-            self.spend(value.len())?;
-            self.put(to, &value, deadline_ms);
+            self.spend(bytes)?;
+            self.write(to.db, |store| store.put_object(to, object, index));
         }
         Ok(Answer::Integer(i64::from(may)))
     }

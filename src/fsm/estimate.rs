@@ -6,6 +6,8 @@
 //! batch can copy a large value ten thousand times.
 
 use super::command::{DECIMAL_BYTES, INTEGER_BYTES};
+use super::form::Form;
+use super::item::Item;
 use super::limits::GROWN_VALUE_BYTES;
 use super::store::Store;
 use crate::request::{Batch, Command, Key};
@@ -25,7 +27,7 @@ impl WorkEstimate {
     pub fn of(batch: &Batch, store: &Store, in_flight_bytes: u64) -> Self {
         let (mut estimate, mut written_bytes) = (Self::default(), in_flight_bytes);
         let size_of = |key: &Key, written_bytes: u64| {
-            let now = store.find(key).map_or(0, |item| item.value().len() as u64);
+            let now = store.find(key).map_or(0, |item| item.string_len() as u64);
             now.saturating_add(written_bytes).min(GROWN_VALUE_BYTES as u64)
         };
         // Values that the batch itself writes before a comparison are not counted. Otherwise each
@@ -38,6 +40,7 @@ impl WorkEstimate {
                 }
             });
         }
+        let mut largest_rows_bytes = 0;
         for command in batch.commands.iter().flat_map(Command::steps) {
             let altered_bytes = match command {
                 Command::Copy { from: key, .. }
@@ -50,8 +53,12 @@ impl WorkEstimate {
                 _ => 0,
             };
             estimate.altered_bytes += altered_bytes;
-            if matches!(command, Command::Copy { .. }) {
-                estimate.copied_bytes += altered_bytes;
+            if let Command::Copy { from, .. } = command {
+                // An absent key may be an earlier copy of this batch.
+                let rows = |it: Item| if it.form() == Form::PLAIN { 0 } else { it.memory_bytes() };
+                let rows_bytes = store.find(from).map_or(largest_rows_bytes, rows);
+                largest_rows_bytes = largest_rows_bytes.max(rows_bytes);
+                estimate.copied_bytes += altered_bytes.max(rows_bytes);
             }
             command.each_value(&mut |value| written_bytes += value.len() as u64);
             written_bytes += match command {

@@ -9,162 +9,21 @@
 //! depends on the pauses, so each node may pause at other places.
 
 use super::answer_size::answers_fit;
-use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
-use super::item::{Item, NEVER, NewItem};
-use super::limits::{ENTRY_WORK_BYTES, SCANNED_KEYS};
+use super::call::LongCall;
+use super::item::{NEVER, NewItem};
+use super::limits::ENTRY_WORK_BYTES;
 use super::store::Store;
-use crate::encoding::{digest, parse_i64};
+pub use super::view::View;
+use crate::encoding::parse_i64;
 use crate::format::Format;
-use crate::mutants::{self, Mutant};
+use crate::request::call::Budget;
 use crate::request::{
-    Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Guard,
-    Item as ItemAnswer, Key, Many, Only, Reply, TOO_LARGE_TO_SEND, Test, Ttl, Verb, glob::Pattern,
-    max_answer_bytes,
+    Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Key, Many, Only,
+    Reply, TOO_LARGE_TO_SEND, Test, Verb, max_answer_bytes,
 };
 
 /// Executing a command takes about as long as copying this many bytes.
 pub const COMMAND_COST_BYTES: usize = 256;
-
-/// The store at one log time, as reads see it.
-pub struct View<'a> {
-    /// All databases.
-    pub store: &'a Store,
-    /// The log time.
-    pub now_ms: u64,
-    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
-    pub offset_ms: i64,
-}
-
-impl<'a> View<'a> {
-    /// Finds a key that has not expired.
-    pub(super) fn find_live(&self, key: &Key) -> Option<Item<'a>> {
-        if mutants::on(Mutant::ExpiredKeyServed) {
-            return self.store.find(key);
-        }
-        self.store.find(key).filter(|item| item.is_live(self.now_ms))
-    }
-
-    /// The version of a key, or 0 if it is absent.
-    fn version(&self, key: &Key) -> u64 {
-        self.find_live(key).map_or(0, Item::version)
-    }
-
-    /// Checks all guards, and returns whether they succeed.
-    pub fn guards_hold(&self, guards: &[Guard]) -> bool {
-        guards.iter().all(|guard| self.version(&guard.key) == guard.version)
-    }
-
-    /// Answers a batch of reads. A write is an error, because writes have to go through the log.
-    pub fn query(&self, batch: &Batch) -> Reply {
-        if !self.guards_hold(&batch.guards) {
-            return Reply::GuardFailed;
-        }
-        let answers: Option<Vec<_>> = batch.commands.iter().map(|c| self.read(c)).collect();
-        match answers {
-            Some(answers) => Reply::Answers(answers),
-            None => Reply::Error(ErrorKind::Invalid, "a query can't contain a write".to_owned()),
-        }
-    }
-
-    /// The answer to a read, or `None` if the command is a write.
-    fn read(&self, command: &Command) -> Option<Answer> {
-        Some(match command {
-            Command::Get(key) => Answer::Item(
-                self.find_live(key)
-                    .map(|item| ItemAnswer { value: item.value_bytes(), version: item.version() }),
-            ),
-            Command::Exists(key) => Answer::Integer(i64::from(self.find_live(key).is_some())),
-            Command::Ttl(key) => Answer::Ttl(self.ttl(key)),
-            Command::Deadline(key) => {
-                Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
-                    None => Ttl::Absent,
-                    Some(NEVER) => Ttl::Never,
-                    Some(deadline_ms) => Ttl::Ms(to_wall_ms(deadline_ms, self.offset_ms)),
-                })
-            }
-            Command::Scan { db, cursor, count, pattern } => {
-                let mut pattern = pattern.as_deref().map(Pattern::new);
-                let is_wanted = |item: Item| {
-                    let fits = |pattern: &mut Pattern| pattern.matches(item.name());
-                    item.is_live(self.now_ms) && pattern.as_mut().is_none_or(fits)
-                };
-                let count = (*count).min(SCANNED_KEYS);
-                let (cursor, names) = self.store.scan(*db, *cursor, count, is_wanted);
-                Answer::Names { cursor, names }
-            }
-            // Reads never fail, so `When` and `Chain` do the same here.
-            Command::When { tests, then } | Command::Chain { tests, then }
-                if !then.iter().any(Command::is_write) =>
-            {
-                let reads = || then.iter().filter_map(|command| self.read(command)).collect();
-                Answer::Nested(self.all_hold(tests).then(reads))
-            }
-            Command::CountExpiring { db } => count(self.store.count_expiring(*db, self.now_ms)),
-            Command::Count { db } => count(self.store.count_live(*db, self.now_ms)),
-            Command::Operation(operation) if !operation.is_write() => {
-                self.read_operation(operation)
-            }
-            _ => return None,
-        })
-    }
-
-    fn ttl(&self, key: &Key) -> Ttl {
-        match self.find_live(key).map(Item::deadline_ms) {
-            None => Ttl::Absent,
-            Some(NEVER) => Ttl::Never,
-            Some(late_ms) if mutants::on(Mutant::ExpiredKeyServed) && late_ms < self.now_ms => {
-                Ttl::Ms(0)
-            }
-            Some(deadline_ms) => Ttl::Ms(deadline_ms - self.now_ms),
-        }
-    }
-
-    fn all_hold(&self, tests: &[Test]) -> bool {
-        tests.iter().all(|test| self.satisfies(&test.key, &test.condition))
-    }
-
-    fn satisfies(&self, key: &Key, condition: &Condition) -> bool {
-        match condition {
-            Condition::Always => true,
-            Condition::IfAbsent => self.find_live(key).is_none(),
-            Condition::IfPresent => self.find_live(key).is_some(),
-            Condition::IfValue(value) => {
-                self.find_live(key).is_some_and(|item| item.value() == value)
-            }
-            Condition::IfVersion(version) => self.version(key) == *version,
-            Condition::UnlessValue(value) => {
-                self.find_live(key).is_none_or(|item| item.value() != value)
-            }
-            Condition::IfDigest(digest) => self.digest(key) == Some(*digest),
-            Condition::UnlessDigest(digest) => self.digest(key) != Some(*digest),
-        }
-    }
-
-    fn digest(&self, key: &Key) -> Option<u64> {
-        self.find_live(key).map(|item| digest(item.value()))
-    }
-
-    /// The absolute deadline that an expiry gives a key now.
-    fn deadline_ms(&self, key: &Key, expiry: Expiry) -> Result<u64, Failure> {
-        let deadline_ms = match expiry {
-            Expiry::Never => return Ok(NEVER),
-            Expiry::Keep => return Ok(self.find_live(key).map_or(NEVER, Item::deadline_ms)),
-            Expiry::AfterMs(ms) => self.now_ms.checked_add(ms).ok_or(Failure::InvalidExpiry)?,
-            Expiry::AtMs(ms) if ms > MAX_TIME_MS => return Err(Failure::InvalidExpiry),
-            Expiry::AtMs(ms) => to_log_ms(ms, self.offset_ms),
-            Expiry::LaterMs(ms) => match self.find_live(key).map_or(NEVER, Item::deadline_ms) {
-                NEVER => return Ok(NEVER),
-                // A time before 1970 is replaced by 0. Both are in the past.
-                deadline_ms => deadline_ms.saturating_add_signed(ms),
-            },
-        };
-        if deadline_ms > MAX_TIME_MS { Err(Failure::InvalidExpiry) } else { Ok(deadline_ms) }
-    }
-}
-
-fn count(keys: u64) -> Answer {
-    Answer::Integer(i64::try_from(keys).unwrap_or(i64::MAX))
-}
 
 /// What an execution keeps while it pauses.
 #[derive(Debug, Default)]
@@ -176,6 +35,9 @@ pub struct Progress {
     /// For each unfinished list of commands, the number of its finished commands and their answers.
     /// The batch itself is the last. For a `Many`, the number is the offset in its list.
     pub lists: Vec<(usize, Vec<Answer>)>,
+    /// What the calls of the entry may still use.
+    pub(super) budget: Budget,
+    pub(super) long_call: Option<LongCall>,
 }
 
 /// The store during one log entry, as writes see it.
@@ -194,6 +56,8 @@ pub struct Execution<'a> {
     pub work_bytes: usize,
     /// The execution pauses when its work has reached this.
     pub max_work_bytes: usize,
+    /// A call that needs more rows than this moves to a worker thread.
+    pub short_rows: usize,
     /// The cluster format, which limits the size of the answers.
     pub format: Format,
 }
@@ -210,6 +74,7 @@ impl<'a> Execution<'a> {
             progress,
             work_bytes: 0,
             max_work_bytes: usize::MAX,
+            short_rows: usize::MAX,
             format: Format::V1,
         }
     }
@@ -233,7 +98,7 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn view(&self) -> View<'_> {
-        View { store: self.store, now_ms: self.now_ms, offset_ms: self.offset_ms }
+        View::new(self.store, self.now_ms, self.offset_ms)
     }
 
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
@@ -278,8 +143,12 @@ impl<'a> Execution<'a> {
             };
             match (answer, answers.first_mut()) {
                 (Answer::Integer(found), Some(Answer::Integer(sum))) => *sum += found,
-                (item @ Answer::Item(_), _) if self.has_room_for_answers() => answers.push(item),
-                (Answer::Item(_), _) => break,
+                (item @ (Answer::Item(_) | Answer::Collection(_)), _)
+                    if self.has_room_for_answers() =>
+                {
+                    answers.push(item)
+                }
+                (Answer::Item(_) | Answer::Collection(_), _) => break,
                 _ => {}
             }
             if self.work_bytes >= self.max_work_bytes {
@@ -311,7 +180,8 @@ impl<'a> Execution<'a> {
         let (first, mut answers) =
             self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
         for (place, command) in (first..).zip(&commands[first..]) {
-            if !self.has_room_for_answers() && !command.is_write() {
+            // In a chain, a read may have to keep a write from destroying a collection.
+            if !self.has_room_for_answers() && !command.is_write() && !until_failure {
                 continue;
             }
             // The first command always runs, so that each call makes progress.
@@ -320,7 +190,7 @@ impl<'a> Execution<'a> {
                 self.progress.lists.push((place, answers));
                 return None;
             };
-            let has_failed = matches!(answer, Answer::Failed(_));
+            let has_failed = matches!(answer, Answer::Failed(_) | Answer::Collection(_));
             if self.has_room_for_answers() {
                 answers.push(answer);
             } else {
@@ -350,6 +220,7 @@ impl<'a> Execution<'a> {
             Command::Increment { key, by } => self.increment(key, *by),
             Command::Clear { db } => Ok(self.clear(*db)?),
             Command::Operation(operation) => Ok(self.run_operation(operation)),
+            Command::Call(call) => Ok(self.run_call(call)?),
             Command::Append { key, value } => self.append(key, value),
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
@@ -365,7 +236,8 @@ impl<'a> Execution<'a> {
             | Command::Deadline(_)
             | Command::Count { .. }
             | Command::CountExpiring { .. }
-            | Command::Scan { .. } => unreachable!("reads are answered above"),
+            | Command::Scan { .. }
+            | Command::ScanKind { .. } => unreachable!("reads are answered above"),
         };
         Some(result.unwrap_or_else(Answer::Failed))
     }
@@ -393,15 +265,19 @@ impl<'a> Execution<'a> {
 
     /// Whether a condition is met. Hashing a value for this counts as work.
     fn check_condition(&mut self, key: &Key, condition: &Condition) -> Result<bool, Failure> {
-        if condition.hashes() {
-            self.spend(self.view().find_live(key).map_or(0, |item| item.value().len()))?;
+        let compares = condition.hashes() || condition.value().is_some();
+        if compares
+            && let Some(item) = self.view().find_string(key)?
+            && condition.hashes()
+        {
+            self.spend(item.string_len())?;
         }
         Ok(self.view().satisfies(key, condition))
     }
 
     /// Changes a database. The compaction that this causes counts as work, because it can take ten
     /// times as long as the change.
-    fn write<T>(&mut self, db: u8, change: impl FnOnce(&mut Store) -> T) -> T {
+    pub(super) fn write<T>(&mut self, db: u8, change: impl FnOnce(&mut Store) -> T) -> T {
         let moved_before = self.store.moved_items(db);
         let result = change(self.store);
         self.work_bytes += (self.store.moved_items(db) - moved_before) * COMMAND_COST_BYTES;
@@ -409,7 +285,13 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64) {
-        let new_item = NewItem { name: &key.name, value, deadline_ms, version: self.index };
+        let new_item = NewItem {
+            name: &key.name,
+            value,
+            deadline_ms,
+            version: self.index,
+            ..NewItem::default()
+        };
         self.write(key.db, |store| store.put(key.db, &new_item));
         // The caller counts these bytes as the size of the entry, but they bring a pause nearer.
         self.max_work_bytes = self.max_work_bytes.saturating_sub(key.name.len() + value.len());
@@ -467,11 +349,8 @@ impl<'a> Execution<'a> {
     }
 
     fn increment(&mut self, key: &Key, by: i64) -> Result<Answer, Failure> {
-        let (old, deadline_ms) = match self.view().find_live(key) {
-            Some(item) => {
-                let old = parse_i64(item.value()).ok_or(Failure::NotAnInteger)?;
-                (old, item.deadline_ms())
-            }
+        let (old, deadline_ms) = match self.view().find_number(key)? {
+            Some((old, deadline_ms)) => (parse_i64(old).ok_or(Failure::NotAnInteger)?, deadline_ms),
             None => (0, NEVER),
         };
         let new = old.checked_add(by).ok_or(Failure::Overflow)?;

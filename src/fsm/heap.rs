@@ -13,11 +13,13 @@
 //! without the log.
 //!
 //! A large item has an allocation of its own, with a reference count. Replies and snapshots can
-//! share it without a copy, and it is not changed while they do.
+//! share it without a copy, and it is not changed while they do. The record of a tree counts as
+//! large, and its rows are kept under the same number.
 
 use std::sync::Arc;
 
 use super::item::{Item, LARGE_BYTES, NewItem, mark_removed, set_deadline};
+use crate::collection::{Garbage, Rows};
 
 /// The maximum size of a block. `cached` makes the allocator get blocks of this size directly from
 /// the system and return them at once. With smaller blocks, that would also happen for replies of
@@ -110,6 +112,10 @@ pub struct Heap {
     /// The index of the block that grows.
     open_block: usize,
     large: Vec<Option<Arc<[u8]>>>,
+    /// The rows of those large items that are trees. It ends with the last that ever was one.
+    trees: Vec<Option<Rows>>,
+    /// Large trees that were deleted.
+    pub(super) garbage: Garbage,
     /// The unused indexes of `large`.
     free_numbers: Vec<usize>,
     /// The size of all blocks, and of their holes.
@@ -134,7 +140,9 @@ impl Heap {
     /// The item at a location.
     pub fn get(&self, at: Location) -> Item<'_> {
         if at.is_large() {
-            return Item::large(self.large[at.large_number()].as_ref().expect(REMOVED));
+            let mut item = Item::large(self.large[at.large_number()].as_ref().expect(REMOVED));
+            item.tree = self.trees.get(at.large_number()).and_then(Option::as_ref);
+            return item;
         }
         let (block, offset) = at.block_and_offset();
         Item::small(&self.blocks[block].bytes[offset..])
@@ -143,7 +151,7 @@ impl Heap {
     /// Stores a new item.
     pub fn add(&mut self, new_item: &NewItem) -> Location {
         let length = new_item.record_bytes();
-        if length >= LARGE_BYTES {
+        if length >= LARGE_BYTES || new_item.tree.is_some() {
             // The item is written directly into its allocation. Converting a `Vec` would copy it
             // again.
             let mut allocation: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
@@ -154,6 +162,7 @@ impl Heap {
                 self.large.push(None);
             }
             self.large[number] = Some(allocation);
+            self.set_tree(Location::large(number), new_item.tree);
             return Location::large(number);
         }
         let at = self.allocate(length);
@@ -185,7 +194,7 @@ impl Heap {
     /// Replaces an item and returns the location of the new one.
     pub fn replace(&mut self, at: Location, new_item: &NewItem) -> Location {
         let length = self.get(at).record_bytes();
-        if length == new_item.record_bytes() {
+        if length == new_item.record_bytes() && (at.is_large() || new_item.tree.is_none()) {
             // `None` if a snapshot or a reply shares the item.
             let record = match at.is_large() {
                 true => Arc::get_mut(self.large_mut(at)),
@@ -193,6 +202,9 @@ impl Heap {
             };
             if let Some(record) = record {
                 new_item.write(&mut record[..length]);
+                if at.is_large() {
+                    self.set_tree(at, new_item.tree);
+                }
                 return at;
             }
         }
@@ -209,6 +221,17 @@ impl Heap {
         set_deadline(record, deadline_ms, version);
     }
 
+    /// Replaces the rows of a large item.
+    pub fn set_tree(&mut self, at: Location, tree: Option<&Rows>) {
+        if tree.is_some() && self.trees.len() <= at.large_number() {
+            self.trees.resize(at.large_number() + 1, None);
+        }
+        let place = self.trees.get_mut(at.large_number());
+        if let Some(old) = place.and_then(|place| std::mem::replace(place, tree.cloned())) {
+            old.discard(&mut self.garbage);
+        }
+    }
+
     fn large_mut(&mut self, at: Location) -> &mut Arc<[u8]> {
         self.large[at.large_number()].as_mut().expect(REMOVED)
     }
@@ -221,6 +244,7 @@ impl Heap {
     /// Deletes an item.
     pub fn remove(&mut self, at: Location) {
         if at.is_large() {
+            self.set_tree(at, None);
             self.large[at.large_number()] = None;
             self.free_numbers.push(at.large_number());
             return;
@@ -287,7 +311,13 @@ impl Heap {
         if let Some(block) = self.blocks.pop() {
             return Some(block.bytes.len() / PAGE_BYTES);
         }
-        self.large.pop().map(|_| 1)
+        if self.garbage.free_some(1) {
+            return Some(1);
+        }
+        let tree = self.trees.pop().flatten();
+        let pages = tree.as_ref().map_or(0, |it| it.totals().memory_bytes as usize / PAGE_BYTES);
+        tree.into_iter().for_each(|tree| tree.discard(&mut self.garbage));
+        self.large.pop().map(|_| 1 + pages)
     }
 }
 
@@ -310,7 +340,13 @@ mod tests {
     impl Table {
         fn put(&mut self, name: u64, value: Vec<u8>) {
             let bytes = name.to_le_bytes();
-            let new_item = NewItem { name: &bytes, value: &value, deadline_ms: NEVER, version: 1 };
+            let new_item = NewItem {
+                name: &bytes,
+                value: &value,
+                deadline_ms: NEVER,
+                version: 1,
+                ..NewItem::default()
+            };
             let at = match self.items.get(&name) {
                 Some(&(at, _)) => self.heap.replace(at, &new_item),
                 None => self.heap.add(&new_item),
@@ -416,7 +452,13 @@ mod tests {
     #[test]
     fn a_shared_value_is_not_changed() {
         let mut heap = Heap::default();
-        let new_item = |value| NewItem { name: b"a", value, deadline_ms: NEVER, version: 1 };
+        let new_item = |value| NewItem {
+            name: b"a",
+            value,
+            deadline_ms: NEVER,
+            version: 1,
+            ..NewItem::default()
+        };
         let [old, new] = [vec![1; LARGE_BYTES], vec![2; LARGE_BYTES]];
         let at = heap.add(&new_item(&old));
         let held = heap.get(at).value_bytes();

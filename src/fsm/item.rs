@@ -8,15 +8,21 @@
 //! A [`snapshot`](super::snapshot) has the same bytes, without the content hash. The database is
 //! not stored in the record, because each database has a [`heap`](super::heap) of its own.
 //!
+//! The length of the name has 26 bits. The next five are the [`Form`] of the value.
+//!
 //! The content hash of a large value is stored, so that replacing the value or changing its
 //! deadline doesn't require reading all of it.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::Bytes;
 
+use super::form::{Form, last_pair};
 use super::hash;
+use crate::collection::{Kind, Rows, joined, joined_len};
+use crate::request::call::{Content, Object};
 
 /// The deadline of a key that doesn't expire. A key is absent when its deadline is not later than
 /// the current time, so this value needs no special case.
@@ -40,6 +46,12 @@ const HASH_BYTES: usize = 8;
 /// A bit in the length of the name. It marks a record whose item was deleted or moved.
 const REMOVED_FLAG: u32 = 1 << 31;
 
+/// The number of bits for the length of a name.
+pub const NAME_BITS: u32 = 26;
+
+/// The memory that a tree takes besides its rows. A part of the format of snapshots.
+const TREE_BYTES: u64 = 128;
+
 // Makes the hash of a name differ from hashes of other things with the same bytes.
 const NAME_SEED: u64 = 1;
 
@@ -61,7 +73,7 @@ fn content_hash(name: &[u8], value: &[u8]) -> u64 {
 }
 
 /// The contents of a new item.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub struct NewItem<'a> {
     /// The key's name.
     pub name: &'a [u8],
@@ -71,6 +83,10 @@ pub struct NewItem<'a> {
     pub deadline_ms: u64,
     /// The index of the log entry that writes the item.
     pub version: u64,
+    /// The form of the value.
+    pub form: Form,
+    /// The rows, if the form is that of a tree.
+    pub tree: Option<&'a Rows>,
 }
 
 impl NewItem<'_> {
@@ -87,8 +103,10 @@ impl NewItem<'_> {
                 u32::try_from(bytes.len()).ok().filter(|length| length & REMOVED_FLAG == 0);
             length.expect("the limits on names and values are far below 2 GiB")
         };
+        assert!(self.name.len() >> NAME_BITS == 0, "no request has room for such a name");
+        let form = u32::from(self.form.0) << NAME_BITS;
         set_deadline(record, self.deadline_ms, self.version);
-        LittleEndian::write_u32(&mut record[NAME_LENGTH..], length(self.name));
+        LittleEndian::write_u32(&mut record[NAME_LENGTH..], length(self.name) | form);
         let (name, rest) = record[NAME..].split_at_mut(self.name.len());
         name.copy_from_slice(self.name);
         LittleEndian::write_u32(rest, length(self.value));
@@ -118,17 +136,19 @@ pub struct Item<'a> {
     record: &'a [u8],
     /// The allocation, if the item has one of its own.
     allocation: Option<&'a Arc<[u8]>>,
+    /// The rows of a tree, unless a call has borrowed them.
+    pub(super) tree: Option<&'a Rows>,
 }
 
 impl<'a> Item<'a> {
     /// A small item, whose record is at the beginning of these bytes.
     pub fn small(record: &'a [u8]) -> Self {
-        Self { record, allocation: None }
+        Self { record, allocation: None, tree: None }
     }
 
     /// A large item, which has this allocation of its own.
     pub fn large(allocation: &'a Arc<[u8]>) -> Self {
-        Self { record: allocation, allocation: Some(allocation) }
+        Self { record: allocation, allocation: Some(allocation), tree: None }
     }
 
     /// The log time at which the key expires, or [`NEVER`].
@@ -146,7 +166,55 @@ impl<'a> Item<'a> {
         &self.record[NAME..][..self.name_length()]
     }
 
-    /// The key's value.
+    /// The form of the value.
+    pub fn form(self) -> Form {
+        Form(
+            ((LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG) >> NAME_BITS)
+                as u8,
+        )
+    }
+
+    /// The type of the value.
+    pub fn kind(self) -> Kind {
+        self.form().kind()
+    }
+
+    /// The value, if it is a string.
+    pub fn string(self) -> Option<Cow<'a, [u8]>> {
+        let string = || self.tree.map_or_else(|| self.value().into(), |it| joined(it).into());
+        (self.kind() == Kind::String).then(string)
+    }
+
+    /// The length of that string, or 0.
+    pub fn string_len(self) -> usize {
+        let length = || self.tree.map_or(self.value().len(), joined_len);
+        if self.kind() == Kind::String { length() } else { 0 }
+    }
+
+    /// A copy of what the key holds, which shares a tree or a large string.
+    pub(super) fn object(self) -> Object {
+        let content = match self.form() {
+            Form::PLAIN => Content::String(self.value_bytes()),
+            form if form.is_tree() => {
+                Content::Rows(form.kind(), self.tree.expect("no call has the tree now").clone())
+            }
+            form => Content::Rows(form.kind(), Rows::from_flat(form.body(self.value()))),
+        };
+        Object { content, deadline_ms: Some(self.deadline_ms()).filter(|&ms| ms != NEVER) }
+    }
+
+    /// The earliest deadline of a member, or [`NEVER`].
+    pub fn member_deadline_ms(self) -> u64 {
+        if self.form().is_timed() { last_pair(self.value())[0] } else { NEVER }
+    }
+
+    /// The log time from which the key is absent: its deadline, or that of its last member.
+    pub fn end_ms(self) -> u64 {
+        let members_ms = if self.form().is_timed() { last_pair(self.value())[1] } else { NEVER };
+        self.deadline_ms().min(members_ms)
+    }
+
+    /// The bytes that the record has as its value; see [`Item::form`].
     pub fn value(self) -> &'a [u8] {
         let rest = &self.record[self.value_start() - LENGTH_BYTES..];
         &rest[LENGTH_BYTES..][..LittleEndian::read_u32(rest) as usize]
@@ -177,7 +245,7 @@ impl<'a> Item<'a> {
 
     /// Whether the key has not expired at this log time.
     pub fn is_live(self, now_ms: u64) -> bool {
-        self.deadline_ms() > now_ms
+        self.end_ms() > now_ms
     }
 
     /// Whether the item was deleted or moved.
@@ -194,15 +262,19 @@ impl<'a> Item<'a> {
     /// The memory that the item takes, by a formula that is the same on all nodes.
     pub fn memory_bytes(self) -> u64 {
         let deadline = if self.deadline_ms() == NEVER { 0 } else { DEADLINE_BYTES };
-        OVERHEAD_BYTES + deadline + (self.name_length() + self.value().len()) as u64
+        let rows = || TREE_BYTES + self.form().totals(self.value()).memory_bytes;
+        let tree = if self.form().is_tree() { rows() } else { 0 };
+        OVERHEAD_BYTES + deadline + tree + (self.name_length() + self.value().len()) as u64
     }
 
     /// The item's part of the state hash.
     pub fn state_hash(self, db: u8) -> u64 {
-        hash::words([self.content_hash(), u64::from(db), self.deadline_ms(), self.version()])
+        let place = u64::from(db) | u64::from(self.form().0) << 8;
+        hash::words([self.content_hash(), place, self.deadline_ms(), self.version()])
     }
 
-    fn content_hash(self) -> u64 {
+    /// The hash of the name and the value.
+    pub(super) fn content_hash(self) -> u64 {
         match self.value() {
             value if value.len() < HASHED_BYTES => content_hash(self.name(), value),
             value => LittleEndian::read_u64(&self.record[self.value_start() + value.len()..]),
@@ -210,7 +282,7 @@ impl<'a> Item<'a> {
     }
 
     fn name_length(self) -> usize {
-        (LittleEndian::read_u32(&self.record[NAME_LENGTH..]) & !REMOVED_FLAG) as usize
+        (LittleEndian::read_u32(&self.record[NAME_LENGTH..]) % (1 << NAME_BITS)) as usize
     }
 
     fn value_start(self) -> usize {
@@ -223,7 +295,8 @@ mod tests {
     use super::*;
 
     fn record(name: &str, value: &[u8], deadline_ms: u64, version: u64) -> Arc<[u8]> {
-        let new_item = NewItem { name: name.as_bytes(), value, deadline_ms, version };
+        let new_item =
+            NewItem { name: name.as_bytes(), value, deadline_ms, version, ..NewItem::default() };
         let mut record = vec![0; new_item.record_bytes()];
         new_item.write(&mut record);
         record.into()

@@ -134,7 +134,7 @@ impl Limits {
         }
         check_limit("bytes in a batch", bytes, self.batch_bytes)?;
         let scanned = |command: &Command| match command {
-            Command::Scan { count, .. } => {
+            Command::Scan { count, .. } | Command::ScanKind { count, .. } => {
                 (*count).clamp(LEAST_SCANNED_KEYS, SCANNED_KEYS) as usize
             }
             _ => 0,
@@ -157,6 +157,10 @@ impl Limits {
             check_limit("bytes of value", value_bytes, self.value_bytes)?;
             return Ok(many.content_bytes());
         }
+        if let Command::Call(call) = command {
+            call.keys().iter().try_for_each(|(key, _)| self.check_key(key).map(|_| ()))?;
+            return call.words().from(0).map(|word| self.check_value(word)).sum();
+        }
         if command.nests_many() {
             return Err("a condition can't contain a command on many keys".to_owned());
         }
@@ -173,7 +177,9 @@ impl Limits {
             Err(reason) => result = Err(reason),
         });
         for command in command.steps() {
-            if let Command::Scan { pattern: Some(pattern), .. } = command {
+            if let Command::Scan { pattern: Some(pattern), .. }
+            | Command::ScanKind { pattern: Some(pattern), .. } = command
+            {
                 check_limit("bytes of pattern", pattern.len(), PATTERN_BYTES)?;
             }
         }
@@ -187,7 +193,8 @@ impl Limits {
         if is_nested(command) && command.steps().iter().any(is_nested) {
             return Err("a condition can't contain another condition".to_owned());
         }
-        let is_operation = |command: &Command| matches!(command, Command::Operation(_));
+        let is_operation =
+            |command: &Command| matches!(command, Command::Operation(_) | Command::Call(_));
         if is_nested(command) && command.steps().iter().any(is_operation) {
             return Err("a condition can't contain an operation".to_owned());
         }

@@ -50,7 +50,8 @@
 //! |---|---|
 //! | [`command`], [`origin`] | the content of a log entry, and its encoding |
 //! | [`apply`] | applying an entry, at once or in parts |
-//! | [`execute`], [`edit`] | the effect of each command; `edit` has those that change a value in place |
+//! | `view`, [`execute`], [`edit`] | reads, writes, and the writes that change a string in place |
+//! | [`call`], `objects` | runs the commands of the value types, long ones as jobs; opens and stores their keys |
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
@@ -58,7 +59,7 @@
 //! | [`slots`], [`key_hash`] | the hash table that finds keys, and the place of a key in it |
 //! | `prefetched` | the hashes of the keys that are looked up next |
 //! | [`expiry`] | the index of deadlines |
-//! | [`heap`], [`item`] | the memory of keys and values, and their layout |
+//! | [`heap`], [`item`], [`form`] | the memory of keys and values, and their layout |
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
 //! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
@@ -66,12 +67,14 @@
 
 pub mod answer_size;
 pub mod apply;
+pub mod call;
 pub mod command;
 mod crc16;
 pub mod edit;
 pub mod estimate;
 pub mod execute;
 pub mod expiry;
+pub mod form;
 pub mod hash;
 pub mod hasher;
 pub mod heap;
@@ -79,6 +82,7 @@ pub mod item;
 pub mod key_hash;
 pub mod limits;
 pub mod memory;
+mod objects;
 pub mod operation;
 pub mod origin;
 mod prefetched;
@@ -89,8 +93,10 @@ pub mod snapshot;
 pub mod store;
 #[cfg(test)]
 mod tests;
+mod view;
 pub mod walk;
 
+pub use call::Job;
 pub use command::{Action, MAX_TIME_MS, Proposal, to_log_ms, to_wall_ms};
 pub use limits::{Limits, SessionLimits};
 pub use memory::MemorySettings;
@@ -205,9 +211,25 @@ impl Fsm {
     /// Answers a batch that only reads, as of log time `at_ms` or the current log time, whichever
     /// is later. A batch with a write gets an error.
     pub fn query(&self, batch: &Batch, at_ms: u64) -> Reply {
+        self.view(at_ms).query(batch)
+    }
+
+    /// Does the same, but returns a job if the calls need more than `rows`, from which it takes
+    /// what they have used. The seed is for their random choices.
+    pub fn try_query(
+        &self,
+        batch: &Batch,
+        at_ms: u64,
+        seed: u64,
+        rows: &mut usize,
+    ) -> Result<Reply, Box<Job>> {
+        self.view(at_ms).try_query(batch, seed, rows)
+    }
+
+    fn view(&self, at_ms: u64) -> View<'_> {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
         let (now_ms, offset_ms) = (self.log_time_ms.max(at_ms), self.wall_offset_ms);
-        View { store: &self.store, now_ms, offset_ms }.query(batch)
+        View::new(&self.store, now_ms, offset_ms)
     }
 
     /// Whether a key that the batch reads or counts expires after the current log time, but not
@@ -220,12 +242,21 @@ impl Fsm {
             |db| at_ms > self.log_time_ms && live(db, at_ms) < live(db, self.log_time_ms);
         let mut found = false;
         let mut see = |key: &Key| {
-            found |= self.store.find(key).is_some_and(|item| in_reach(item.deadline_ms()));
+            // Behind a member that is due already, another may be in reach.
+            let next_ms = |item: item::Item| item.member_deadline_ms().max(self.log_time_ms + 1);
+            found |= self
+                .store
+                .find(key)
+                .is_some_and(|it| in_reach(it.end_ms()) || in_reach(next_ms(it)));
         };
         batch.guards.iter().for_each(|guard| see(&guard.key));
         batch.commands.iter().for_each(|command| command.each_key(&mut see));
         let mut parts = batch.commands.iter().flat_map(Command::steps);
-        found || parts.any(|part| part.database().is_some_and(is_any_in_reach))
+        found
+            || parts.any(|part| match part {
+                Command::Call(call) => call.reads_other_keys() && at_ms > self.log_time_ms,
+                _ => part.database().is_some_and(is_any_in_reach),
+            })
     }
 
     /// The index of the last applied entry, or 0 before the first.
@@ -331,10 +362,18 @@ impl Fsm {
             }
             _ => WorkEstimate::default(),
         };
-        let bytes = action.growth_bytes();
+        let (mut bytes, mut unsure_bytes) = (action.growth_bytes(), 0);
+        for command in
+            if let Action::Run { batch, .. } = action { &batch.commands[..] } else { &[] }
+        {
+            if let Command::Call(call) = command {
+                let (likely, unsure) = call::growth_by_keys(call, &self.store);
+                (bytes, unsure_bytes) = (bytes.saturating_add(likely), unsure_bytes + unsure);
+            }
+        }
         Growth {
             likely_bytes: bytes.saturating_add(estimate(0).copied_bytes),
-            max_bytes: bytes.saturating_add(estimate(in_flight_bytes).copied_bytes),
+            max_bytes: bytes.saturating_add(estimate(in_flight_bytes).copied_bytes + unsure_bytes),
         }
     }
 
@@ -355,7 +394,7 @@ impl Fsm {
     /// Returns the error for a batch whose answers would exceed a limit if it were applied now.
     pub fn check_answers(&self, batch: &Batch, limit_bytes: usize) -> Result<(), Reply> {
         let (now_ms, offset_ms) = (self.log_time_ms, self.wall_offset_ms);
-        let view = View { store: &self.store, now_ms, offset_ms };
+        let view = View::new(&self.store, now_ms, offset_ms);
         let fits = answer_size::answers_fit(batch, &view, limit_bytes);
         if fits { Ok(()) } else { Err(Reply::too_large_to_answer(limit_bytes)) }
     }

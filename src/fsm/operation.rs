@@ -6,21 +6,22 @@
 
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::execute::{Execution, View};
-use super::item::{Item, NEVER};
+use super::item::NEVER;
 use super::limits::{ENTRY_WORK_BYTES, GROWN_VALUE_BYTES};
 use crate::request::operation::{Scope, Stored};
-use crate::request::syntax::{CommandError, failed};
+use crate::request::syntax::{CommandError, WRONG_TYPE, failed};
 use crate::request::{Answer, Failure, Operation, Value};
 
 impl<'a> View<'a> {
-    fn scope(&self, operation: &Operation) -> Scope<'a> {
+    fn scope(&self, operation: &Operation) -> Result<Scope<'a>, CommandError> {
         let by_wall = |ms| to_wall_ms(ms, self.offset_ms);
-        let stored = |item: Item<'a>| {
-            let deadline_ms = Some(item.deadline_ms()).filter(|&ms| ms != NEVER).map(by_wall);
-            Stored { value: item.value(), deadline_ms }
+        let stored = |(value, deadline_ms)| {
+            let deadline_ms = Some(deadline_ms).filter(|&ms| ms != NEVER).map(by_wall);
+            Stored { value, deadline_ms }
         };
-        let keys = operation.keys().iter().map(|key| self.find_live(key).map(stored)).collect();
-        Scope { now_ms: by_wall(self.now_ms), keys, writes: Vec::new() }
+        let keys = operation.keys().iter().map(|key| Ok(self.find_number(key)?.map(stored)));
+        let keys = keys.collect::<Result<_, Failure>>().or(Err(WRONG_TYPE))?;
+        Ok(Scope { now_ms: by_wall(self.now_ms), keys, writes: Vec::new() })
     }
 
     /// Answers an operation that only reads.
@@ -28,7 +29,7 @@ impl<'a> View<'a> {
         if self.scanned_bytes(operation) > ENTRY_WORK_BYTES {
             return answer(Err(failed(operation.definition().declaration.name, Failure::TooMuch)));
         }
-        answer(operation.apply(&mut self.scope(operation)))
+        answer(self.scope(operation).and_then(|mut scope| operation.apply(&mut scope)))
     }
 
     /// The size of the stored values that an operation goes through.
@@ -49,7 +50,7 @@ impl Execution<'_> {
         let error = |failure| failed(operation.definition().declaration.name, failure);
         let scanned_bytes = self.view().scanned_bytes(operation);
         self.spend(scanned_bytes).map_err(error)?;
-        let mut scope = self.view().scope(operation);
+        let mut scope = self.view().scope(operation)?;
         let value = operation.apply(&mut scope)?;
         let (writes, mut written_bytes) = (scope.writes, 0);
         debug_assert!(operation.is_write() || writes.is_empty(), "a read has changed a key");

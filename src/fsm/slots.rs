@@ -28,6 +28,7 @@ use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
 use super::item::{Item, NewItem};
 use super::key_hash::{KeyHash, SLOTS, leaf_number};
 use super::prefetched::Prefetched;
+use crate::collection::Rows;
 use crate::request::expected::{Expected, Few};
 
 /// A leaf is split when the average number of items per leaf exceeds this.
@@ -198,7 +199,7 @@ pub struct Slots {
     slots: Vec<Slot>,
     /// The number of keys in each group of [`GROUP_SLOTS`] slots.
     groups: Vec<usize>,
-    heap: Heap,
+    pub(super) heap: Heap,
     /// Number of items that compaction has moved.
     pub moved_items: usize,
     pub(super) hasher: Hasher,
@@ -270,14 +271,14 @@ impl Slots {
         &self.slots[found.slot].leaves[found.leaf]
     }
 
-    /// Finds the item with this hash and deadline. If there are several, it is the one with the
-    /// smallest name.
-    pub fn find_due(&self, key_hash: KeyHash, deadline_ms: u64) -> Option<Item<'_>> {
+    /// Finds the item with this hash that `is_due` accepts. If there are several, it is the one
+    /// with the smallest name.
+    pub fn find_due(&self, key_hash: KeyHash, is_due: impl Fn(&Item) -> bool) -> Option<Item<'_>> {
         let slot = &self.slots[key_hash.slot()];
         let leaf = &slot.leaves[slot.leaf(key_hash)?];
         let tagged = leaf.entries.iter().filter(|entry| entry.has_tag_of(key_hash));
         let items = tagged.map(|entry| self.heap.get(entry.item()));
-        let due = items.filter(|item| item.deadline_ms() == deadline_ms);
+        let due = items.filter(is_due);
         due.filter(|item| self.hasher.key_hash(item.name()) == key_hash)
             .min_by_key(|item| item.name())
     }
@@ -309,6 +310,11 @@ impl Slots {
     pub fn set_deadline(&mut self, found: ItemPosition, deadline_ms: u64, version: u64) {
         let item = self.leaf(found).entries[found.position].item();
         self.heap.set_deadline(item, deadline_ms, version);
+    }
+
+    /// Takes the rows of a tree out, or puts them back.
+    pub fn set_tree(&mut self, found: ItemPosition, tree: Option<&Rows>) {
+        self.heap.set_tree(self.leaf(found).entries[found.position].item(), tree);
     }
 
     /// Deletes an item.
@@ -468,7 +474,8 @@ mod tests {
 
     fn put(slots: &mut Slots, name: &[u8], value: &[u8]) {
         let key_hash = hash_of(name);
-        let new_item = NewItem { name, value, deadline_ms: NEVER, version: 1 };
+        let new_item =
+            NewItem { name, value, deadline_ms: NEVER, version: 1, ..NewItem::default() };
         match slots.find(key_hash, name) {
             Some(found) => slots.replace(key_hash, found, &new_item),
             None => drop(slots.insert(key_hash, &new_item)),
@@ -518,7 +525,8 @@ mod tests {
         let (mut leaf, mut heap) = (Leaf::default(), Heap::default());
         let key_hash = hash_of(b"all");
         for name in [b"a", b"b", b"c"] {
-            let new_item = NewItem { name, value: b"", deadline_ms: NEVER, version: 1 };
+            let new_item =
+                NewItem { name, value: b"", deadline_ms: NEVER, version: 1, ..NewItem::default() };
             leaf.push(Entry::new(key_hash, heap.add(&new_item)));
         }
         let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);

@@ -15,7 +15,11 @@
 //! piece    | number of items u32 | item …
 //! item     | database u8 | deadline_ms u64 | version u64 |
 //!          | length u32 | name … | length u32 | value … |
+//!          | for a tree: number of rows u32 | (length u32 | row …) … |
 //! ```
+//!
+//! The length of a name also has the [form](super::form) of its value. The item of a tree is
+//! repeated with further rows, until they add up to the totals in its value.
 //!
 //! The encoding of sessions is described at [`Sessions::encode`]. The deadline 2^64-1 means that
 //! the key doesn't expire. The order of items has no meaning and differs between nodes.
@@ -26,18 +30,22 @@
 //!
 //! Files, checksums and the transfer to other nodes are the tasks of `wal` and `group`.
 
+mod restore;
+
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
+pub use restore::{Check, Restore, RestoreError};
+
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::hasher::Hasher;
-use super::item::{Item, NEVER, NewItem, set_deadline};
+use super::item::{Item, NEVER, set_deadline};
 use super::memory::MemorySettings;
 use super::sessions::Sessions;
 use super::store::Totals;
 use super::walk::{Piece, SnapshotProgress};
-use super::{Fsm, Limits, contents_hash};
+use super::{Fsm, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
@@ -224,6 +232,14 @@ impl Piece {
         for (db, allocation) in &self.large {
             encode_item(buffer, *db, Item::large(allocation));
         }
+        for part in &self.trees {
+            buffer.extend_from_slice(&part.item);
+            buffer.put_u32_le(part.ranks.len() as u32);
+            for row in part.rows.range(part.ranks.clone()) {
+                buffer.put_u32_le(row.encoded_len() as u32);
+                row.encode(buffer);
+            }
+        }
     }
 }
 
@@ -287,165 +303,4 @@ impl Fsm {
     pub fn abandon_snapshot(&mut self) {
         self.store.end_walk();
     }
-}
-
-/// Why a snapshot was refused.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
-    /// The encoding is invalid.
-    #[error("the snapshot is {0}")]
-    Malformed(#[from] Malformed),
-    /// The items differ from what the head says about them.
-    #[error("the snapshot of index {applied} is damaged: its {what} differ from its header")]
-    Mismatch {
-        /// The log index of the snapshot.
-        applied: u64,
-        /// The part that differs.
-        what: &'static str,
-    },
-}
-
-/// Builds a new state machine from a snapshot.
-#[derive(Debug)]
-pub struct Restore {
-    head: SnapshotHead,
-    fsm: Fsm,
-}
-
-impl Restore {
-    /// Begins with the head. The pieces can follow in any order.
-    pub fn new(head: Bytes, limits: Limits) -> Result<Self, RestoreError> {
-        Ok(Self::of(SnapshotHead::decode(head)?, limits))
-    }
-
-    fn of(head: SnapshotHead, limits: Limits) -> Self {
-        let mut fsm = Fsm::new(limits);
-        fsm.format = head.format;
-        fsm.store.set_hasher(Hasher::new(head.secret));
-        fsm.applied = head.applied;
-        (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
-        fsm.users = Arc::clone(&head.users);
-        (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
-        if mutants::on(Mutant::SessionsNotRestored) {
-            return Self { head, fsm };
-        }
-        fsm.sessions = head.sessions.clone();
-        Self { head, fsm }
-    }
-
-    /// Returns the state without its keys, for a node that is loading them. It has the users, the
-    /// settings, the totals and the hash of the whole state, but must execute no command.
-    pub fn stand_in(&self) -> Fsm {
-        let mut fsm = Self::of(self.head.clone(), self.fsm.limits.clone()).fsm;
-        let sum = &mut fsm.store.unloaded;
-        for totals in &self.head.totals {
-            sum.keys = sum.keys.saturating_add(totals.keys);
-            sum.memory_bytes = sum.memory_bytes.saturating_add(totals.memory_bytes);
-            sum.hash = sum.hash.wrapping_add(totals.hash);
-        }
-        fsm
-    }
-
-    /// Stores the items of a piece, as [`Piece::encode`] wrote it.
-    pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
-        each_item(piece, |db, item| self.push_item(db, item))
-    }
-
-    fn push_item(&mut self, db: u8, item: &NewItem) -> Result<(), Malformed> {
-        let keys = self.fsm.store.totals_of(db).keys;
-        self.fsm.store.put(db, item);
-        // The number of keys tells whether the name was new. Looking for it first would take twice
-        // as long.
-        if self.fsm.store.totals_of(db).keys == keys {
-            return Err(Malformed("a key appears twice"));
-        }
-        Ok(())
-    }
-
-    /// Returns the state machine if it has exactly the contents that the head describes.
-    pub fn finish(self) -> Result<Fsm, RestoreError> {
-        self.compare(|db| self.fsm.store.totals_of(db), &self.fsm)?;
-        Ok(self.fsm)
-    }
-
-    /// Compares the totals of each database, and the hash of a state, with the head.
-    fn compare(&self, totals_of: impl Fn(u8) -> Totals, fsm: &Fsm) -> Result<(), RestoreError> {
-        if mutants::any([
-            Mutant::SnapshotWithoutTtls,
-            Mutant::SnapshotWithoutSessions,
-            Mutant::SnapshotWithoutLogTime,
-            Mutant::SessionsNotRestored,
-            Mutant::VisitAfterWrite,
-        ]) {
-            return Ok(());
-        }
-        let applied = self.head.applied;
-        let mismatch = |what| Err(RestoreError::Mismatch { applied, what });
-        for (expected, db) in self.head.totals.iter().zip(0..) {
-            let found = totals_of(db);
-            if found.keys != expected.keys {
-                return mismatch("numbers of keys");
-            }
-            if found != *expected {
-                return mismatch("contents");
-            }
-        }
-        if fsm.contents_hash() != self.head.contents_hash {
-            return mismatch("users, sessions or log time");
-        }
-        Ok(())
-    }
-}
-
-/// Checks the encoded items of a snapshot against its head, with memory for one item.
-#[derive(Debug)]
-pub struct Check {
-    restore: Restore,
-    found: [Totals; DATABASES as usize],
-}
-
-impl Check {
-    /// Begins with the head.
-    pub fn new(head: Bytes) -> Result<Self, RestoreError> {
-        Ok(Self { restore: Restore::new(head, Limits::default())?, found: Default::default() })
-    }
-
-    /// Hashes the items of a piece anew.
-    pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
-        let (hasher, mut record) = (self.restore.fsm.store.hasher(), Vec::new());
-        each_item(piece, |db, new_item| {
-            record.resize(new_item.record_bytes(), 0);
-            new_item.write(&mut record);
-            let item = Item::small(&record);
-            let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
-            self.found[usize::from(db)].add(item, hash);
-            Ok(())
-        })
-    }
-
-    /// If the snapshot is intact, returns what will load it, which has none of the pieces yet.
-    pub fn finish(self) -> Result<Restore, RestoreError> {
-        self.restore.compare(|db| self.found[usize::from(db)], &self.restore.stand_in())?;
-        Ok(self.restore)
-    }
-}
-
-/// Decodes a piece, and calls `see` for each item with its database.
-fn each_item(
-    piece: Bytes,
-    mut see: impl FnMut(u8, &NewItem) -> Result<(), Malformed>,
-) -> Result<(), RestoreError> {
-    let mut reader = Reader::new(piece);
-    for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
-        let (db, deadline_ms, version) = (reader.u8()?, reader.u64()?, reader.u64()?);
-        let (name, value) = (reader.bytes()?, reader.bytes()?);
-        if db >= DATABASES {
-            return Err(Malformed("there is no such database").into());
-        }
-        if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
-            return Err(Malformed("a deadline is too large").into());
-        }
-        see(db, &NewItem { name: &name, value: &value, deadline_ms, version })?;
-    }
-    Ok(reader.finish()?)
 }

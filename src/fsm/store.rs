@@ -61,12 +61,13 @@ impl Totals {
 
 /// A database.
 ///
-/// Invariants: `expiry` has one entry for each item with a deadline, and `totals` covers exactly
-/// the items in `slots`.
+/// Invariants: `expiry` has one entry for each item with an [end](Item::end_ms), `member_expiry`
+/// one for each item whose members have deadlines, and `totals` covers exactly the items in `slots`.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
     expiry: ExpiryIndex,
+    pub(super) member_expiry: ExpiryIndex,
     pub(super) totals: Totals,
 }
 
@@ -75,21 +76,31 @@ impl Database {
         Self {
             slots: Slots::new(hasher),
             expiry: ExpiryIndex::default(),
+            member_expiry: ExpiryIndex::default(),
             totals: Totals::default(),
         }
     }
 
     /// Frees a part of the memory. Returns the number of freed keys, or `None` if nothing is left.
     fn free_some(&mut self) -> Option<usize> {
-        if self.expiry.free_some() { Some(0) } else { self.slots.free_some() }
+        let has_freed = self.expiry.free_some() || self.member_expiry.free_some();
+        if has_freed { Some(0) } else { self.slots.free_some() }
+    }
+
+    fn find_due(&self, due: ExpiryEntry) -> Option<Item<'_>> {
+        self.slots.find_due(due.key_hash, |item| item.end_ms() == due.deadline_ms)
     }
 
     /// Adds an item to the totals and to the index of deadlines.
     fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
         let item = self.slots.get(found);
         self.totals.add(item, self.slots.hasher.state_hash(db, key_hash, item));
-        if item.deadline_ms() != NEVER {
-            self.expiry.insert(ExpiryEntry { deadline_ms: item.deadline_ms(), key_hash });
+        if item.end_ms() != NEVER {
+            self.expiry.insert(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        }
+        if item.member_deadline_ms() != NEVER {
+            self.member_expiry
+                .insert(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
         }
     }
 
@@ -104,8 +115,12 @@ impl Database {
     ) {
         let item = self.slots.get(found);
         self.totals.subtract(item, self.slots.hasher.state_hash(db, key_hash, item));
-        if item.deadline_ms() != NEVER {
-            self.expiry.remove(ExpiryEntry { deadline_ms: item.deadline_ms(), key_hash });
+        if item.end_ms() != NEVER {
+            self.expiry.remove(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        }
+        if item.member_deadline_ms() != NEVER {
+            self.member_expiry
+                .remove(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
         }
         if let Some(walk) = walk {
             walk.before_write(db, item, self.slots.last_snapshot(found));
@@ -171,6 +186,9 @@ impl Store {
         let found = match database.slots.find(key_hash, new_item.name) {
             Some(found) => {
                 database.unregister(db, key_hash, found, self.walk.as_mut());
+                if let Some(walk) = self.walk.as_mut().filter(|_| new_item.tree.is_none()) {
+                    walk.retain(db, new_item.name, u64::MAX);
+                }
                 database.slots.replace(key_hash, found, new_item);
                 found
             }
@@ -186,6 +204,9 @@ impl Store {
         let key_hash = database.slots.key_hash(name);
         let Some(found) = database.slots.find(key_hash, name) else { return false };
         database.unregister(db, key_hash, found, self.walk.as_mut());
+        if let Some(walk) = &mut self.walk {
+            walk.retain(db, name, u64::MAX);
+        }
         database.slots.remove(found);
         true
     }
@@ -246,6 +267,7 @@ impl Store {
         let mut needs_compaction = false;
         for database in self.databases.iter_mut().flatten() {
             needs_compaction |= database.slots.compact(budget_keys.saturating_sub(freed_keys));
+            needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
         }
         needs_compaction || !self.garbage.is_empty() || !self.garbage_pieces.is_empty()
     }
@@ -254,18 +276,23 @@ impl Store {
     /// deadline, database, key hash and name. Returns the number of removed keys.
     pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
         for removed in 0..limit {
-            let first = self.first_due().filter(|(due, _)| due.deadline_ms <= now_ms);
+            let first =
+                self.first_due(|it| &it.expiry).filter(|(due, _)| due.deadline_ms <= now_ms);
             let Some((due, db)) = first else { return removed };
             let database = self.database(db).expect("the deadline came from this database");
-            let item = database.slots.find_due(due.key_hash, due.deadline_ms);
+            let item = database.find_due(due);
             let name = item.expect("every entry belongs to a stored item").name().to_vec();
             self.remove(db, &name);
         }
         limit
     }
 
-    fn first_due(&self) -> Option<(ExpiryEntry, u8)> {
-        let first = |db| Some((self.database(db)?.expiry.first()?, db));
+    /// The earliest entry that an index has in any database.
+    pub(super) fn first_due(
+        &self,
+        index: impl Fn(&Database) -> &ExpiryIndex,
+    ) -> Option<(ExpiryEntry, u8)> {
+        let first = |db| Some((index(self.database(db)?).first()?, db));
         (0..self.databases.len() as u8)
             .filter_map(first)
             .min_by_key(|(due, db)| (due.deadline_ms, *db))
@@ -286,7 +313,7 @@ impl Store {
                 Some(rest) => rank = rest,
                 None if is_volatile => {
                     let due = database.expiry.choose(number)?;
-                    return Some((db, database.slots.find_due(due.key_hash, due.deadline_ms)?));
+                    return Some((db, database.find_due(due)?));
                 }
                 None => return Some((db, database.slots.choose(rank, number)?)),
             }
@@ -294,9 +321,14 @@ impl Store {
         None
     }
 
-    /// The earliest deadline of all keys.
+    /// The earliest deadline of all keys and members.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.first_due().map(|(due, _)| due.deadline_ms)
+        let first = |index: &ExpiryIndex| index.first().map_or(NEVER, |due| due.deadline_ms);
+        let databases = self.databases.iter().flatten();
+        databases
+            .map(|it| first(&it.expiry).min(first(&it.member_expiry)))
+            .min()
+            .filter(|&ms| ms != NEVER)
     }
 
     /// The number of keys in a database that have not expired at `now_ms`.
@@ -354,7 +386,7 @@ impl Store {
         sum
     }
 
-    fn database(&self, db: u8) -> Option<&Database> {
+    pub(super) fn database(&self, db: u8) -> Option<&Database> {
         self.databases.get(usize::from(db))?.as_ref()
     }
 
@@ -372,7 +404,13 @@ mod tests {
     }
 
     fn item(name: &str, deadline_ms: u64) -> NewItem<'_> {
-        NewItem { name: name.as_bytes(), value: b"value", deadline_ms, version: 1 }
+        NewItem {
+            name: name.as_bytes(),
+            value: b"value",
+            deadline_ms,
+            version: 1,
+            ..NewItem::default()
+        }
     }
 
     #[test]

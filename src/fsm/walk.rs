@@ -11,23 +11,29 @@
 //! live databases ───── cursor ──┴────▶ the piece being filled ────▶ full pieces
 //! ```
 //!
-//! If a database is cleared, the walk takes it over and continues there.
+//! If a database is cleared, the walk takes it over and continues there. Of a tree, it takes a
+//! clone, and hands that out in ranges of rows.
 //!
 //! The walk keeps old items and cleared databases in memory that is not counted in the data set. If
 //! it needs more than its limit, it is cancelled, and the next snapshot tries again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::item::Item;
 use super::slots::Cursor;
 use super::snapshot::encode_item;
 use super::store::{Database, Store};
+use crate::collection::{Row, Rows};
 use crate::mutants::{self, Mutant};
 use crate::request::DATABASES;
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
 const PIECE_BYTES: u64 = 1 << 20;
+
+/// Visiting a key takes about as long as passing over this many rows.
+const ROWS_PER_KEY: usize = 8;
 
 /// A part of a snapshot: some items. It can be sent to another thread.
 #[derive(Debug, Default)]
@@ -40,10 +46,21 @@ pub struct Piece {
     pub(super) encoded: Vec<u8>,
     /// The large items, by reference, with their databases.
     pub(super) large: Vec<(u8, Arc<[u8]>)>,
+    /// Parts of trees.
+    pub(super) trees: Vec<TreePart>,
+}
+
+/// Some rows of a tree.
+#[derive(Debug, Clone)]
+pub(super) struct TreePart {
+    /// The encoded item.
+    pub item: Vec<u8>,
+    pub rows: Rows,
+    pub ranks: Range<usize>,
 }
 
 impl Piece {
-    /// The number of items.
+    /// The number of items. A tree counts once for each of its parts.
     pub fn keys(&self) -> usize {
         self.keys
     }
@@ -89,13 +106,47 @@ pub struct Walk {
 struct Pieces {
     full: VecDeque<Piece>,
     filling: Piece,
-    /// The sum over all pieces.
+    /// The rest of each tree that isn't in pieces yet, by its database and name, with the memory
+    /// that only its clone keeps.
+    trees: BTreeMap<(u8, Vec<u8>), (TreePart, u64)>,
+    /// The sum over all pieces and trees.
     retained_bytes: u64,
 }
 
 impl Pieces {
     fn push(&mut self, db: u8, item: Item) {
-        self.filling.push(db, item);
+        if let Some(rows) = item.tree {
+            let mut part = TreePart { item: Vec::new(), rows: rows.clone(), ranks: 0..rows.len() };
+            encode_item(&mut part.item, db, item);
+            self.trees.insert((db, item.name().to_vec()), (part, 0));
+        } else {
+            self.filling.push(db, item);
+            self.close_if_full();
+        }
+    }
+
+    /// Moves up to `max_rows` of a tree into the piece. Returns their number, if there is a tree.
+    fn push_rows(&mut self, max_rows: usize) -> Option<usize> {
+        let mut tree = self.trees.first_entry()?;
+        let (rest, piece) = (&mut tree.get_mut().0, &mut self.filling);
+        let has_room = |row: &Row| {
+            let has_room = piece.bytes < PIECE_BYTES;
+            piece.bytes += row.memory_bytes();
+            has_room
+        };
+        let count = rest.rows.range(rest.ranks.clone()).take(max_rows).take_while(has_room).count();
+        let ranks = rest.ranks.start..rest.ranks.start + count;
+        rest.ranks.start = ranks.end;
+        (piece.keys, piece.bytes) = (piece.keys + 1, piece.bytes + rest.item.len() as u64);
+        piece.trees.push(TreePart { ranks, ..rest.clone() });
+        if rest.ranks.is_empty() {
+            piece.retained_bytes += tree.remove().1;
+        }
+        self.close_if_full();
+        Some(count)
+    }
+
+    fn close_if_full(&mut self) {
         if self.filling.bytes >= PIECE_BYTES {
             // A piece that grew step by step would touch twice as many new pages. They take most of
             // the time of a large `DEL` during a snapshot.
@@ -116,18 +167,36 @@ impl Walk {
     /// Takes an item that is about to change or to be deleted. `seen` is the number of the last
     /// walk that visited its leaf.
     pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
-        let must_be_taken = seen != self.number && item.version() <= self.applied;
+        let must_be_taken = self.needs(item, seen);
         let must_be_taken =
             if mutants::on(Mutant::VisitAfterWrite) { false } else { must_be_taken };
         // The walk may have a large item already, in a piece that shares its memory.
         let is_shared =
             item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);
-        if must_be_taken || is_shared {
+        if (must_be_taken || is_shared) && !item.form().is_tree() {
             self.pieces.filling.retained_bytes += item.memory_bytes();
             self.pieces.retained_bytes += item.memory_bytes();
         }
         if must_be_taken {
             self.pieces.push(db, item);
+        }
+    }
+
+    /// Whether the walk has yet to take an item.
+    pub fn needs(&self, item: Item, seen: u32) -> bool {
+        seen != self.number && item.version() <= self.applied
+    }
+
+    /// Notes that the store has copied or dropped this much of a key's tree. If the walk has a clone
+    /// of it, that keeps the memory. New leaves don't count, or a busy queue would cancel every walk.
+    pub fn retain(&mut self, db: u8, name: &[u8], bytes: u64) {
+        let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
+        if bytes > 0
+            && !trees.is_empty()
+            && let Some((tree, kept)) = trees.get_mut(&(db, name.to_vec()))
+        {
+            let more = bytes.min(tree.rows.totals().memory_bytes - *kept);
+            (*kept, *retained_bytes) = (*kept + more, *retained_bytes + more);
         }
     }
 
@@ -179,7 +248,8 @@ impl Store {
         let Some(mut walk) = self.walk.take() else { return SnapshotProgress::Abandoned };
         let mut looked_at = walk.pieces.filling.keys;
         while walk.pieces.full.is_empty() && looked_at < budget_keys.max(1) {
-            match self.visit_leaf(&mut walk) {
+            let rows = walk.pieces.push_rows(budget_keys.max(1).saturating_mul(ROWS_PER_KEY));
+            match rows.map(|it| it.div_ceil(ROWS_PER_KEY)).or_else(|| self.visit_leaf(&mut walk)) {
                 Some(keys) => looked_at += keys,
                 None if walk.pieces.filling.keys == 0 => return SnapshotProgress::Complete,
                 None => break,

@@ -95,6 +95,11 @@ impl Config {
         }
     }
 
+    /// The most rows that a query may take on the ordering thread, as an entry may.
+    pub fn short_rows(&self) -> usize {
+        self.applied_bytes_per_turn / crate::fsm::call::ROW_COST_BYTES
+    }
+
     /// The changes that close a new cluster with the credentials of this node.
     pub fn founding_changes(&self) -> Vec<SecurityChange> {
         let Some((name, password)) = &self.credentials else { return Vec::new() };

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::auth::key_holders::KeyReport;
 use super::integrity::evidence::Run;
 use super::messages::{Peer, PeerMessage, Probe};
+use super::requests::long_calls::Work;
 use super::requests::pending::{PendingRequest, Ticket};
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
 use crate::acl::Claim;
@@ -89,6 +90,8 @@ pub enum Input {
     NodeKey(Box<KeyReport>),
     /// A [`SnapshotJob`] has a result.
     Snapshot(SnapshotReport),
+    /// A worker thread has run a job.
+    Worked(Work),
     /// The memory limit of this node has changed. It has no effect if the cluster has settings.
     MemoryLimit(MemoryLimit),
     /// The kernel has changed its mind on whether the wall clock is synchronised.
@@ -155,6 +158,8 @@ pub struct Effects {
     pub fetch: Vec<Fetch>,
     /// Tasks for the thread that handles snapshot files. They are done in order.
     pub snapshots: Vec<SnapshotJob>,
+    /// The jobs of long calls. An entry's job must not wait behind that of a query.
+    pub work: Vec<Work>,
     /// The last entry of a snapshot that is now durable. The journal can drop the entries up to
     /// there.
     pub snapshot_taken: Option<EntryId>,

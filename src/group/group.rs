@@ -146,6 +146,12 @@ impl Group {
             Input::Snapshot(report) => {
                 self.snapshots.on_report(core, &mut self.agreement, now, report)
             }
+            Input::Worked(work) => {
+                if let Some((ticket, reply)) = self.streams.long_calls.on_done(&mut core.fsm, work)
+                {
+                    core.reply(ticket, reply);
+                }
+            }
             Input::MemoryLimit(limit) => {
                 let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
                 self.memory
@@ -317,6 +323,7 @@ impl Group {
         let core = &mut self.core;
         let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
         let has_more_work = core.draft.end_turn() || has_more_work;
+        core.out.work.extend(self.streams.long_calls.end_turn());
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());
         }
@@ -381,7 +388,7 @@ impl Group {
     /// Number of requests that wait in the group.
     pub(super) fn pending_requests(&self) -> usize {
         let others = self.tasks.deadlines().len() + self.snapshots.backups.deadlines().count();
-        self.core.writes.len() + self.streams.reads.len() + others
+        self.core.writes.len() + self.streams.reads.len() + self.streams.long_calls.len() + others
     }
 
     /// Whether this node refuses writes, because it stops and no other voter can take over.

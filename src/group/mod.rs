@@ -63,6 +63,7 @@ pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
 };
 pub use requests::lease_reads::ReadPermit;
+pub use requests::long_calls::Work;
 pub use requests::pending::Ticket;
 pub use requests::streams::READ_REPLY_BYTES_PER_TURN;
 pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};

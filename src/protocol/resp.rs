@@ -24,8 +24,7 @@
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `transaction` | queues commands, and writes the reply to `EXEC` |
 //!
-//! To add a command, declare it in `commands!` of its file. One with a new effect on keys is
-//! declared as an [operation](crate::request::operation) instead.
+//! A new command on keys is a [call](crate::request::call), which `table` finds by itself.
 //!
 //! The rest of this page is the reference for users.
 //!
@@ -66,7 +65,7 @@ use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
+use crate::request::{Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};
@@ -211,7 +210,7 @@ impl RespCodec {
         };
         // Each word may become a command of the state machine, which takes more memory than it.
         let usual = 2 * self.limits.batch_commands + 16;
-        if count > usual && verb_of(spec.name.as_bytes()).is_none() {
+        if count > usual && verb_of(spec.name.as_bytes()).is_none() && !table::is_call(spec) {
             return Err(format!("ERR {count} words exceed the limit of {usual}").into());
         }
         Ok(spec)
@@ -248,9 +247,7 @@ impl RespCodec {
             }
             (Continuation::Watch(keys), Reply::Answers(answers)) => {
                 for (key, answer) in keys.into_iter().zip(answers) {
-                    let version =
-                        if let Answer::Item(Some(item)) = answer { item.version } else { 0 };
-                    session.watched.push(Guard { key, version });
+                    session.watched.push(Guard { key, version: answer.version() });
                 }
                 session.publish_description(node);
                 out.ok();

@@ -3,6 +3,10 @@
 use bytes::Bytes;
 
 use super::value::Value;
+use crate::collection::Kind;
+
+/// The size that an answer counts for besides its content. A part of the log's format.
+pub(crate) const ANSWER_BYTES: usize = 48;
 
 /// The answer to one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,11 +40,22 @@ pub enum Answer {
     Nested(Option<Vec<Answer>>),
     /// The command had no effect because of the stored data or a limit.
     Failed(Failure),
-    /// The reply of an operation, which can be an error.
+    /// The reply of a call or an operation, which can be an error.
     Value(Value),
+    /// `Get` has found a value that isn't a string. This ends a `Chain`.
+    Collection(Collection),
 }
 
 impl Answer {
+    /// The version of the key that a `Get` has found, or 0.
+    pub(crate) fn version(&self) -> u64 {
+        match self {
+            Self::Item(Some(Item { version, .. }))
+            | Self::Collection(Collection { version, .. }) => *version,
+            _ => 0,
+        }
+    }
+
     /// Roughly how many bytes the answer takes, in memory or encoded.
     pub fn size_bytes(&self) -> usize {
         let more = match self {
@@ -52,7 +67,7 @@ impl Answer {
             Self::Value(value) => value.size_bytes(),
             _ => 0,
         };
-        size_of::<Self>() + more
+        ANSWER_BYTES + more
     }
 }
 
@@ -63,6 +78,33 @@ pub struct Item {
     pub value: Bytes,
     /// The index of the log entry that wrote the key last.
     pub version: u64,
+}
+
+/// The facts about a value that isn't a string.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Collection {
+    /// The type.
+    pub kind: Kind,
+    /// The reply to OBJECT ENCODING.
+    pub encoding: Encoding,
+    /// The index of the log entry that wrote the key last.
+    pub version: u64,
+    /// The memory that the key counts for.
+    pub memory_bytes: u64,
+}
+
+/// The way in which Redis would store a collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "these are the names that Redis documents")]
+pub enum Encoding {
+    Listpack,
+    ListpackEx,
+    Intset,
+    Hashtable,
+    Quicklist,
+    Skiplist,
+    Stream,
 }
 
 /// The answer to `Ttl` or `Deadline`.
@@ -102,4 +144,7 @@ pub enum Failure {
     /// `Rename` or `Copy` of a key that doesn't exist.
     #[error("no such key")]
     NoSuchKey,
+    /// A command on strings has found a value of another type.
+    #[error("the key holds a value that is not a string")]
+    WrongType,
 }

@@ -22,6 +22,7 @@
 //! guard     | key | version u64 |
 //! key       | database u8 | length u32 | name … |
 //! operation | value type u8 | number u8 | number of keys u32 | key … | length u32 | arguments …
+//! call      | database u8 | RESP3 u8 | length u32 | (length u32 | word …) …
 //! many      | verb u8 (0 get, 1 exists, 2 delete, 3 set) | database u8 | number of keys u32
 //!           | longest name u32 | longest value u32 | common prefix u32 | length u32 | list …
 //! reply     | kind u8 | …
@@ -265,6 +266,7 @@ fn decode_db(reader: &mut Reader) -> Result<u8, Malformed> {
 const WHEN: u8 = 18;
 const CHAIN: u8 = 20;
 const OPERATION: u8 = 21;
+const CALL: u8 = 23;
 
 wire_enum! { Command, "unknown command";
     0 (Command::Get(key)) key;
@@ -290,6 +292,9 @@ wire_enum! { Command, "unknown command";
     CHAIN (Command::Chain { tests, then }) tests, then = decode_steps;
     OPERATION (Command::Operation(operation)) operation;
     22 (Command::Many(many)) many;
+    CALL (Command::Call(call)) call;
+    24 (Command::ScanKind { db, cursor, count, pattern, kind })
+        db = decode_db, cursor, count, pattern, kind;
 }
 
 impl Wire for Operation {
@@ -308,10 +313,10 @@ impl Wire for Operation {
 }
 
 /// Reads the commands of a `When` or a `Chain`. None of them can be a `When` or a `Chain` itself,
-/// so damaged input can't cause a deep recursion. None can be an operation either.
+/// so damaged input can't cause a deep recursion. None can be an operation or a call either.
 fn decode_steps(reader: &mut Reader) -> Result<Vec<Command>, Malformed> {
     decode_list(reader, |reader| match reader.u8()? {
-        WHEN | CHAIN | OPERATION => Err(Malformed("unknown command")),
+        WHEN | CHAIN | OPERATION | CALL => Err(Malformed("unknown command")),
         number => Command::decode_fields(number, reader),
     })
 }

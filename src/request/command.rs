@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 
+use super::call::Call;
 pub use super::key::{DATABASES, Expiry, Key};
 use super::many::{Many, Verb};
 use super::operation::Operation;
+use crate::collection::Kind;
 use crate::format::Format;
 
 #[cfg(doc)]
@@ -34,7 +36,7 @@ pub enum Condition {
 /// A command on one key, a few keys or a database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Reads a key's value and version. The answer is [`Answer::Item`].
+    /// Reads a key's value and version. The answer is [`Answer::Item`] or [`Answer::Collection`].
     Get(Key),
     /// Tells whether a key exists. The answer is [`Answer::Integer`], 0 or 1.
     Exists(Key),
@@ -180,6 +182,22 @@ pub enum Command {
     /// Does the same with many keys. It can't be a part of a condition. It always goes through the
     /// log, even if it only reads, because only an entry can take several turns.
     Many(Many),
+    /// Executes a command that is declared in [`call`](super::call). It can't be a part of a
+    /// condition. The answer is [`Answer::Value`].
+    Call(Call),
+    /// Does the same as `Scan`, but lists only the keys of one type.
+    ScanKind {
+        /// The database.
+        db: u8,
+        /// The cursor from the previous answer, or 0 to begin.
+        cursor: u64,
+        /// Roughly how many keys to look at.
+        count: u32,
+        /// A glob pattern that the names must match, or `None` for all names.
+        pattern: Option<Bytes>,
+        /// The type.
+        kind: Kind,
+    },
 }
 
 /// What must be true of a key's current deadline for an `ExpireOnly` to change it. A key without a
@@ -217,6 +235,17 @@ impl Command {
         Self::Set { key, value: value.into(), expiry, condition }
     }
 
+    /// Reads a key and then writes it, as GETDEL does, unless it holds a collection.
+    pub(crate) fn exchange(key: Key, write: Self) -> Self {
+        Self::Chain { tests: Vec::new(), then: vec![Self::Get(key), write] }
+    }
+
+    /// Whether this is such an exchange. For the limits, it counts as its two commands.
+    pub(crate) fn is_exchange(&self) -> bool {
+        matches!(self, Self::Chain { tests, then }
+            if tests.is_empty() && matches!(then[..], [Self::Get(_), _]))
+    }
+
     /// Returns the single command at an offset of a `Many`, and advances the offset.
     pub fn next_of(many: &Many, at: &mut usize) -> Option<Self> {
         let (name, value) = many.next_key(at)?;
@@ -250,7 +279,8 @@ impl Command {
             | Self::Deadline(_)
             | Self::Count { .. }
             | Self::CountExpiring { .. }
-            | Self::Scan { .. } => false,
+            | Self::Scan { .. }
+            | Self::ScanKind { .. } => false,
             Self::Set { .. }
             | Self::Delete(_)
             | Self::Expire { .. }
@@ -265,6 +295,7 @@ impl Command {
             | Self::Many(_) => true,
             Self::When { then, .. } | Self::Chain { then, .. } => then.iter().any(Self::is_write),
             Self::Operation(operation) => operation.is_write(),
+            Self::Call(call) => call.is_write(),
         }
     }
 
@@ -288,7 +319,7 @@ impl Command {
             Self::Exists(_) => "exists",
             Self::Ttl(_) | Self::Deadline(_) => "ttl",
             Self::Count { .. } | Self::CountExpiring { .. } => "count",
-            Self::Scan { .. } => "scan",
+            Self::Scan { .. } | Self::ScanKind { .. } => "scan",
             Self::Set { .. } => "set",
             Self::Delete(_) => "delete",
             Self::Expire { .. } | Self::ExpireOnly { .. } => "expire",
@@ -302,6 +333,7 @@ impl Command {
             Self::When { .. } => "when",
             Self::Chain { .. } => "chain",
             Self::Operation(operation) => operation.definition().declaration.name,
+            Self::Call(call) => call.declaration().name,
         }
     }
 
@@ -329,6 +361,7 @@ impl Command {
             | Self::Clear { .. } => Format::V1,
             Self::Operation(operation) => operation.definition().format,
             Self::Many(_) => Format::V2,
+            Self::Call(_) | Self::ScanKind { .. } => Format::V3,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()
             }
@@ -352,6 +385,7 @@ impl Command {
             | Self::Append { key, .. }
             | Self::SetRange { key, .. } => see(key),
             Self::Operation(operation) => operation.keys().iter().for_each(see),
+            Self::Call(call) => call.keys().iter().for_each(|(key, _)| see(key)),
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => {
                 see(from);
                 see(to);
@@ -364,6 +398,7 @@ impl Command {
             | Self::CountExpiring { .. }
             | Self::Scan { .. }
             | Self::Clear { .. }
+            | Self::ScanKind { .. }
             | Self::Many(_) => {}
         }
     }
@@ -372,7 +407,10 @@ impl Command {
     /// them. For a `When` or a `Chain`, ask its [steps](Self::steps).
     pub fn database(&self) -> Option<u8> {
         match self {
-            Self::Count { db } | Self::CountExpiring { db } | Self::Scan { db, .. } => Some(*db),
+            Self::Count { db }
+            | Self::CountExpiring { db }
+            | Self::Scan { db, .. }
+            | Self::ScanKind { db, .. } => Some(*db),
             Self::Clear { db } => *db,
             _ => None,
         }
@@ -388,7 +426,8 @@ impl Command {
             Self::Append { value, .. } | Self::SetRange { value, .. } => see(value),
             Self::IncrementFloat { by, .. } => see(by),
             Self::Operation(operation) => see(operation.arguments()),
-            Self::Scan { pattern: Some(pattern), .. } => see(pattern),
+            Self::Scan { pattern: Some(pattern), .. }
+            | Self::ScanKind { pattern: Some(pattern), .. } => see(pattern),
             Self::When { tests, then } | Self::Chain { tests, then } => {
                 tests.iter().filter_map(|test| test.condition.value()).for_each(&mut *see);
                 then.iter().for_each(|command| command.each_value(see));
@@ -422,9 +461,10 @@ impl Command {
     pub fn parts(&self) -> usize {
         match self {
             Self::When { tests, then } | Self::Chain { tests, then } => {
-                1 + tests.len() + then.len()
+                usize::from(!self.is_exchange()) + tests.len() + then.len()
             }
             Self::Operation(operation) => operation.keys().len().max(1),
+            Self::Call(call) => call.keys().len().max(1),
             _ => 1,
         }
     }
@@ -433,7 +473,7 @@ impl Command {
     pub fn work(&self) -> usize {
         match self {
             // Scanning eight keys takes about as long as looking up one.
-            Self::Scan { count, .. } => *count as usize / 8,
+            Self::Scan { count, .. } | Self::ScanKind { count, .. } => *count as usize / 8,
             Self::Many(many) => many.count(),
             _ => self.parts(),
         }
@@ -444,13 +484,17 @@ impl Command {
         let mut bytes = FIXED_BYTES * self.parts();
         self.each_key(&mut |key| bytes += key.name.len());
         self.each_value(&mut |value| bytes += value.len());
-        if let Self::Many(many) = self { bytes + many.list().len() } else { bytes }
+        match self {
+            Self::Many(many) => bytes + many.list().len(),
+            Self::Call(call) => bytes + call.words().size_bytes(),
+            _ => bytes,
+        }
     }
 }
 
 impl Condition {
     /// The value to compare with, if there is one.
-    fn value(&self) -> Option<&Bytes> {
+    pub(crate) fn value(&self) -> Option<&Bytes> {
         match self {
             Self::IfValue(value) | Self::UnlessValue(value) => Some(value),
             _ => None,

@@ -60,6 +60,14 @@ impl Declaration {
                     let end = words.saturating_add(spec.first + 1);
                     (spec.first + 1..if end <= count { end } else { 0 }, step)
                 }
+                Extent::After(option) => {
+                    let key = find_options(option, spec.first..count, &word).last();
+                    (key.map_or(0..0, |key| key..key + 1), 1)
+                }
+                Extent::Streams => {
+                    let first = find_options("STREAMS", 1..count, &word).next();
+                    (first.map_or(0..0, |first| first..first.midpoint(count)), 1)
+                }
             };
             let is_given = |option: &&str| {
                 let mut optional = self.arity.unsigned_abs() as usize..count;
@@ -72,6 +80,27 @@ impl Declaration {
             positions.step_by(step).map(move |position| (position, access))
         })
     }
+}
+
+/// Returns the position after each use of an option. The arguments of other options are skipped,
+/// because they can be any word.
+fn find_options<'a>(
+    option: &str,
+    mut positions: std::ops::Range<usize>,
+    word: impl Fn(usize) -> &'a [u8],
+) -> impl Iterator<Item = usize> {
+    const ARGUMENTS: [(&str, usize); 5] =
+        [("BY", 1), ("GET", 1), ("GROUP", 2), ("STORE", 1), ("STOREDIST", 1)];
+    std::iter::from_fn(move || {
+        loop {
+            let i = positions.next().filter(|i| i + 1 < positions.end)?;
+            let is = |name: &str| word(i).eq_ignore_ascii_case(name.as_bytes());
+            positions.start += ARGUMENTS.iter().find(|it| is(it.0)).map_or(0, |it| it.1);
+            if is(option) {
+                return Some(i + 1);
+            }
+        }
+    })
 }
 
 /// Parses the number at the start of a word as C's `atoi` does. Without a number it returns 0.
@@ -221,6 +250,16 @@ impl Access {
     pub const fn counted(self, counter: usize, step: usize) -> KeySpec {
         KeySpec { extent: Extent::Counted { step }, ..self.at(counter) }
     }
+
+    /// A key follows this option, if one of the words from `first` on is the option.
+    pub const fn after(self, option: &'static str, first: usize) -> KeySpec {
+        KeySpec { extent: Extent::After(option), ..self.at(first) }
+    }
+
+    /// The keys follow STREAMS, which is word `first` or a later one.
+    pub const fn streams(self, first: usize) -> KeySpec {
+        KeySpec { extent: Extent::Streams, ..self.at(first) }
+    }
 }
 
 /// The positions of keys that a command treats alike. The methods of [`Access`] make one.
@@ -263,4 +302,8 @@ pub enum Extent {
         /// The distance between two keys, in words.
         step: usize,
     },
+    /// One key follows the last use of this option, such as STORE.
+    After(&'static str),
+    /// The first half of the words after STREAMS are keys.
+    Streams,
 }

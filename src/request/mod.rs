@@ -20,7 +20,8 @@
 //! |---|---|
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
 //! | [`many`] | one command on up to a million keys |
-//! | [`operation`], [`value`] | commands that every protocol offers, and **how to add one** |
+//! | [`call`], [`value`] | the commands of the value types, their replies, and **how to add one** |
+//! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
 //! | [`decimal`] | exact arithmetic for INCRBYFLOAT and INCREX |
@@ -34,6 +35,7 @@ pub mod answer;
 mod backup;
 mod batch;
 pub mod bytes;
+pub mod call;
 pub mod command;
 pub mod decimal;
 pub mod declaration;
@@ -53,9 +55,10 @@ pub mod value;
 
 use std::time::Duration;
 
-pub use answer::{Answer, Failure, Item, Ttl};
+pub use answer::{Answer, Collection, Encoding, Failure, Item, Ttl};
 pub use backup::{BackupChunk, BackupStep};
 pub use batch::{Batch, FORMAT_1_PARTS, Guard, MAX_PARTS, max_answer_bytes};
+pub use call::Call;
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
 pub use declaration::{Access, Category, Declaration};
 pub use error::ErrorKind;

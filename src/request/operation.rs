@@ -4,56 +4,7 @@
 //! arrive, and makes an [`Operation`]: the command's number, its keys and its parsed arguments. The
 //! log holds that record, and every node calls the same pure function when it applies it.
 //!
-//! # How to add a command
-//!
-//! Add a definition to the list of its value type, such as `operation/strings.rs`. Redis clients,
-//! MULTI, COMMAND, `POST /v1/commands/…`, the binary protocol and `cachecli` need no further code.
-//! Describe it in `redis.md`, `cachecli.md` and `binary.md` of `src/docs`. Then `cargo test --lib
-//! operation` checks the definition, and `cargo test --test repository` checks the first two pages.
-//!
-//! ```
-//! # use raftcache::format::Format;
-//! # use raftcache::request::{Value, declaration::*, operation::*};
-//! # const REVERSE: Definition =
-//! Definition {
-//!     declaration: Declaration {
-//!         name: "reverse",
-//!         arity: 2,
-//!         categories: &[
-//!             Category::Write,
-//!             Category::String,
-//!         ],
-//!         keys: &[Access::MODIFY.at(1)],
-//!         summary: "Reverses the bytes of a value.",
-//!     },
-//!     usage: "KEY",
-//!     id: (ValueType::String, 1),
-//!     format: Format::V2,
-//!     scans_values: true,
-//!     code: &Functions {
-//!         parse: |_words| Ok(()),
-//!         growth_bytes: None,
-//!         apply: |(), scope| {
-//!             let Some(old) = scope.value(0) else { return Ok(Value::Null) };
-//!             let new: bytes::Bytes = old.iter().rev().copied().collect();
-//!             scope.set(0, new.clone(), scope.deadline_ms(0));
-//!             Ok(Value::Bytes(new))
-//!         },
-//!     },
-//! }
-//! # ;
-//! ```
-//!
-//! - Take an unused number, and a cluster format that no released version reads.
-//! - `parse` returns any [`Wire`](crate::encoding::Wire) type, such as a number, bytes or a tuple.
-//! - `at(1)` counts words, of which the name is 0. [`Scope`] counts only the keys, from 0.
-//! - Old logs are applied again, and sessions keep replies. So after a release, the arguments'
-//!   encoding, `scans_values`, and the effect, replies and error texts of `apply` never change.
-//! - Clients of the binary protocol send encoded arguments, which `parse` has never seen. `apply`
-//!   must handle whatever their [`Wire::decode`](crate::encoding::Wire::decode) accepts.
-//!
-//! A command that only Redis clients need, and that existing [`Command`](super::Command)s can
-//! express, is declared in [`protocol::resp`](crate::protocol::resp) and needs no new format.
+//! Only INCREX is an operation. A new command is a [call](super::call).
 
 mod definition;
 mod strings;

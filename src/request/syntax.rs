@@ -30,6 +30,22 @@ pub const SYNTAX: CommandError = CommandError(Cow::Borrowed("ERR syntax error"))
 pub const NOT_AN_INTEGER: CommandError =
     CommandError(Cow::Borrowed("ERR value is not an integer or out of range"));
 
+/// The error for a command on a key of another type.
+pub const WRONG_TYPE: CommandError = CommandError(Cow::Borrowed(
+    "WRONGTYPE Operation against a key holding the wrong kind of value",
+));
+
+/// Parses the cursor of a scan as C's `strtoul` does: an empty text is 0, and a sign is allowed.
+pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+    let number = |digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();
+    let cursor = match text {
+        [] => Some(0),
+        [b'-', digits @ ..] if !digits.starts_with(b"+") => number(digits).map(u64::wrapping_neg),
+        digits => number(digits),
+    };
+    Ok(cursor.ok_or("ERR invalid cursor")?)
+}
+
 /// Returns the error for a command with too few or too many words.
 pub fn wrong_arity(command: &str) -> CommandError {
     format!("ERR wrong number of arguments for '{command}' command").into()
@@ -40,6 +56,7 @@ pub fn failed(command: &str, failure: Failure) -> CommandError {
     match failure {
         Failure::InvalidExpiry => format!("ERR invalid expire time in '{command}' command").into(),
         Failure::TooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)".into(),
+        Failure::WrongType => WRONG_TYPE,
         failure => format!("ERR {failure}").into(),
     }
 }

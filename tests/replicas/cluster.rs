@@ -471,6 +471,7 @@ impl Cluster {
             let read = node.journal_read(&fetch);
             node.inbox.push(Input::Fetched { fetch, read });
         }
+        node.inbox.extend(effects.work.into_iter().map(|work| Input::Worked(work.run())));
         for job in effects.snapshots {
             let report = node.files.run_job(job);
             node.inbox.extend(report.map(Input::Snapshot));

@@ -8,10 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 13] = [
+const PURE: [&str; 14] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
+    "src/collection",
     "src/request",
     "src/acl",
     "src/raft",
@@ -44,18 +45,19 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 13] = [
+const LAYERS: [(&str, &str); 14] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
-    ("request", "encoding format"),
+    ("collection", "encoding"),
+    ("request", "encoding format collection"),
     ("acl", "encoding request format"),
     ("raft", "encoding format"),
-    ("fsm", "encoding format request acl"),
+    ("fsm", "encoding format collection request acl"),
     ("wal", "encoding format raft"),
     ("group", "encoding format request acl raft fsm old_paths"),
     ("router", "format request acl raft group"),
-    ("protocol", "encoding format units request acl"),
+    ("protocol", "encoding format units collection request acl"),
     ("storage", "encoding format request raft fsm wal group"),
     ("frontend", "address format request acl group protocol tls"),
 ];
@@ -67,7 +69,7 @@ const FOLDERS: [(&str, &str); 5] = [
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
-         requests/pending snapshots/jobs messages effects capacity/key_usage capacity/eviction \
+         requests/pending requests/long_calls snapshots/jobs messages effects capacity/key_usage capacity/eviction \
          requests/reads requests/writes requests/large_entry auth/early_users core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \

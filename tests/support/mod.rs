@@ -4,4 +4,5 @@
 
 pub mod processes;
 pub mod resp_client;
+pub mod templates;
 pub mod tools;

@@ -156,7 +156,7 @@ fn answers_are_never_larger_than_was_foreseen() {
                 fsm.apply(index, &proposal);
                 continue;
             };
-            let view = View { store: &fsm.store, now_ms: fsm.log_time_ms, offset_ms: 0 };
+            let view = View::new(&fsm.store, fsm.log_time_ms, 0);
             let foreseen = sizes.partition_point(|&size| !answers_fit(batch, &view, size));
             let mut steps = batch.commands.iter().flat_map(Command::steps);
             let has_scan = steps.any(|step| matches!(step, Command::Scan { .. }));

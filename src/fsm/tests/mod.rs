@@ -2,6 +2,7 @@
 //!
 //! If a random test fails, it prints its seed. The same seed repeats the same run.
 
+mod calls;
 mod conditions;
 mod edit;
 mod formats;

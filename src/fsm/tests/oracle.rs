@@ -123,6 +123,7 @@ impl Oracle {
 
     fn command(&mut self, command: &Command) -> Answer {
         match command {
+            Command::Call(_) | Command::ScanKind { .. } => unreachable!("`calls.rs` tests these"),
             Command::Get(key) => Answer::Item(
                 self.items
                     .get(&path(key))

@@ -265,7 +265,7 @@ impl Evictions {
                 let rarity = u64::from(u8::MAX - self.usage.frequency(hash, now));
                 rarity << 32 | u64::from(self.usage.idle(hash, now))
             }
-            Some(EvictionOrder::Ttl) => u64::MAX - item.deadline_ms(),
+            Some(EvictionOrder::Ttl) => u64::MAX - item.end_ms(),
             Some(EvictionOrder::Random) | None => 0,
         }
     }

@@ -57,7 +57,7 @@ impl Applier {
         // entries, no turn would end between two of them, and reads and snapshots would starve.
         let resumes = self.unfinished.is_some();
         let (mut work_bytes, mut prefetched) = (0, 0);
-        while work_bytes < max_bytes && core.raft.has_committed() {
+        while work_bytes < max_bytes && core.raft.has_committed() && !core.fsm.awaits_job() {
             if prefetched == 0 {
                 prefetched = prefetch_committed(core);
             }
@@ -87,7 +87,8 @@ impl Applier {
             core.clock.follow(now, core.fsm.log_time_ms());
         }
         core.out.slowest_commit = self.take_slowest_commit(core, now.time);
-        core.raft.has_committed() && core.fault.is_none()
+        core.out.work.extend(streams.long_calls.next_for_entry(&mut core.fsm));
+        core.raft.has_committed() && core.fault.is_none() && !core.fsm.awaits_job()
     }
 
     /// Begins or continues the next committed entry. Returns its reply if it is finished.

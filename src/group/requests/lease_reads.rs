@@ -66,10 +66,12 @@ impl Group {
             && batch.format() <= self.core.fsm.format()
             && claim.check_batch(self.core.users(), batch).is_ok();
         let waits = if mutants::on(Mutant::ReadsWaitForNothing) { false } else { waits };
-        if waits || !is_valid {
+        let rows = self.core.config.short_rows();
+        if waits || !is_valid || self.streams.long_calls.is_turn_full(rows) {
             return None;
         }
+        let reply = self.streams.long_calls.query(&self.core.fsm, batch, at_ms, rows).ok()?;
         self.core.evictions.note_use(&batch.commands, &self.core.fsm, now.time);
-        Some(self.core.fsm.query(batch, at_ms))
+        Some(reply)
     }
 }

@@ -7,6 +7,7 @@ pub(super) mod apply;
 pub(super) mod await_durable;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
+pub(super) mod long_calls;
 pub(crate) mod pending;
 pub(super) mod reads;
 pub(super) mod streams;

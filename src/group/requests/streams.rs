@@ -6,6 +6,7 @@
 
 use hashbrown::HashMap;
 
+use super::long_calls::LongCalls;
 use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
 use super::writes::PendingWrite;
@@ -53,6 +54,7 @@ impl Stream {
 #[derive(Debug, Default)]
 pub struct Streams {
     pub reads: Reads,
+    pub long_calls: LongCalls,
     /// The last read whose read index is confirmed and applied.
     pub confirmed: Option<ReadId>,
     /// The streams by their numbers. A stream that is missing here is idle or closed.
@@ -125,10 +127,9 @@ impl Streams {
         stamp_ms: u64,
         Reclaimed { write, reads }: Reclaimed,
     ) {
-        for PendingRequest { ticket, request, claim, .. } in reads {
+        for PendingRequest { ticket, request, claim, deadline, .. } in reads {
             let batch = reads_of(&request).expect("the router passes only reads");
-            let reply = query(core, now, batch, &claim, stamp_ms);
-            core.reply(ticket, reply);
+            self.query(core, now, (ticket, deadline), batch, &claim, stamp_ms);
         }
         let PendingRequest { ticket, deadline, .. } = write;
         let stream = self.open(ticket);
@@ -158,6 +159,7 @@ impl Streams {
         let (mut commands, mut reply_bytes) = (0, 0);
         while commands < READ_COMMANDS_PER_TURN
             && reply_bytes < READ_REPLY_BYTES_PER_TURN
+            && !self.long_calls.is_turn_full(core.config.short_rows())
             && let Some(read) = self.reads.next_ready()
         {
             commands += 1 + read.batch.work();
@@ -191,9 +193,30 @@ impl Streams {
     }
 
     fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
-        let reply = query(core, now, &read.batch, &read.claim, at_ms);
-        let reply_bytes = reply.size_bytes();
-        self.end_read(core, read.ticket, Outcome::Reply(reply));
+        self.forget_read(core, read.ticket);
+        self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms)
+    }
+
+    /// Executes a read as of a log time, if its client has the rights. Returns the size of the reply.
+    /// A long read also takes effect now, and only its reply comes later.
+    fn query(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        (ticket, deadline): (Ticket, Time),
+        batch: &Batch,
+        claim: &Claim,
+        at_ms: u64,
+    ) -> usize {
+        let result = match admit_read(core, now, batch, claim) {
+            Ok(()) => self.long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows()),
+            Err(refusal) => Ok(refusal),
+        };
+        let reply_bytes = result.as_ref().map_or(0, Reply::size_bytes);
+        match result {
+            Ok(reply) => core.reply(ticket, reply),
+            Err(job) => self.long_calls.queue(ticket, deadline, job),
+        }
         reply_bytes
     }
 
@@ -231,6 +254,9 @@ impl Streams {
         let applying = core.fsm.is_applying().then(|| core.raft.peek_committed().next()).flatten();
         let expired = core.writes.take_expired(now, applying.map(|entry| entry.id));
         self.abandon(core, expired);
+        while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
+            core.reply(ticket, reply);
+        }
         for Read { ticket, .. } in self.reads.take_expired(now) {
             self.end_read(core, ticket, Outcome::Overtaken);
         }
@@ -279,16 +305,14 @@ impl Streams {
     }
 }
 
-/// Executes a read as of a log time, if its client has the rights.
-fn query(core: &mut Core, now: Now, batch: &Batch, claim: &Claim, at_ms: u64) -> Reply {
-    if let Err(denial) = claim.check_batch(core.users(), batch) {
-        return denial.into();
-    }
+/// Checks the rights to a read, and notes the use of its keys.
+fn admit_read(core: &mut Core, now: Now, batch: &Batch, claim: &Claim) -> Result<(), Reply> {
+    claim.check_batch(core.users(), batch)?;
     core.evictions.note_use(&batch.commands, &core.fsm, now.time);
     if !core.leads {
         core.evictions.keep_for_leader(&batch.commands, &core.fsm);
     }
-    core.fsm.query(batch, at_ms)
+    Ok(())
 }
 
 /// The log time as of which a read is executed. It is the leader's, so that no two nodes

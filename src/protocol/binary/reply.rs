@@ -118,6 +118,7 @@ fn put_answer(output: &mut BytesMut, answer: &Answer) {
         Answer::Names { .. } | Answer::Nested(_) => {
             put_message(output, status::ERROR, "this protocol does not support it");
         }
+        Answer::Collection(_) => put_answer(output, &Answer::Failed(Failure::WrongType)),
         Answer::Failed(failure) => {
             put_message(output, status_of_failure(*failure), &failure.to_string());
         }

@@ -77,7 +77,7 @@ pub fn result(value: &request::Value) -> Value {
 fn element(value: &request::Value) -> Value {
     use request::Value::{Bytes, Double, Error, Integer, List, Map, Null, Set, Status};
     match value {
-        Null => Value::Null,
+        Null | request::Value::NullList | request::Value::Packed(_) => Value::Null,
         Integer(number) => json!(number),
         Double(text) | Status(text) => json!(text),
         Error(text) => json!({ "error": text }),

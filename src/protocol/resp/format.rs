@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::lcs::Lcs;
 use super::write::Writer;
-use crate::request::syntax::failed;
+use crate::request::syntax::{WRONG_TYPE, failed};
 use crate::request::{Answer, ErrorKind, Failure, Reply, Ttl};
 
 /// How the answers to a command become its reply.
@@ -54,9 +54,17 @@ impl Format {
         Self::Custom(Box::new(move |answers, out| answers.take(1).for_each(|it| write(it, out))))
     }
 
+    /// Does the same for the answer to a `Get` whose key must not hold a collection.
+    pub(super) fn of_string(write: impl Fn(&Answer, &mut Writer<'_>) + Send + 'static) -> Self {
+        Self::of(move |answer, out| match answer {
+            Answer::Collection(_) => out.error(&WRONG_TYPE.0),
+            _ => write(answer, out),
+        })
+    }
+
     /// Returns the format in which `write` makes the reply of a value. Without a value it is nil.
     pub(super) fn of_value(write: impl Fn(&[u8], &mut Writer<'_>) + Send + 'static) -> Self {
-        Self::of(move |answer, out| match answer {
+        Self::of_string(move |answer, out| match answer {
             Answer::Item(Some(item)) => write(&item.value, out),
             _ => out.null(),
         })
@@ -82,13 +90,14 @@ impl Format {
                 out.array(*count);
                 return (0..*count).for_each(|_| write_item(next(), out));
             }
-            Self::OldValue => {
-                let (old, write) = (next(), next());
-                if is_failure(&write) { write } else { old }
-            }
-            Self::OldValueIfPresent => match (next(), next()) {
-                (Answer::Item(Some(_)), write @ Answer::Failed(_)) => write,
-                (old, _) => old,
+            Self::OldValue | Self::OldValueIfPresent => match next() {
+                Answer::Nested(Some(answers)) => match (self, &answers[..]) {
+                    (Self::OldValueIfPresent, [absent @ Answer::Item(None), _]) => absent,
+                    _ => {
+                        answers.iter().find(is_failure).or(answers.first()).unwrap_or(&Answer::Done)
+                    }
+                },
+                answer => answer,
             },
             Self::Integer => match next() {
                 Answer::Nested(Some(answers)) => {
@@ -97,12 +106,20 @@ impl Format {
                 answer => answer,
             },
             Self::Custom(write) => return write(answers, out),
-            Self::Lcs(lcs) => return lcs.write(value(next()), value(next()), out),
+            Self::Lcs(lcs) => {
+                return match (next(), next()) {
+                    (Answer::Collection(_), _) | (_, Answer::Collection(_)) => {
+                        out.error("ERR The specified keys must contain string values")
+                    }
+                    (a, b) => lcs.write(value(a), value(b), out),
+                };
+            }
             _ => next(),
         };
         match (self, answer) {
             (Self::Copied, Answer::Failed(Failure::NoSuchKey)) => out.integer(0),
             (_, Answer::Failed(failure)) => out.error(&failed(command, *failure).0),
+            (_, Answer::Collection(_)) => out.error(&WRONG_TYPE.0),
             (Self::Ok, Answer::NotStored { .. }) => out.null(),
             (Self::Ok | Self::AllOk(_), _) => out.ok(),
             (Self::Integer | Self::Copied, _) => out.integer(integer(answer)),

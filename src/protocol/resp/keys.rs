@@ -6,11 +6,13 @@ use rand::RngExt;
 use super::call::{
     Call, Continuation, Plan, PlanResult, Step, batch_request, commands, execute, mismatch,
 };
-use super::format::{Format, integer};
+use super::format::Format;
 use super::strings::get;
 use super::write::Writer;
+use crate::collection::Kind;
 use crate::encoding::parse_i64;
-use crate::request::syntax::{CommandError, SYNTAX, TimeUnit};
+use crate::format;
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
 use crate::request::{
     Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
 };
@@ -56,15 +58,21 @@ commands! {
         execute(Command::Rename { from, to, replace: false }, Format::Copied)
     };
     /// Returns the encoding that Redis would use for a value.
-    "object|encoding" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
-        |call| get(call, 2, Format::of_value(|value, out| out.bulk(encoding_of(value))));
+    "object|encoding" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] => |call| {
+        get(call, 2, Format::of(|answer, out| match answer {
+            Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
+            Answer::Item(Some(item)) => out.bulk(encoding_of(&item.value)),
+            _ => out.null(),
+        }))
+    };
     /// Says how often a key is used, if the node has an LFU policy.
     "object|freq" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, true);
     /// Says how long a key hasn't been used, unless the node has an LFU policy.
     "object|idletime" 3 NO_MULTI [Keyspace Read] [INSPECT.at(2)] => |call| usage(call, false);
     /// Returns 1 if the key exists.
-    "object|refcount" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] =>
-        |call| get(call, 2, Format::of_value(|_, out| out.integer(1)));
+    "object|refcount" 3 PLAIN [Keyspace Read] [INSPECT.at(2)] => |call| {
+        get(call, 2, Format::of(|it, out| if it.version() > 0 { out.integer(1) } else { out.null() }))
+    };
     /// Removes a key's TTL.
     "persist" 2 PLAIN [Keyspace Write Fast] [UPDATE.at(1)] => |call| {
         execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, Format::Integer)
@@ -108,9 +116,11 @@ commands! {
     "ttl" 2 PLAIN [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
     /// Returns the type of a value.
     "type" 2 PLAIN [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
-        let name = |answer: &Answer| if integer(answer) == 1 { "string" } else { "none" };
-        let format = Format::of(move |answer, out| out.simple(name(answer)));
-        execute(Command::Exists(call.key(1)), format)
+        get(call, 1, Format::of(|answer, out| out.simple(match answer {
+            Answer::Collection(collection) => collection.kind.name(),
+            Answer::Item(Some(_)) => "string",
+            _ => "none",
+        })))
     };
     /// Deletes keys.
     "unlink" -2 PLAIN [Keyspace Write Fast] [DELETE.rest(1, 1)] =>
@@ -218,19 +228,9 @@ fn flush(call: &Call<'_>, db: Option<u8>) -> PlanResult {
     if is_known { execute(Command::Clear { db }, Format::Ok) } else { Err(SYNTAX) }
 }
 
-/// Parses a cursor as C's `strtoul` does: an empty text is 0, and a sign is allowed.
-fn cursor(text: &[u8]) -> Option<u64> {
-    let number = |digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();
-    match text {
-        [] => Some(0),
-        [b'-', digits @ ..] if !digits.starts_with(b"+") => number(digits).map(u64::wrapping_neg),
-        digits => number(digits),
-    }
-}
-
 fn scan(call: &mut Call<'_>) -> PlanResult {
-    let cursor = cursor(call.get(1)).ok_or("ERR invalid cursor")?;
-    let (mut count, mut pattern, mut type_matches) = (10, None, true);
+    let cursor = parse_cursor(call.get(1))?;
+    let (mut count, mut pattern, mut kind) = (10, None, None);
     for i in (2..call.count()).step_by(2) {
         if i + 1 == call.count() {
             return Err(SYNTAX);
@@ -243,20 +243,30 @@ fn scan(call: &mut Call<'_>) -> PlanResult {
         } else if call.is(i, "MATCH") {
             pattern = Some(call.bytes(i + 1));
         } else if call.is(i, "TYPE") {
-            type_matches = call.is(i + 1, "string");
+            kind = Some(Kind::ALL.into_iter().find(|kind| call.is(i + 1, kind.name())));
         } else {
             return Err(SYNTAX);
         }
     }
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.session.settings.db;
+    let (scan, type_matches) = match kind {
+        Some(Some(kind)) if call.node.node_info().format >= format::Format::V3 => {
+            (Command::ScanKind { db, cursor, count, pattern, kind }, true)
+        }
+        // An earlier format has only strings.
+        _ => (
+            Command::Scan { db, cursor, count, pattern },
+            kind.is_none_or(|it| it == Some(Kind::String)),
+        ),
+    };
     let format = Format::of(move |answer, out| {
         let Answer::Names { cursor, names } = answer else { return out.null() };
         out.array(2);
         out.bulk(cursor.to_string());
         out.list(if type_matches { &names[..] } else { &[] });
     });
-    execute(Command::Scan { db, cursor, count, pattern }, format)
+    execute(scan, format)
 }
 
 /// The state of KEYS, which scans a database in several steps.
@@ -359,5 +369,10 @@ fn memory_usage(call: &mut Call<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
     let bytes = call.get(2).len() + ITEM_BYTES;
-    get(call, 2, Format::of_value(move |value, out| out.integer((value.len() + bytes) as i64)))
+    let format = Format::of(move |answer, out| match answer {
+        Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
+        Answer::Item(Some(item)) => out.integer((item.value.len() + bytes) as i64),
+        _ => out.null(),
+    });
+    get(call, 2, format)
 }

@@ -39,8 +39,7 @@ commands! {
     "get" 2 PLAIN [Read String Fast] [READ.at(1)] => |call| get(call, 1, Format::Bulk);
     /// Returns a value and deletes the key.
     "getdel" 2 PLAIN [Write String Fast] [TAKE.at(1)] => |call| {
-        let commands = vec![Command::Get(call.key(1)), Command::Delete(call.key(1))];
-        Ok(Plan::Execute(commands, Format::OldValue))
+        execute(Command::exchange(call.key(1), Command::Delete(call.key(1))), Format::OldValue)
     };
     /// Returns a value and changes the key's TTL.
     "getex" -2 PLAIN [Write String Fast] [MODIFY.at(1)] => |call| {
@@ -52,14 +51,14 @@ commands! {
             Err(error) => return get(call, 1, Format::of_value(move |_, out| out.error(&error.0))),
         };
         let expire = Command::Expire { key: call.key(1), expiry };
-        Ok(Plan::Execute(vec![Command::Get(call.key(1)), expire], Format::OldValueIfPresent))
+        execute(Command::exchange(call.key(1), expire), Format::OldValueIfPresent)
     };
     /// Returns a part of a string.
     "getrange" 4 PLAIN [Read String] [READ.at(1)] => getrange;
     /// Sets a value and returns the old one.
     "getset" 3 GROWS [Write String Fast] [MODIFY.at(1)] => |call| {
         let set = Command::set(call.key(1), call.bytes(2));
-        Ok(Plan::Execute(vec![Command::Get(call.key(1)), set], Format::OldValue))
+        execute(Command::exchange(call.key(1), set), Format::OldValue)
     };
     /// Adds 1 to an integer.
     "incr" 2 GROWS [Write String Fast] [MODIFY.at(1)] => |call| increment(call, 1);
@@ -117,7 +116,7 @@ fn getrange(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn strlen(call: &mut Call<'_>) -> PlanResult {
-    get(call, 1, Format::of(|answer, out| out.integer(value(answer).len() as i64)))
+    get(call, 1, Format::of_string(|answer, out| out.integer(value(answer).len() as i64)))
 }
 
 fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
@@ -236,7 +235,7 @@ fn set(call: &mut Call<'_>) -> PlanResult {
     let condition = options.condition.unwrap_or(Always);
     let set = conditional_set(key.clone(), value, expiry, condition);
     if options.get {
-        return Ok(Plan::Execute(vec![Command::Get(key), set], Format::OldValue));
+        return execute(Command::exchange(key, set), Format::OldValue);
     }
     execute(set, Format::Ok)
 }
@@ -307,5 +306,5 @@ fn increment_float(call: &mut Call<'_>) -> PlanResult {
         }
         _ => out.error("ERR increment would produce NaN or Infinity"),
     };
-    get(call, 1, Format::of(write))
+    get(call, 1, Format::of_string(write))
 }

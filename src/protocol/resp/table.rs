@@ -11,6 +11,7 @@ use super::parse::Words;
 use super::unknown::unknown_command;
 use super::write::Writer;
 use super::{acl, clients, config, connection, eval, info, keys, server, slow, strings};
+use crate::request::call::{self as calls, Memory};
 use crate::request::declaration::{Extent, KeySpec};
 use crate::request::glob::Pattern;
 use crate::request::operation::{self, Definition};
@@ -60,10 +61,26 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let mut all = [&on_keys, &on_node, connection::COMMANDS, clients::COMMANDS, COMMANDS].concat();
     all.extend(acl::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
+    all.extend(calls::definitions().map(of_call));
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();
     all.sort_by_key(|spec| (first_word(spec), spec.declaration.name));
     all.chunk_by(|a, b| first_word(a) == first_word(b)).map(with_subcommands).collect()
 });
+
+fn of_call(&calls::Definition { declaration, group, memory, .. }: &calls::Definition) -> Spec {
+    let run = |call: &mut Call<'_>| {
+        let words = calls::Words::of((0..call.count()).map(|i| call.get(i)));
+        let call = calls::Call::new(call.session.settings.db, call.session.resp3, words)?;
+        execute(Command::Call(call), Format::Bulk)
+    };
+    let flags = if memory == Memory::PLAIN { flags::PLAIN } else { flags::GROWS };
+    Spec { declaration, flags, group, run, subcommands: &[] }
+}
+
+/// Whether the words of a command stay together in one command of the state machine.
+pub(super) fn is_call(spec: &Spec) -> bool {
+    calls::definitions().any(|it| it.declaration == spec.declaration)
+}
 
 fn of_operation(definition: &Definition) -> Spec {
     let run = |call: &mut Call<'_>| {
@@ -90,7 +107,8 @@ fn with_subcommands(family: &[Spec]) -> Spec {
         _ => (derive(name, -2, &[], "Has subcommands, which HELP lists."), family.to_vec()),
     };
     // As in Redis, HELP has only the category that names the topic of its command.
-    let mut topics = vec![Category::Keyspace, Category::Connection, Category::Scripting];
+    let mut topics =
+        vec![Category::Keyspace, Category::Connection, Category::Scripting, Category::Stream];
     topics.retain(|topic| last.is_in(*topic));
     subcommands.push(derive(format!("{name}|help").leak(), 2, topics.leak(), "Prints this help."));
     Spec { subcommands: subcommands.leak(), ..parent }
@@ -184,18 +202,21 @@ fn command_info(call: &mut Call<'_>) -> PlanResult {
 
 fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     let Some(spec) = spec else { return out.null() };
-    let (first, last, step) = match spec.keys.last().map(|keys| (keys.first, keys.extent)) {
-        Some((at, Extent::Fixed(count))) => (spec.keys[0].first, (at + count) as i64 - 1, 1),
-        Some((_, Extent::Rest { step })) => (spec.keys[0].first, -1, step),
-        _ => (0, 0, 0),
-    };
+    let is_fixed = |keys: &&KeySpec| matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. });
+    let moves = !spec.keys.iter().all(|keys| is_fixed(&keys));
+    let (first, last, step) =
+        match spec.keys.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
+            Some((at, Extent::Fixed(count))) => (spec.keys[0].first, (at + count) as i64 - 1, 1),
+            Some((_, Extent::Rest { step })) => (spec.keys[0].first, -1, step),
+            _ => (0, 0, 0),
+        };
     let flag = |category, name| spec.is_in(category).then_some(name);
     let flags = flag(Category::Write, "write").or(flag(Category::Read, "readonly")).into_iter();
     let flags = flags.chain(spec.flags.split_whitespace()).chain(flag(Category::Fast, "fast"));
     out.array(10);
     out.bulk(spec.name);
     out.integer(spec.arity.into());
-    write_flags(flags.chain((first == 0 && !spec.keys.is_empty()).then_some("movablekeys")), out);
+    write_flags(flags.chain(moves.then_some("movablekeys")), out);
     [first as i64, last, step as i64].into_iter().for_each(|number| out.integer(number));
     write_flags(Category::ALL.iter().filter_map(|&(category, name)| flag(category, name)), out);
     // There are no tips, which are meant for clients of Redis Cluster.
@@ -216,6 +237,8 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
     let (kind, fields) = match keys.extent {
         Extent::Fixed(count) => range(count as i64 - 1, 1),
         Extent::Rest { step } => range(-1, step as i64),
+        Extent::After(_) => range(0, 1),
+        Extent::Streams => ("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]),
         Extent::Counted { step } => {
             ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)])
         }
@@ -224,12 +247,21 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
     out.bulk("flags");
     let varies = keys.without_options.map(|_| "variable_flags");
     write_flags(keys.access.0.iter().copied().chain(varies), out);
-    let begin = ("begin_search", "index", &[("index", keys.first as i64)][..]);
+    let keyword = match keys.extent {
+        Extent::After(option) => Some(option),
+        Extent::Streams => Some("STREAMS"),
+        _ => None,
+    };
+    let (search, field) =
+        if keyword.is_some() { ("keyword", "startfrom") } else { ("index", "index") };
+    let begin = ("begin_search", search, &[(field, keys.first as i64)][..]);
     for (name, kind, fields) in [begin, ("find_keys", kind, &fields)] {
         out.bulk(name);
         out.map(2);
         out.bulks(["type", kind, "spec"]);
-        out.map(fields.len());
+        let keyword = keyword.filter(|_| kind == "keyword");
+        out.map(fields.len() + keyword.iter().len());
+        out.bulks(keyword.into_iter().flat_map(|it| ["keyword", it]));
         for (name, number) in fields {
             out.bulk(name);
             out.integer(*number);

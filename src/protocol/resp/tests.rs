@@ -8,6 +8,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::protocol::slow_log::SlowLog;
+use crate::request::Answer;
 use crate::request::{
     Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Test, Ttl,
 };
@@ -101,8 +102,8 @@ fn exchanges() -> Vec<Exchange> {
         ),
         (
             &["SET", "k", "v", "xx", "GET", "pxat", "9"],
-            vec![get("k"), set("k", "v", Expiry::AtMs(9), Condition::IfPresent)],
-            vec![item("old", 1), stored()],
+            vec![Command::exchange(key("k"), set("k", "v", Expiry::AtMs(9), Condition::IfPresent))],
+            vec![Nested(Some(vec![item("old", 1), stored()]))],
             "$3\r\nold\r\n",
         ),
         (
@@ -125,14 +126,14 @@ fn exchanges() -> Vec<Exchange> {
         ),
         (
             &["GETDEL", "k"],
-            vec![get("k"), Command::Delete(key("k"))],
-            vec![item("v", 1), Integer(1)],
+            vec![Command::exchange(key("k"), Command::Delete(key("k")))],
+            vec![Nested(Some(vec![item("v", 1), Integer(1)]))],
             "$1\r\nv\r\n",
         ),
         (
             &["GETEX", "k", "PERSIST"],
-            vec![get("k"), Command::Expire { key: key("k"), expiry: never }],
-            vec![item("v", 1), Integer(1)],
+            vec![Command::exchange(key("k"), Command::Expire { key: key("k"), expiry: never })],
+            vec![Nested(Some(vec![item("v", 1), Integer(1)]))],
             "$1\r\nv\r\n",
         ),
         (
@@ -216,8 +217,8 @@ fn exchanges() -> Vec<Exchange> {
         ),
         (&["STRLEN", "k"], vec![get("k")], vec![item("four", 1)], ":4\r\n"),
         (&["GETRANGE", "k", "-2", "-1"], vec![get("k")], vec![item("four", 1)], "$2\r\nur\r\n"),
-        (&["TYPE", "k"], vec![Command::Exists(key("k"))], vec![Integer(0)], "+none\r\n"),
-        (&["TYPE", "k"], vec![Command::Exists(key("k"))], vec![Integer(1)], "+string\r\n"),
+        (&["TYPE", "k"], vec![get("k")], vec![Answer::Item(None)], "+none\r\n"),
+        (&["TYPE", "k"], vec![get("k")], vec![item("v", 1)], "+string\r\n"),
         (&["TTL", "k"], vec![Command::Ttl(key("k"))], vec![Answer::Ttl(Ttl::Ms(1500))], ":2\r\n"),
         (
             &["EXPIRE", "k", "-1"],
@@ -283,10 +284,10 @@ fn a_command_is_found_whatever_the_previous_one_was() {
 
 /// The hint is at the end, because programs match the beginning of the text.
 #[test]
-fn a_command_for_a_missing_type_gets_a_hint() {
+fn a_command_for_a_missing_feature_gets_a_hint() {
     for (words, rest) in [
-        (&["LPUSH", "k", "v"][..], "'k' 'v' (raftcache has only strings, no lists)"),
-        (&["subscribe"], "(raftcache has only strings, no pub/sub)"),
+        (&["BLPOP", "k", "0"][..], "'k' '0' (raftcache has no blocking commands)"),
+        (&["subscribe"], "(raftcache has no pub/sub)"),
         (&["NONSENSE", "k"], "'k' "),
         (&["SWAPDB"], ""),
     ] {

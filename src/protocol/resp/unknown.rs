@@ -3,49 +3,14 @@
 use super::parse::Words;
 use crate::request::syntax::CommandError;
 
-/// What Redis has and raftcache doesn't, with its commands up to Redis 8.2. Commands of modules,
-/// such as JSON.SET, aren't included: a Redis without the module doesn't know them either.
-const MISSING_TYPES: [(&str, &str); 10] = [
-    ("bitmaps", "bitcount bitfield bitfield_ro bitop bitpos getbit setbit"),
-    (
-        "geospatial indexes",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
-         georadiusbymember_ro geosearch geosearchstore",
-    ),
-    (
-        "hashes",
-        "hdel hexists hexpire hexpireat hexpiretime hget hgetall hgetdel hgetex hincrby \
-         hincrbyfloat hkeys hlen hmget hmset hpersist hpexpire hpexpireat hpexpiretime hpttl \
-         hrandfield hscan hset hsetex hsetnx hstrlen httl hvals",
-    ),
-    ("HyperLogLogs", "pfadd pfcount pfdebug pfmerge pfselftest"),
-    (
-        "lists",
-        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush \
-         lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
-    ),
-    ("lists or sets", "sort sort_ro"),
+/// The features that only Redis has, with their commands. Commands of modules, such as JSON.SET,
+/// aren't included: a Redis without the module doesn't know them either.
+const MISSING_FEATURES: [(&str, &str); 2] = [
+    ("blocking commands", "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin"),
     (
         "pub/sub",
         "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe \
          unsubscribe",
-    ),
-    (
-        "sets",
-        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember \
-         smove spop srandmember srem sscan sunion sunionstore",
-    ),
-    (
-        "sorted sets",
-        "bzmpop bzpopmax bzpopmin zadd zcard zcount zdiff zdiffstore zincrby zinter zintercard \
-         zinterstore zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange zrangebylex \
-         zrangebyscore zrangestore zrank zrem zremrangebylex zremrangebyrank zremrangebyscore \
-         zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion zunionstore",
-    ),
-    (
-        "streams",
-        "xack xackdel xadd xautoclaim xclaim xdel xdelex xgroup xinfo xlen xpending xrange xread \
-         xreadgroup xrevrange xsetid xtrim",
     ),
 ];
 
@@ -55,20 +20,21 @@ const MISSING_COMMANDS: &str = "\
     cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports \
     cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget \
     cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
-    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves dump failover fcall \
+    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves failover fcall \
     fcall_ro function|delete function|dump function|kill function|load function|restore \
     function|stats latency|graph migrate module|load module|loadex module|unload monitor psync \
-    replconf replicaof restore restore-asking script|debug script|kill shutdown slaveof swapdb sync";
+    replconf replicaof restore-asking script|debug script|kill shutdown slaveof swapdb sync \
+    pfdebug pfselftest xackdel xdelex";
 
 /// Whether only Redis has this command, or the command that this subcommand belongs to.
 pub(super) fn is_only_in_redis(name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or_default();
-    let lists = MISSING_TYPES.iter().map(|(_, names)| *names).chain([MISSING_COMMANDS]);
+    let lists = MISSING_FEATURES.iter().map(|(_, names)| *names).chain([MISSING_COMMANDS]);
     lists.flat_map(str::split_ascii_whitespace).any(|known| known == name || known == parent)
 }
 
 /// Returns the error of Redis for an unknown command, which shows the first arguments. If Redis has
-/// the command, but for a type that raftcache doesn't have, a hint follows. Programs match the
+/// the command, but for a feature that raftcache doesn't have, a hint follows. Programs match the
 /// beginning of the text, so the hint is at the end.
 pub(super) fn unknown_command(words: &Words) -> CommandError {
     const SHOWN_BYTES: usize = 128;
@@ -84,8 +50,8 @@ pub(super) fn unknown_command(words: &Words) -> CommandError {
     }
     let name = shown(words.get(0), SHOWN_BYTES);
     let is_command = |known: &str| name.eq_ignore_ascii_case(known);
-    let hint = match MISSING_TYPES.iter().find(|(_, known)| known.split(' ').any(is_command)) {
-        Some((missing, _)) => format!("(raftcache has only strings, no {missing})"),
+    let hint = match MISSING_FEATURES.iter().find(|(_, known)| known.split(' ').any(is_command)) {
+        Some((missing, _)) => format!("(raftcache has no {missing})"),
         None => String::new(),
     };
     format!("ERR unknown command '{name}', with args beginning with: {arguments}{hint}").into()

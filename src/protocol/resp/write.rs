@@ -7,7 +7,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::request::Value;
+use crate::request::value::{Token, Value};
 
 /// Appends replies to a buffer.
 pub(super) struct Writer<'a> {
@@ -68,21 +68,21 @@ impl Writer<'_> {
         self.bulks(strings);
     }
 
-    /// Writes the reply of an operation.
+    /// Writes the reply of a call or an operation.
     pub(super) fn value(&mut self, value: &Value) {
-        match value {
-            Value::Null => self.null(),
-            Value::Integer(number) => self.integer(*number),
-            Value::Double(text) if self.resp3 => self.text(b',', text),
-            Value::Double(text) => self.bulk(text),
-            Value::Bytes(bytes) => self.bulk(bytes),
-            Value::Status(text) => self.simple(text),
-            Value::Error(text) => self.error(text),
-            Value::List(values) => self.array(values.len()),
-            Value::Set(values) => self.set(values.len()),
-            Value::Map(pairs) => self.map(pairs.len()),
-        }
-        value.elements().for_each(|element| self.value(element));
+        value.each_token(&mut |token| match token {
+            Token::Null => self.null(),
+            Token::NullList => self.null_array(),
+            Token::Integer(number) => self.integer(number),
+            Token::Double(text) if self.resp3 => self.text(b',', text),
+            Token::Double(text) => self.bulk(text),
+            Token::Bytes(bytes) => self.bulk(bytes),
+            Token::Status(text) => self.simple(text),
+            Token::Error(text) => self.error(text),
+            Token::List(count) => self.array(count),
+            Token::Set(count) => self.set(count),
+            Token::Map(pairs) => self.map(pairs),
+        });
     }
 
     /// Writes nil in place of a value.

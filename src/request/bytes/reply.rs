@@ -5,7 +5,7 @@ use bytes::BufMut;
 use super::{decode_list, decode_nested_lists};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum};
 use crate::format::Format;
-use crate::request::{Answer, ErrorKind, Failure, Item, Reply, Ttl, Upgrade};
+use crate::request::{Answer, Collection, Encoding, ErrorKind, Failure, Item, Reply, Ttl, Upgrade};
 
 /// Appends a reply.
 pub fn encode_reply(buffer: &mut Vec<u8>, reply: &Reply) {
@@ -73,6 +73,18 @@ wire_enum! { Answer, "unknown kind of answer";
     11 (Answer::Nested(None));
     NESTED (Answer::Nested(Some(answers))) answers = decode_nested;
     VALUE (Answer::Value(value)) value;
+    14 (Answer::Collection(Collection { kind, encoding, version, memory_bytes }))
+        kind, encoding, version, memory_bytes;
+}
+
+wire_enum! { Encoding, "unknown encoding";
+    0 (Encoding::Listpack);
+    1 (Encoding::ListpackEx);
+    2 (Encoding::Intset);
+    3 (Encoding::Hashtable);
+    4 (Encoding::Quicklist);
+    5 (Encoding::Skiplist);
+    6 (Encoding::Stream);
 }
 
 /// Reads the answers of a `When` or a `Chain`. None of them can contain answers itself, so damaged
@@ -107,6 +119,7 @@ wire_enum! { Failure, "unknown reason of a failure";
     4 (Failure::TooLong);
     5 (Failure::NoSuchKey);
     6 (Failure::TooMuch);
+    7 (Failure::WrongType);
 }
 
 wire_enum! { ErrorKind, "unknown kind of error";

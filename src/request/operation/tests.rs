@@ -92,7 +92,7 @@ fn values_are_limited_in_depth_and_length() {
     let long = |parts: usize| Value::List(vec![Value::Null; parts - 1]);
     let most = 1 << 20;
     for (value, fits) in
-        [(deep(8), true), (deep(9), false), (long(most), true), (long(most + 1), false)]
+        [(deep(16), true), (deep(17), false), (long(most), true), (long(most + 1), false)]
     {
         assert_eq!(value.is_within_limits(), fits);
         assert_eq!(decode::<Value>(&encode(&value)).is_ok(), fits);

@@ -14,7 +14,7 @@ use std::thread::{Builder, JoinHandle};
 use prometheus_client::metrics::histogram::Histogram;
 
 use super::workers::{DiskThread, run_snapshot_jobs};
-use crate::group::SnapshotJob;
+use crate::group::{Input, SnapshotJob, Work};
 use crate::raft::ClusterId;
 use crate::server::event_loop::disk_reports::Reports;
 use crate::storage::{self, JournalJob, JournalWorker, SnapshotWorker};
@@ -43,6 +43,8 @@ pub struct Journal {
     /// The other ends of the queues, until the threads start.
     unstarted: RefCell<Option<(DiskThread, Receiver<SnapshotJob>)>>,
     threads: RefCell<Vec<JoinHandle<()>>>,
+    /// The queues to the workers for long queries and long entries, once they have started.
+    workers: RefCell<Vec<Sender<Work>>>,
     is_closing: Arc<AtomicBool>,
     reports: Reports,
     unjoined: RefCell<Option<Unjoined>>,
@@ -58,6 +60,7 @@ impl Journal {
             queues: RefCell::new(Some((jobs, snapshot_jobs))),
             unstarted: RefCell::new(Some((disk, snapshot_queue))),
             threads: RefCell::default(),
+            workers: RefCell::default(),
             is_closing: Arc::default(),
             reports,
             unjoined: RefCell::new(unjoined),
@@ -74,6 +77,13 @@ impl Journal {
             Builder::new().name("snapshots".into()).spawn(snapshots)?,
             Builder::new().name("disk".into()).spawn(|| disk.run(JournalWorker::new(wal)))?,
         ]);
+        // These touch no file, so no stop has to wait for them.
+        for name in ["long queries", "long entries"] {
+            let ((jobs, queue), reports) = (channel(), self.reports.clone());
+            let run = move |work: Work| reports.send(Ok(Input::Worked(work.run())));
+            Builder::new().name(name.into()).spawn(move || queue.iter().for_each(run))?;
+            self.workers.borrow_mut().push(jobs);
+        }
         Ok(())
     }
 
@@ -112,6 +122,13 @@ impl Journal {
     pub fn submit_snapshot(&self, job: SnapshotJob) {
         if let Some((_, jobs)) = &*self.queues.borrow() {
             let _ = jobs.send(job);
+        }
+    }
+
+    /// Queues the job of a long call. Without a cluster, there are none.
+    pub fn submit_work(&self, work: Work) {
+        if let Some(jobs) = self.workers.borrow().get(usize::from(work.is_entry())) {
+            let _ = jobs.send(work);
         }
     }
 

@@ -358,6 +358,7 @@ impl EventLoop {
         for fetch in effects.fetch.drain(..) {
             self.journal.submit(JournalJob::Fetch(fetch));
         }
+        effects.work.drain(..).for_each(|work| self.journal.submit_work(work));
         for job in effects.snapshots.drain(..) {
             self.journal.submit_snapshot(job);
         }

@@ -20,6 +20,7 @@
 //! ```
 
 mod chart;
+mod collections;
 mod durability;
 mod facts;
 mod failover;
@@ -166,6 +167,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     if many_keys::TITLES.iter().any(|title| settings.wants(title)) {
         rows.extend(many_keys::measure(settings)?);
     }
+    rows.extend(collections::measure(settings)?);
     rows.extend(large_delete::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);

@@ -67,6 +67,15 @@ impl Connection {
         Ok(self.0.get_mut().write_all(&request)?)
     }
 
+    /// Sends several commands at once, whose words are separated by spaces.
+    pub fn send_lines(&mut self, lines: &[String]) -> Outcome<()> {
+        let mut requests = Vec::new();
+        for line in lines {
+            put_command(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), &mut requests);
+        }
+        Ok(self.0.get_mut().write_all(&requests)?)
+    }
+
     /// Returns the next reply, as [`Connection::call`] does.
     pub fn receive(&mut self) -> Outcome<String> {
         let mut line = String::new();

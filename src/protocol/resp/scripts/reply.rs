@@ -2,8 +2,8 @@
 
 use crate::protocol::resp::format::{integer, time, write_item};
 use crate::protocol::resp::write::Writer;
-use crate::request::Answer;
-use crate::request::syntax::{CommandError, failed};
+use crate::request::syntax::{CommandError, WRONG_TYPE, failed};
+use crate::request::{Answer, Failure};
 
 /// The rule that makes the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,10 @@ type CallError = (CommandError, Call);
 impl ReplyRule {
     /// Writes the reply of a script. If one of its calls has failed, nothing is written.
     pub(super) fn write(&self, answers: &[&Answer], out: &mut Writer<'_>) -> Result<(), CallError> {
+        let is_wrong =
+            |it: &&Answer| matches!(it, Answer::Collection(_) | Answer::Failed(Failure::WrongType));
         match self {
+            _ if answers.iter().any(is_wrong) => return Err((WRONG_TYPE, Call("get", 0))),
             Self::First(parts, or) => {
                 let mut parts = parts.iter().zip(answers);
                 match parts.find_map(|(part, answer)| Some((part, nested_answers(answer)?))) {

@@ -107,7 +107,7 @@ impl Server {
     }
 
     /// Returns the processor time that all nodes have used.
-    fn processor_time(&self) -> Outcome<Duration> {
+    pub fn processor_time(&self) -> Outcome<Duration> {
         let times = self.nodes.iter().map(Process::processor_time);
         Ok(times.sum::<Result<Duration, _>>()?)
     }

@@ -1,0 +1,128 @@
+//! Some sorted rows in one byte string. Equal rows give equal bytes.
+//!
+//! ```text
+//! leaf | offset of each row u16 … | row …
+//! ```
+//!
+//! The first offset also tells the number of rows. An empty leaf has no bytes.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use super::row::{Name, Row};
+
+/// A leaf has at most this size, or else a single row.
+pub const LEAF_BYTES: usize = 4096;
+
+const OFFSET_BYTES: usize = 2;
+
+#[derive(Debug, Clone, Default)]
+pub struct Leaf(pub Vec<u8>);
+
+/// The bytes that a row takes in a leaf.
+pub fn size_of_row(row: Row) -> usize {
+    OFFSET_BYTES + row.encoded_len()
+}
+
+impl Leaf {
+    /// Makes a leaf of sorted rows, without free space.
+    pub fn of(rows: &[Row]) -> Self {
+        let mut bytes = Vec::with_capacity(rows.iter().copied().map(size_of_row).sum());
+        let mut offset = rows.len() * OFFSET_BYTES;
+        for row in rows {
+            bytes.extend((offset as u16).to_le_bytes());
+            offset += row.encoded_len();
+        }
+        rows.iter().for_each(|row| row.encode(&mut bytes));
+        Self(bytes)
+    }
+
+    /// Whether bytes from outside are a leaf.
+    pub fn is_valid(&self) -> bool {
+        let rows: Option<Vec<Row>> = (0..self.len()).map(|at| self.try_row(at)).collect();
+        rows.is_some_and(|it| it.is_sorted_by(|a, b| a.name < b.name) && Self::of(&it).0 == self.0)
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.first_chunk().map_or(0, |&it| usize::from(u16::from_le_bytes(it)) / OFFSET_BYTES)
+    }
+
+    /// The offset of a row, or the end of the leaf.
+    #[inline]
+    fn offset(&self, at: usize) -> usize {
+        let offset = self.0.as_chunks().0.get(at).filter(|_| at < self.len());
+        offset.map_or(self.0.len(), |&it| u16::from_le_bytes(it).into())
+    }
+
+    #[inline]
+    fn try_row(&self, at: usize) -> Option<Row<'_>> {
+        Row::decode(self.0.get(self.offset(at)..self.offset(at + 1))?)
+    }
+
+    #[inline]
+    pub fn row(&self, at: usize) -> Row<'_> {
+        self.try_row(at).expect("a leaf was written or checked here, and has this row")
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        (0..self.len()).map(|at| self.row(at))
+    }
+
+    /// The positions of the rows with this name: one, or none at the place where it belongs.
+    pub fn find(&self, name: Name) -> Range<usize> {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.row(middle).name.cmp(&name) {
+                Ordering::Less => low = middle + 1,
+                Ordering::Equal => return middle..middle + 1,
+                Ordering::Greater => high = middle,
+            }
+        }
+        low..low
+    }
+
+    /// Replaces the result of [`Leaf::find`]. Returns false, and changes nothing, if the new row
+    /// doesn't fit.
+    pub fn splice(&mut self, old: Range<usize>, new: Option<Row>) -> bool {
+        let (start, end) = (self.offset(old.start), self.offset(old.end));
+        let (added, length) = (usize::from(new.is_some()), new.map_or(0, Row::encoded_len));
+        let count = self.len() + added - old.len();
+        let new_start = start + added * OFFSET_BYTES - old.len() * OFFSET_BYTES;
+        let (new_end, size) = (new_start + length, self.0.len());
+        let new_size = new_end + size - end;
+        if new_size > LEAF_BYTES && count > 1 {
+            return false;
+        }
+        let bytes = &mut self.0;
+        if new_size > bytes.capacity() {
+            bytes.reserve_exact(new_size - size + new_size.min(LEAF_BYTES) / 8);
+        }
+        bytes.resize(new_size.max(size), 0);
+        // These are the later offsets with the earlier rows, and then the later rows.
+        let front = (old.end * OFFSET_BYTES..start, (old.start + added) * OFFSET_BYTES);
+        let back = (end..size, new_end);
+        for (from, to) in if new_size > size { [back, front] } else { [front, back] } {
+            bytes.copy_within(from, to);
+        }
+        let (before, after) = bytes.as_chunks_mut().0[..count].split_at_mut(old.start);
+        shift(before, new_start.wrapping_sub(start));
+        shift(after, new_end.wrapping_sub(end));
+        if let Some(row) = new {
+            after[0] = (new_start as u16).to_le_bytes();
+            row.encode(&mut &mut bytes[new_start..new_end]);
+        }
+        bytes.truncate(new_size);
+        if bytes.capacity() > new_size + new_size / 4 + LEAF_BYTES / 32 {
+            bytes.shrink_to_fit();
+        }
+        true
+    }
+}
+
+/// Adds a distance to offsets, modulo 2^16.
+fn shift(offsets: &mut [[u8; OFFSET_BYTES]], by: usize) {
+    for offset in offsets {
+        *offset = u16::from_le_bytes(*offset).wrapping_add(by as u16).to_le_bytes();
+    }
+}

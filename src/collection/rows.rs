@@ -1,0 +1,233 @@
+//! The rows of one collection: finding them by name or rank, and writing them.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::leaf::Leaf;
+use super::row::{DEADLINES, Name, Row};
+use super::tree::{Edit, Garbage, Node};
+
+/// Rows whose leaf has ever been larger than this are a tree. A part of the format.
+pub const FLAT_BYTES: usize = 1024;
+
+/// A tree up to this size is freed at once.
+const SMALL_TREE_BYTES: u64 = 1 << 20;
+
+/// The sums over the rows of a tree. They don't depend on its shape.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The sum of [`Row::hash`], modulo 2^64.
+    pub hash: u64,
+    /// The sum of [`Row::memory_bytes`].
+    pub memory_bytes: u64,
+}
+
+impl Totals {
+    /// Adds a row.
+    pub fn add(&mut self, row: Row) {
+        self.hash = self.hash.wrapping_add(row.hash());
+        self.memory_bytes += row.memory_bytes();
+    }
+}
+
+/// Rows that are sorted by name. The *rank* of a row is the number of rows before it.
+#[derive(Debug, Clone)]
+pub struct Rows {
+    root: Arc<Node>,
+    len: usize,
+    /// `None` while the rows are flat.
+    totals: Option<Totals>,
+    copied_bytes: u64,
+}
+
+impl Default for Rows {
+    fn default() -> Self {
+        Self::from_flat(&[])
+    }
+}
+
+impl Rows {
+    /// Reads the result of [`Rows::flat`].
+    pub fn from_flat(bytes: &[u8]) -> Self {
+        let leaf = Leaf(bytes.to_vec());
+        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None, copied_bytes: 0 }
+    }
+
+    /// Whether bytes from outside are fit for [`Rows::from_flat`].
+    pub fn is_flat(bytes: &[u8]) -> bool {
+        bytes.len() <= FLAT_BYTES && Leaf(bytes.to_vec()).is_valid()
+    }
+
+    /// A tree without rows.
+    pub fn empty_tree() -> Self {
+        Self { totals: Some(Totals::default()), ..Self::default() }
+    }
+
+    /// The rows as one byte string, or `None` for a tree.
+    pub fn flat(&self) -> Option<&[u8]> {
+        match (&*self.root, self.totals) {
+            (Node::Leaf(leaf), None) => Some(&leaf.0),
+            _ => None,
+        }
+    }
+
+    /// The sums over all rows.
+    pub fn totals(&self) -> Totals {
+        self.totals.unwrap_or_else(|| {
+            let mut totals = Totals::default();
+            self.iter().for_each(|row| totals.add(row));
+            totals
+        })
+    }
+
+    /// Returns the size of the shared leaves that writes have copied since the last call.
+    pub fn take_copied_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.copied_bytes)
+    }
+
+    /// The number of rows in all sections.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Whether there is no row.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// The value of the row with this name.
+    pub fn get(&self, name: Name) -> Option<&[u8]> {
+        let leaf = self.root.leaf_for(name, |_| ());
+        leaf.find(name).next().map(|at| leaf.row(at).value)
+    }
+
+    /// The number of rows with a lower name.
+    pub fn rank(&self, name: Name) -> usize {
+        let mut before = 0;
+        let leaf = self.root.leaf_for(name, |rows| before += rows);
+        before + leaf.find(name).start
+    }
+
+    /// The ranks of the rows of a section.
+    pub fn section(&self, section: u8) -> Range<usize> {
+        let start = |section| match section {
+            0 => 0,
+            1..=DEADLINES => self.rank(Name::new(section, 0, &[])),
+            _ => self.len,
+        };
+        start(section)..start(section + 1)
+    }
+
+    /// The ranks of the rows in [`DEADLINES`] that are not after a log time.
+    pub fn due(&self, now_ms: u64) -> Range<usize> {
+        let all = self.section(DEADLINES);
+        let later = Name::new(DEADLINES, now_ms.saturating_add(1), &[]);
+        if all.is_empty() { all } else { all.start..self.rank(later) }
+    }
+
+    /// The row of a rank.
+    pub fn at(&self, rank: usize) -> Option<Row<'_>> {
+        self.range(rank..self.len).next()
+    }
+
+    /// The rows of these ranks, as far as they exist.
+    pub fn range(&self, ranks: Range<usize>) -> Iter<'_> {
+        Iter { root: &self.root, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
+    }
+
+    /// All rows.
+    pub fn iter(&self) -> Iter<'_> {
+        self.range(0..self.len)
+    }
+
+    /// Adds a row or replaces its value. Returns whether it is new.
+    pub fn put(&mut self, name: Name, value: &[u8]) -> bool {
+        !self.write(name, Some(value))
+    }
+
+    /// Removes a row. Returns whether it existed.
+    pub fn remove(&mut self, name: Name) -> bool {
+        self.write(name, None)
+    }
+
+    /// Removes the rows of these ranks. `also` gets each name, and may remove rows that belong to
+    /// it, as long as they lie outside of the range.
+    pub fn remove_range(&mut self, ranks: Range<usize>, mut also: impl FnMut(&mut Self, Name)) {
+        let owned = |Row { name, .. }| (name.section, name.number, name.bytes.to_vec());
+        for (section, number, bytes) in self.range(ranks).map(owned).collect::<Vec<_>>() {
+            self.remove(Name::new(section, number, &bytes));
+            also(self, Name::new(section, number, &bytes));
+        }
+    }
+
+    /// Returns whether the row existed.
+    fn write(&mut self, name: Name, value: Option<&[u8]>) -> bool {
+        debug_assert!(name.section <= DEADLINES, "a section has four bits");
+        let mut edit = Edit { name, value, old: None, copied_bytes: 0 };
+        edit.apply(&mut self.root);
+        self.len = self.len + usize::from(value.is_some()) - usize::from(edit.old.is_some());
+        self.copied_bytes += edit.copied_bytes as u64;
+        if let Some(totals) = &mut self.totals {
+            let (hash, memory_bytes) = edit.old.unwrap_or_default();
+            totals.hash = totals.hash.wrapping_sub(hash);
+            totals.memory_bytes -= memory_bytes;
+            value.inspect(|value| totals.add(Row { name, value }));
+        } else if self.flat().is_none_or(|bytes| bytes.len() > FLAT_BYTES) {
+            self.totals = Some(self.totals());
+        }
+        edit.old.is_some()
+    }
+
+    /// Frees the rows, or leaves that to `garbage` if it would take long.
+    pub fn discard(self, garbage: &mut Garbage) {
+        let is_large = self.totals.is_some_and(|totals| totals.memory_bytes > SMALL_TREE_BYTES);
+        if is_large && Arc::strong_count(&self.root) == 1 {
+            garbage.0.push(self.root);
+        }
+    }
+}
+
+/// An iterator over rows. Skipping rows takes no time.
+#[derive(Debug, Clone)]
+pub struct Iter<'a> {
+    root: &'a Node,
+    ranks: Range<usize>,
+    /// The leaf of the last row that was returned, with the rank of its first row.
+    leaf: Option<(&'a Leaf, usize)>,
+}
+
+impl<'a> Iter<'a> {
+    fn row(&mut self, rank: usize) -> Row<'a> {
+        self.leaf.take_if(|&mut (leaf, first)| !(first..first + leaf.len()).contains(&rank));
+        let (leaf, first) = *self.leaf.get_or_insert_with(|| self.root.leaf_at(rank));
+        leaf.row(rank - first)
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Row<'a>;
+
+    fn next(&mut self) -> Option<Row<'a>> {
+        self.ranks.next().map(|rank| self.row(rank))
+    }
+
+    fn nth(&mut self, skipped: usize) -> Option<Row<'a>> {
+        self.ranks.nth(skipped).map(|rank| self.row(rank))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.ranks.size_hint()
+    }
+}
+
+impl DoubleEndedIterator for Iter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.nth_back(0)
+    }
+
+    fn nth_back(&mut self, skipped: usize) -> Option<Self::Item> {
+        self.ranks.nth_back(skipped).map(|rank| self.row(rank))
+    }
+}
+
+impl ExactSizeIterator for Iter<'_> {}

@@ -1,0 +1,91 @@
+//! Compares rows with a `BTreeMap`.
+
+use std::collections::BTreeMap;
+
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+use super::*;
+
+type Model = BTreeMap<(u8, u64, Vec<u8>), Vec<u8>>;
+
+fn assert_same(rows: &Rows, model: &Model, seed: u64) {
+    let expected =
+        model.iter().map(|(it, value)| Row { name: Name::new(it.0, it.1, &it.2), value });
+    assert!(rows.iter().eq(expected.clone()), "seed {seed}");
+    assert!(rows.iter().rev().eq(expected.clone().rev()), "seed {seed}");
+    let mut totals = Totals::default();
+    for (rank, row) in expected.enumerate() {
+        assert_eq!((rows.rank(row.name), rows.at(rank)), (rank, Some(row)), "seed {seed}");
+        assert!(rows.section(row.name.section).contains(&rank), "seed {seed}");
+        totals.add(row);
+    }
+    assert_eq!(rows.totals(), totals, "seed {seed}");
+    assert!(rows.flat().is_none_or(Rows::is_flat), "seed {seed}");
+}
+
+#[test]
+fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
+    for seed in 0..24 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (mut rows, mut model, mut clones) = (Rows::default(), Model::new(), Vec::new());
+        let (steps, longest) = [(40, 8), (3000, 20), (3000, 1500)][seed as usize % 3];
+        for step in 0..steps {
+            let numbers = [rng.random::<u64>() >> rng.random_range(0..64), step, !step, 7];
+            let bytes = (0..rng.random_range(0..9)).map(|_| rng.random_range(0..2)).collect();
+            let key: (u8, _, Vec<u8>) =
+                (rng.random_range(0..2) * 15, numbers[seed as usize % 4], bytes);
+            let name = Name::new(key.0, key.1, &key.2);
+            assert_eq!(rows.get(name), model.get(&key).map(Vec::as_slice), "seed {seed}");
+            let length =
+                if rng.random_ratio(1, 200) { 70_000 } else { rng.random_range(0..longest) };
+            let value = vec![step as u8; length];
+            match rng.random_ratio(1, 5) {
+                true => assert_eq!(rows.remove(name), model.remove(&key).is_some()),
+                false => assert_eq!(rows.put(name, &value), model.insert(key, value).is_none()),
+            }
+        }
+        for step in 0.. {
+            if step % 200 == 0 || rows.is_empty() {
+                clones.push((rows.clone(), model.clone()));
+            }
+            if rows.is_empty() {
+                break;
+            }
+            let start = rng.random_range(0..rows.len());
+            rows.remove_range(start..start + 3, |_, name| {
+                model.remove(&(name.section, name.number, name.bytes.to_vec())).unwrap();
+            });
+        }
+        clones.iter().for_each(|(rows, model)| assert_same(rows, model, seed));
+    }
+}
+
+#[test]
+fn flat_rows_have_the_recorded_bytes_and_damaged_ones_never_panic() {
+    let mut rows = Rows::default();
+    rows.put(Name::new(1, 0x0102, b"b"), b"v");
+    rows.put(Name::new(0, 0, b""), b"");
+    let flat = rows.flat().unwrap();
+    assert_eq!(flat, [4, 0, 6, 0, 0x00, 0, 0x12, 2, 1, 1, b'b', b'v']);
+    for (at, byte) in (0..flat.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+        let mut damaged = flat.to_vec();
+        damaged[at] = byte;
+        if Rows::is_flat(&damaged) {
+            assert!(Rows::from_flat(&damaged).iter().is_sorted_by_key(|row| row.name));
+        }
+    }
+}
+
+#[test]
+fn a_large_tree_is_freed_in_steps_and_only_shared_leaves_count_as_copied() {
+    let mut rows = Rows::default();
+    (0..2000).for_each(|number| _ = rows.put(chunk_name(number), &[0; CHUNK_BYTES]));
+    assert_eq!(rows.take_copied_bytes(), 0);
+    let clone = rows.clone();
+    (0..100).for_each(|_| _ = rows.put(chunk_name(5), &[1; CHUNK_BYTES]));
+    assert!((1024..=4096).contains(&rows.take_copied_bytes()));
+    drop(clone);
+    let mut garbage = Garbage::default();
+    rows.discard(&mut garbage);
+    assert!(garbage.free_some(100) && !garbage.free_some(1000));
+}

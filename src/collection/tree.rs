@@ -1,0 +1,243 @@
+//! A B+ tree of rows that counts them, and whose nodes are copied when written while shared.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::leaf::{LEAF_BYTES, Leaf, size_of_row};
+use super::row::{Name, Row};
+
+/// The maximum number of children of an inner node.
+const FANOUT: usize = 64;
+
+/// Invariants: all leaves have the same depth, and only a root can be empty.
+#[derive(Debug, Clone)]
+pub enum Node {
+    Leaf(Leaf),
+    Inner(Vec<Child>),
+}
+
+#[derive(Debug, Clone)]
+pub struct Child {
+    /// No row of this child is lower, and all rows of earlier children are. That of a first child
+    /// has no meaning.
+    low: Separator,
+    rows: usize,
+    node: Arc<Node>,
+}
+
+/// The fields of a [`Name`].
+#[derive(Debug, Clone, Default)]
+struct Separator(u8, u64, Box<[u8]>);
+
+impl Separator {
+    /// The shortest name above `before` that isn't above `after`.
+    fn between(before: Name, after: Name) -> Self {
+        let common = before.bytes.iter().zip(after.bytes).take_while(|(a, b)| a == b).count();
+        let is_tied = (before.section, before.number) == (after.section, after.number);
+        Self(
+            after.section,
+            after.number,
+            after.bytes[..if is_tied { common + 1 } else { 0 }].into(),
+        )
+    }
+}
+
+impl Child {
+    fn new(low: Separator, node: Arc<Node>) -> Self {
+        Self { low, rows: node.len(), node }
+    }
+}
+
+/// A write of one row, and what it has found.
+pub struct Edit<'a> {
+    pub name: Name<'a>,
+    /// The new value, or `None` to remove the row.
+    pub value: Option<&'a [u8]>,
+    /// The hash and the memory of the row that had this name.
+    pub old: Option<(u64, u64)>,
+    /// The size of the leaf, if it was shared and had to be copied.
+    pub copied_bytes: usize,
+}
+
+/// The child in which a name belongs.
+fn child_for(children: &[Child], name: Name) -> usize {
+    children[1..].partition_point(|Child { low, .. }| Name::new(low.0, low.1, &low.2) <= name)
+}
+
+impl Node {
+    pub fn len(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.len(),
+            Self::Inner(children) => children.iter().map(|child| child.rows).sum(),
+        }
+    }
+
+    /// The leaf in which a name belongs. `skip` gets the sizes of the subtrees before it.
+    pub fn leaf_for(&self, name: Name, mut skip: impl FnMut(usize)) -> &Leaf {
+        match self {
+            Self::Leaf(leaf) => leaf,
+            Self::Inner(children) => {
+                let at = child_for(children, name);
+                children[..at].iter().for_each(|child| skip(child.rows));
+                children[at].node.leaf_for(name, skip)
+            }
+        }
+    }
+
+    /// The leaf with the row of this rank, and the rank of its first row.
+    pub fn leaf_at(&self, rank: usize) -> (&Leaf, usize) {
+        let (mut node, mut first) = (self, 0);
+        loop {
+            let mut children = match node {
+                Self::Leaf(leaf) => return (leaf, first),
+                Self::Inner(children) => &children[..],
+            };
+            while first + children[0].rows <= rank {
+                (first, children) = (first + children[0].rows, &children[1..]);
+            }
+            node = &children[0].node;
+        }
+    }
+
+    /// How full the node is. A full one gives [`LEAF_BYTES`].
+    fn fill(&self) -> usize {
+        match self {
+            Self::Leaf(leaf) => leaf.0.len(),
+            Self::Inner(children) => children.len() * (LEAF_BYTES / FANOUT),
+        }
+    }
+}
+
+impl Edit<'_> {
+    /// Writes the row, and lets the tree grow or shrink at its root.
+    pub fn apply(&mut self, root: &mut Arc<Node>) {
+        let mut children = self.descend(root);
+        if !children.is_empty() {
+            children.insert(0, Child::new(Separator::default(), Arc::clone(root)));
+            *root = Arc::new(Node::Inner(children));
+        }
+        while let Node::Inner(children) = &**root
+            && let [only] = &children[..]
+        {
+            *root = Arc::clone(&only.node);
+        }
+    }
+
+    /// Writes the row below a node. Returns the siblings that were split off, if any.
+    fn descend(&mut self, node: &mut Arc<Node>) -> Vec<Child> {
+        self.copied_bytes = if Arc::strong_count(node) > 1 { node.fill() } else { 0 };
+        let children = match Arc::make_mut(node) {
+            Node::Leaf(leaf) => return self.write(leaf),
+            Node::Inner(children) => children,
+        };
+        let at = child_for(children, self.name);
+        let siblings = self.descend(&mut children[at].node);
+        let moved: usize = siblings.iter().map(|sibling| sibling.rows).sum();
+        children[at].rows += usize::from(self.value.is_some());
+        children[at].rows -= usize::from(self.old.is_some()) + moved;
+        if moved > 0 {
+            let last = at + siblings.len();
+            children.splice(at + 1..at + 1, siblings);
+            mend(children, last);
+        } else if self.old.is_some() {
+            mend(children, at);
+        }
+        if children.len() <= FANOUT {
+            return Vec::new();
+        }
+        let upper = children.split_off(FANOUT / 2);
+        children.shrink_to_fit();
+        vec![Child::new(upper[0].low.clone(), Arc::new(Node::Inner(upper)))]
+    }
+
+    fn write(&mut self, leaf: &mut Leaf) -> Vec<Child> {
+        let found = leaf.find(self.name);
+        self.old =
+            found.clone().next().map(|at| leaf.row(at)).map(|it| (it.hash(), it.memory_bytes()));
+        let new = self.value.map(|value| Row { name: self.name, value });
+        let has_fitted = leaf.splice(found.clone(), new);
+        let Some(new) = new.filter(|_| !has_fitted) else { return Vec::new() };
+        let mut leaves = split(std::mem::take(leaf), found, new);
+        let between = |two: &[Leaf]| {
+            Separator::between(two[0].row(two[0].len() - 1).name, two[1].row(0).name)
+        };
+        let lows: Vec<_> = leaves.windows(2).map(between).collect();
+        *leaf = leaves.remove(0);
+        let nodes = leaves.into_iter().map(|leaf| Arc::new(Node::Leaf(leaf)));
+        lows.into_iter().zip(nodes).map(|(low, node)| Child::new(low, node)).collect()
+    }
+}
+
+/// Spreads the rows of a full leaf and a new row over several leaves.
+fn split(leaf: Leaf, old: Range<usize>, new: Row) -> Vec<Leaf> {
+    // A queue grows at its ends, and so leaves full leaves behind.
+    if old.end == 0 {
+        return vec![Leaf::of(&[new]), trimmed(leaf)];
+    } else if old.start == leaf.len() {
+        return vec![trimmed(leaf), Leaf::of(&[new])];
+    }
+    let mut rows: Vec<Row> = leaf.rows().collect();
+    rows.splice(old, [new]);
+    let (mut rest, mut leaves) = (&rows[..], Vec::new());
+    while !rest.is_empty() {
+        let mut room = if leaves.is_empty() { LEAF_BYTES / 2 } else { LEAF_BYTES };
+        let fitting = rest.iter().map_while(|&row| {
+            room = room.checked_sub(size_of_row(row))?;
+            Some(())
+        });
+        let taken;
+        (taken, rest) = rest.split_at(fitting.count().max(1));
+        leaves.push(Leaf::of(taken));
+    }
+    leaves
+}
+
+fn trimmed(mut leaf: Leaf) -> Leaf {
+    leaf.0.shrink_to_fit();
+    leaf
+}
+
+/// Removes a child that is empty, and merges one that is under a quarter full with a neighbour.
+fn mend(children: &mut Vec<Child>, at: usize) {
+    if children[at].rows == 0 {
+        children.remove(at);
+        return;
+    } else if children[at].node.fill() >= LEAF_BYTES / 4 {
+        return;
+    }
+    let fits = |&right: &usize| {
+        (1..children.len()).contains(&right)
+            && children[right - 1].node.fill() + children[right].node.fill() <= LEAF_BYTES * 7 / 8
+    };
+    let Some(at) = [at, at + 1].into_iter().find(fits) else { return };
+    let (right, left) = (children.remove(at), &mut children[at - 1]);
+    left.rows += right.rows;
+    left.node = Arc::new(match (&*left.node, &*right.node) {
+        (Node::Leaf(a), Node::Leaf(b)) => {
+            Node::Leaf(Leaf::of(&a.rows().chain(b.rows()).collect::<Vec<_>>()))
+        }
+        (Node::Inner(a), Node::Inner(b)) => {
+            let mut both = [&a[..], b].concat();
+            both[a.len()].low = right.low;
+            Node::Inner(both)
+        }
+        _ => unreachable!("all leaves have the same depth"),
+    });
+}
+
+/// Trees that are freed node by node, because freeing a large one at once would stall its thread.
+#[derive(Debug, Default)]
+pub struct Garbage(pub(super) Vec<Arc<Node>>);
+
+impl Garbage {
+    /// Frees up to this many nodes. Returns whether any are left.
+    pub fn free_some(&mut self, nodes: usize) -> bool {
+        for _ in 0..nodes {
+            let Some(node) = self.0.pop() else { break };
+            if let Some(Node::Inner(children)) = Arc::into_inner(node) {
+                self.0.extend(children.into_iter().map(|child| child.node));
+            }
+        }
+        !self.0.is_empty()
+    }
+}

@@ -1,0 +1,91 @@
+//! The value of a record that holds a collection.
+//!
+//! ```text
+//! flat | the leaf with all rows …                 | deadlines |
+//! tree | hash of the rows u64 | their memory u64  | deadlines |
+//!
+//! deadlines, only if a member has one | the first u64 | the time when no member is left u64 |
+//! ```
+//!
+//! So the record alone gives the hash, the memory and the deadlines of its key, also while a worker
+//! thread has the tree.
+
+use std::borrow::Cow;
+
+use crate::collection::{DEADLINES, Kind, Rows, Totals};
+
+const PAIR_BYTES: usize = 16;
+
+/// Five bits that say what the value of a record is. They are 0 for a plain string.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Form(pub u8);
+
+impl Form {
+    /// A string that isn't in rows.
+    pub const PLAIN: Self = Self(0);
+
+    const KIND: u8 = 7;
+    const TREE: u8 = 8;
+    const TIMED: u8 = 16;
+
+    /// Returns the form and the value for rows.
+    pub fn of(kind: Kind, rows: &Rows) -> (Self, Cow<'_, [u8]>) {
+        let pair = |a: u64, b: u64| [a.to_le_bytes(), b.to_le_bytes()].concat();
+        let (mut bits, mut value) = match rows.flat().filter(|_| kind != Kind::String) {
+            Some(leaf) => (0, Cow::Borrowed(leaf)),
+            None => (Self::TREE, pair(rows.totals().hash, rows.totals().memory_bytes).into()),
+        };
+        let timed = if kind == Kind::Hash { rows.section(DEADLINES) } else { 0..0 };
+        if !timed.is_empty() {
+            let time = |rank| rows.at(rank).map_or(u64::MAX, |row| row.name.number);
+            let end_ms = if timed.len() == timed.start { time(timed.end - 1) } else { u64::MAX };
+            value.to_mut().extend(pair(time(timed.start), end_ms));
+            bits |= Self::TIMED;
+        }
+        (Self(kind as u8 | bits), value)
+    }
+
+    /// Whether a value from outside can have this form.
+    pub fn allows(self, value: &[u8]) -> bool {
+        let Some(&kind) = Kind::ALL.get(usize::from(self.0 & Self::KIND)) else { return false };
+        let body = self.body(value);
+        match (kind, self.is_tree()) {
+            _ if self.0 >= 2 * Self::TIMED => false,
+            (_, true) => body.len() == PAIR_BYTES,
+            (Kind::String, false) => self == Self::PLAIN,
+            _ => !body.is_empty() && Rows::is_flat(body),
+        }
+    }
+
+    /// The type of the value.
+    pub fn kind(self) -> Kind {
+        Kind::ALL[usize::from(self.0 & Self::KIND)]
+    }
+
+    /// Whether the rows are stored beside the record.
+    pub fn is_tree(self) -> bool {
+        self.0 & Self::TREE != 0
+    }
+
+    /// Whether a member has a deadline.
+    pub fn is_timed(self) -> bool {
+        self.0 & Self::TIMED != 0
+    }
+
+    /// A value without its deadlines.
+    pub fn body(self, value: &[u8]) -> &[u8] {
+        &value[..value.len().saturating_sub(if self.is_timed() { PAIR_BYTES } else { 0 })]
+    }
+
+    /// The totals in the value of a tree.
+    pub fn totals(self, value: &[u8]) -> Totals {
+        let [hash, memory_bytes] = last_pair(self.body(value));
+        Totals { hash, memory_bytes }
+    }
+}
+
+/// The two numbers at the end of a value.
+pub fn last_pair(value: &[u8]) -> [u64; 2] {
+    let both = value.last_chunk().map_or(0, |&bytes| u128::from_le_bytes(bytes));
+    [both as u64, (both >> 64) as u64]
+}

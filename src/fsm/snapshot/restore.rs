@@ -1,0 +1,226 @@
+//! Reads the pieces of a snapshot, to restore a state or only to check them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::SnapshotHead;
+use crate::collection::{self, Row, Rows};
+use crate::encoding::{Malformed, Reader};
+use crate::fsm::form::Form;
+use crate::fsm::hasher::Hasher;
+use crate::fsm::item::{Item, NAME_BITS, NEVER, NewItem};
+use crate::fsm::store::Totals;
+use crate::fsm::{Fsm, Limits, MAX_TIME_MS};
+use crate::mutants::{self, Mutant};
+use crate::request::DATABASES;
+
+/// Why a snapshot was refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// The encoding is invalid.
+    #[error("the snapshot is {0}")]
+    Malformed(#[from] Malformed),
+    /// The items differ from what the head says about them.
+    #[error("the snapshot of index {applied} is damaged: its {what} differ from its header")]
+    Mismatch {
+        /// The log index of the snapshot.
+        applied: u64,
+        /// The part that differs.
+        what: &'static str,
+    },
+}
+
+/// Builds a new state machine from a snapshot.
+#[derive(Debug)]
+pub struct Restore {
+    head: SnapshotHead,
+    fsm: Fsm,
+    decoder: Decoder,
+}
+
+impl Restore {
+    /// Begins with the head. The pieces can follow in any order.
+    pub fn new(head: Bytes, limits: Limits) -> Result<Self, RestoreError> {
+        Ok(Self::of(SnapshotHead::decode(head)?, limits))
+    }
+
+    fn of(head: SnapshotHead, limits: Limits) -> Self {
+        let mut fsm = Fsm::new(limits);
+        let decoder = Decoder { builds_trees: true, ..Decoder::default() };
+        fsm.format = head.format;
+        fsm.store.set_hasher(Hasher::new(head.secret));
+        fsm.applied = head.applied;
+        (fsm.memory_settings, fsm.election_timeout) = (head.memory_settings, head.election_timeout);
+        fsm.users = Arc::clone(&head.users);
+        (fsm.log_time_ms, fsm.wall_offset_ms) = (head.log_time_ms, head.wall_offset_ms);
+        if mutants::on(Mutant::SessionsNotRestored) {
+            return Self { head, fsm, decoder };
+        }
+        fsm.sessions = head.sessions.clone();
+        Self { head, fsm, decoder }
+    }
+
+    /// Returns the state without its keys, for a node that is loading them. It has the users, the
+    /// settings, the totals and the hash of the whole state, but must execute no command.
+    pub fn stand_in(&self) -> Fsm {
+        let mut fsm = Self::of(self.head.clone(), self.fsm.limits.clone()).fsm;
+        let sum = &mut fsm.store.unloaded;
+        for totals in &self.head.totals {
+            sum.keys = sum.keys.saturating_add(totals.keys);
+            sum.memory_bytes = sum.memory_bytes.saturating_add(totals.memory_bytes);
+            sum.hash = sum.hash.wrapping_add(totals.hash);
+        }
+        fsm
+    }
+
+    /// Stores the items of a piece, as [`Piece::encode`] wrote it.
+    pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
+        self.decoder.each_item(piece, |db, item| Self::push_item(&mut self.fsm, db, item))
+    }
+
+    fn push_item(fsm: &mut Fsm, db: u8, item: &NewItem) -> Result<(), Malformed> {
+        let keys = fsm.store.totals_of(db).keys;
+        fsm.store.put(db, item);
+        // The number of keys tells whether the name was new. Looking for it first would take twice
+        // as long.
+        if fsm.store.totals_of(db).keys == keys {
+            return Err(Malformed("a key appears twice"));
+        }
+        Ok(())
+    }
+
+    /// Returns the state machine if it has exactly the contents that the head describes.
+    pub fn finish(self) -> Result<Fsm, RestoreError> {
+        self.compare(|db| self.fsm.store.totals_of(db), &self.fsm)?;
+        Ok(self.fsm)
+    }
+
+    /// Compares the totals of each database, and the hash of a state, with the head.
+    fn compare(&self, totals_of: impl Fn(u8) -> Totals, fsm: &Fsm) -> Result<(), RestoreError> {
+        if mutants::any([
+            Mutant::SnapshotWithoutTtls,
+            Mutant::SnapshotWithoutSessions,
+            Mutant::SnapshotWithoutLogTime,
+            Mutant::SessionsNotRestored,
+            Mutant::VisitAfterWrite,
+        ]) {
+            return Ok(());
+        }
+        let applied = self.head.applied;
+        let mismatch = |what| Err(RestoreError::Mismatch { applied, what });
+        for (expected, db) in self.head.totals.iter().zip(0..) {
+            let found = totals_of(db);
+            if found.keys != expected.keys {
+                return mismatch("numbers of keys");
+            }
+            if found != *expected {
+                return mismatch("contents");
+            }
+        }
+        if fsm.contents_hash() != self.head.contents_hash {
+            return mismatch("users, sessions or log time");
+        }
+        Ok(())
+    }
+}
+
+/// Checks the encoded items of a snapshot against its head, with memory for one item.
+#[derive(Debug)]
+pub struct Check {
+    restore: Restore,
+    decoder: Decoder,
+    found: [Totals; DATABASES as usize],
+}
+
+impl Check {
+    /// Begins with the head.
+    pub fn new(head: Bytes) -> Result<Self, RestoreError> {
+        let (decoder, found) = Default::default();
+        Ok(Self { restore: Restore::new(head, Limits::default())?, decoder, found })
+    }
+
+    /// Hashes the items of a piece anew.
+    pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
+        let (hasher, mut record) = (self.restore.fsm.store.hasher(), Vec::new());
+        self.decoder.each_item(piece, |db, new_item| {
+            record.resize(new_item.record_bytes(), 0);
+            new_item.write(&mut record);
+            let item = Item::small(&record);
+            let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
+            self.found[usize::from(db)].add(item, hash);
+            Ok(())
+        })
+    }
+
+    /// If the snapshot is intact, returns what will load it, which has none of the pieces yet.
+    pub fn finish(self) -> Result<Restore, RestoreError> {
+        self.restore.compare(|db| self.found[usize::from(db)], &self.restore.stand_in())?;
+        Ok(self.restore)
+    }
+}
+
+/// Decodes pieces, and joins the parts of trees.
+#[derive(Debug, Default)]
+struct Decoder {
+    /// Without this, rows are only added up.
+    builds_trees: bool,
+    /// The trees that lack rows, by database and name.
+    trees: BTreeMap<(u8, Vec<u8>), (collection::Totals, Rows)>,
+}
+
+impl Decoder {
+    /// Calls `see` for each complete item, with its database.
+    fn each_item(
+        &mut self,
+        piece: Bytes,
+        mut see: impl FnMut(u8, &NewItem) -> Result<(), Malformed>,
+    ) -> Result<(), RestoreError> {
+        let mut reader = Reader::new(piece);
+        for _ in 0..reader.count(1 + 8 + 8 + 4 + 4)? {
+            let (db, deadline_ms, version) = (reader.u8()?, reader.u64()?, reader.u64()?);
+            let length = reader.u32()? as usize;
+            let form = Form((length >> NAME_BITS) as u8);
+            let (name, value) = (reader.take(length % (1 << NAME_BITS))?, reader.bytes()?);
+            let item =
+                NewItem { name: &name, value: &value, deadline_ms, version, form, tree: None };
+            if db >= DATABASES {
+                return Err(Malformed("there is no such database").into());
+            } else if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
+                return Err(Malformed("a deadline is too large").into());
+            } else if !form.allows(&value) {
+                return Err(Malformed("a value doesn't have its form").into());
+            } else if !form.is_tree() {
+                see(db, &item)?;
+            } else if let Some(rows) = self.add_rows(db, &item, &mut reader)? {
+                see(db, &NewItem { tree: Some(&rows), ..item })?;
+            }
+        }
+        Ok(reader.finish()?)
+    }
+
+    /// Returns the tree once it is complete. One with a damaged row never is, so its key is missed.
+    fn add_rows(
+        &mut self,
+        db: u8,
+        item: &NewItem,
+        reader: &mut Reader,
+    ) -> Result<Option<Rows>, Malformed> {
+        let (key, empty) = ((db, item.name.to_vec()), || (Default::default(), Rows::empty_tree()));
+        let (mut totals, mut rows) = self.trees.remove(&key).unwrap_or_else(empty);
+        for _ in 0..reader.count(4)? {
+            let encoded = reader.bytes()?;
+            let row = Row::decode(&encoded).ok_or(Malformed("a row ends early"))?;
+            totals.add(row);
+            if self.builds_trees && !rows.put(row.name, row.value) {
+                return Err(Malformed("a row appears twice"));
+            }
+        }
+        if totals == item.form.totals(item.value) {
+            return Ok(Some(rows));
+        }
+        self.trees.insert(key, (totals, rows));
+        Ok(None)
+    }
+}

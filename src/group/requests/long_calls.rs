@@ -1,0 +1,122 @@
+//! Sends the [jobs](crate::fsm::Job) of long calls to the worker threads, and takes their results.
+//!
+//! Entries have a worker of their own, so that no query delays them. Queries wait here for theirs,
+//! where their deadlines limit the time for which they keep old data in memory.
+
+use std::collections::VecDeque;
+
+use super::pending::Ticket;
+use crate::fsm::{Fsm, Job};
+use crate::raft::Time;
+use crate::request::{Batch, ErrorKind, Reply};
+
+/// A turn serves reads until their calls have taken the rows of this many long ones.
+const LONG_CALLS_PER_TURN: usize = 8;
+
+/// A job for a worker thread, which runs it and returns it as an input.
+#[derive(Debug)]
+pub struct Work {
+    owner: Owner,
+    job: Box<Job>,
+}
+
+#[derive(Debug)]
+enum Owner {
+    /// The entry that is applied in part, with a number that tells its job from earlier ones.
+    Entry(u64),
+    Query(Ticket),
+}
+
+impl Work {
+    /// Whether applying the log waits for this job.
+    pub fn is_entry(&self) -> bool {
+        matches!(self.owner, Owner::Entry(_))
+    }
+
+    /// Does the work. This can take seconds.
+    pub fn run(mut self) -> Self {
+        self.job.run();
+        self
+    }
+}
+
+/// The long calls of a node.
+#[derive(Debug, Default)]
+pub(in crate::group) struct LongCalls {
+    /// The queries that wait for the worker, with their deadlines.
+    queries: VecDeque<(Ticket, Time, Box<Job>)>,
+    is_query_running: bool,
+    last_entry_job: u64,
+    /// The number of queries so far, which seeds their random choices.
+    seed: u64,
+    rows_in_turn: usize,
+}
+
+impl LongCalls {
+    /// Answers a read, unless its calls need more than `short_rows`.
+    pub fn query(
+        &mut self,
+        fsm: &Fsm,
+        batch: &Batch,
+        at_ms: u64,
+        short_rows: usize,
+    ) -> Result<Reply, Box<Job>> {
+        let granted = if self.is_turn_full(short_rows) { 0 } else { short_rows };
+        let mut left = granted;
+        self.seed += 1;
+        let result = fsm.try_query(batch, at_ms, self.seed, &mut left);
+        self.rows_in_turn += granted - left;
+        result
+    }
+
+    /// Whether further reads should wait for the next turn.
+    pub fn is_turn_full(&self, short_rows: usize) -> bool {
+        self.rows_in_turn > short_rows.saturating_mul(LONG_CALLS_PER_TURN)
+    }
+
+    /// Lets a long query wait for the worker.
+    pub fn queue(&mut self, ticket: Ticket, deadline: Time, job: Box<Job>) {
+        self.queries.push_back((ticket, deadline, job));
+    }
+
+    /// The number of queries that have no reply yet.
+    pub fn len(&self) -> usize {
+        self.queries.len() + usize::from(self.is_query_running)
+    }
+
+    /// Ends the oldest query if it has waited beyond its deadline.
+    pub fn next_expired(&mut self, now: Time) -> Option<(Ticket, Reply)> {
+        let (ticket, ..) = self.queries.pop_front_if(|(_, deadline, _)| *deadline <= now)?;
+        let reason = "too many long reads are waiting: retry later".to_owned();
+        Some((ticket, Reply::Error(ErrorKind::Busy, reason)))
+    }
+
+    /// Hands out the job of the entry that is applied in part, if it has a new one.
+    pub fn next_for_entry(&mut self, fsm: &mut Fsm) -> Option<Work> {
+        let job = fsm.take_job()?;
+        self.last_entry_job += 1;
+        Some(Work { owner: Owner::Entry(self.last_entry_job), job })
+    }
+
+    /// Hands out the next query, if the worker is free.
+    pub fn end_turn(&mut self) -> Option<Work> {
+        self.rows_in_turn = 0;
+        let (ticket, _, job) = self.queries.pop_front_if(|_| !self.is_query_running)?;
+        self.is_query_running = true;
+        Some(Work { owner: Owner::Query(ticket), job })
+    }
+
+    /// Takes a job that has run. Returns the reply if it is a query.
+    pub fn on_done(&mut self, fsm: &mut Fsm, Work { owner, job }: Work) -> Option<(Ticket, Reply)> {
+        match owner {
+            Owner::Query(ticket) => {
+                self.is_query_running = false;
+                return Some((ticket, job.into_reply()));
+            }
+            Owner::Entry(number) if number == self.last_entry_job => fsm.finish_job(job),
+            // A snapshot has replaced the state to which this job belonged.
+            Owner::Entry(_) => {}
+        }
+        None
+    }
+}

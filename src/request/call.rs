@@ -1,0 +1,232 @@
+//! Calls: commands that are one function on their words and their keys.
+//!
+//! The log holds the words as the client sent them, and every node runs the same function.
+//!
+//! # How to add a command
+//!
+//! Add a row to `commands!` in the file of its type, and write its function:
+//!
+//! ```text
+//! /// Removes members from a set.
+//! "srem" -3 PLAIN [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
+//! ```
+//!
+//! The row has the name, the arity, the need for memory, the ACL categories and the keys. All
+//! protocols, MULTI, COMMAND, rights and `cachecli` need no further code. A test names the line that
+//! the manual lacks.
+//!
+//! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes
+//!   anything. Edit only if a change is certain, because an edit fails a WATCH.
+//! - **Spend before you work.** `Data::spend` counts rows. If they are many, the function ends
+//!   there, and runs again on a worker thread.
+//! - **Never panic.** That would stop all nodes at every start.
+//! - Old logs are applied again, and sessions keep replies. So once a format is released, the
+//!   effects, replies and spending of its commands change only with a new format.
+
+mod bitmap;
+mod data;
+mod definition;
+mod dump;
+mod geo;
+mod hash;
+mod hyperloglog;
+mod list;
+mod members;
+mod reply;
+mod set;
+mod sort;
+mod sorted_set;
+mod stream;
+#[cfg(test)]
+pub(crate) mod tests;
+mod words;
+
+use std::sync::{Arc, LazyLock};
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use smallvec::SmallVec;
+
+pub(crate) use data::{Budget, Content, Context, Object, OtherKeys, Slot};
+pub(crate) use definition::{Definition, Memory};
+pub(crate) use words::Words;
+
+use super::answer::Encoding;
+use super::declaration::{Access, Declaration};
+use super::key::{DATABASES, Key};
+use super::syntax::{CommandError, wrong_arity};
+use super::value::Value;
+use crate::collection::{Kind, MEMBERS, Rows};
+use crate::encoding::{Malformed, Reader, Wire};
+use data::Data;
+use definition::Code;
+
+/// The maximum number of keys of a call. A part of the log's format.
+const MAX_KEYS: usize = 10_000;
+
+/// Returns the commands of all types.
+pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
+    [
+        bitmap::COMMANDS,
+        dump::COMMANDS,
+        geo::COMMANDS,
+        hash::COMMANDS,
+        hyperloglog::COMMANDS,
+        list::COMMANDS,
+        set::COMMANDS,
+        sort::COMMANDS,
+        sorted_set::COMMANDS,
+        stream::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// Finds the command or the subcommand that these words call.
+fn find(words: &Words) -> Option<&'static Definition> {
+    static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
+        LazyLock::new(|| definitions().map(|it| (it.declaration.name.as_bytes(), it)).collect());
+    let name = words.keyword(0);
+    let command = BY_NAME.get(&name[..]).filter(|_| !name.contains(&b'|'));
+    command.or_else(|| BY_NAME.get(&[&name[..], &words.keyword(1)].join(&b'|')[..])).copied()
+}
+
+/// A command with its words, such as `HSET user:1 name Ada`. A clone shares them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Call(Arc<Parts>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Parts {
+    definition: &'static Definition,
+    db: u8,
+    /// Whether the reply has the shape of RESP3, in which some commands nest their pairs.
+    resp3: bool,
+    words: Words,
+    /// The keys follow from the declaration, never from the sender.
+    keys: SmallVec<[(Key, Access); 1]>,
+}
+
+impl Call {
+    /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
+    pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
+        Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))
+    }
+
+    pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
+        let definition = find(&words).ok_or("ERR unknown command")?;
+        let declaration = &definition.declaration;
+        if !declaration.fits(words.len()) {
+            return Err(wrong_arity(declaration.name));
+        } else if db >= DATABASES {
+            return Err("ERR DB index is out of range".into());
+        }
+        let keys = declaration.keys_of(words.len(), |i| &words[i]).take(MAX_KEYS + 1);
+        let keys: SmallVec<_> =
+            keys.map(|(i, it)| (Key { db, name: words.bytes(i) }, it)).collect();
+        if keys.len() > MAX_KEYS {
+            return Err(format!("ERR this command takes at most {MAX_KEYS} keys").into());
+        }
+        Ok(Self(Arc::new(Parts { definition, db, resp3, words, keys })))
+    }
+
+    /// The facts about the command.
+    pub fn declaration(&self) -> &'static Declaration {
+        &self.0.definition.declaration
+    }
+
+    /// The database of all keys.
+    pub fn db(&self) -> u8 {
+        self.0.db
+    }
+
+    /// The keys, each with the most that the call does to it.
+    pub fn keys(&self) -> &[(Key, Access)] {
+        &self.0.keys
+    }
+
+    /// Whether the call can change data.
+    pub fn is_write(&self) -> bool {
+        matches!(self.0.definition.code, Code::Change(_))
+    }
+
+    pub(crate) fn definition(&self) -> &'static Definition {
+        self.0.definition
+    }
+
+    pub(crate) fn words(&self) -> &Words {
+        &self.0.words
+    }
+
+    /// Whether the call also reads keys that its words don't name, as SORT does with a pattern.
+    pub(crate) fn reads_other_keys(&self) -> bool {
+        (self.0.definition.reads_other_keys)(self.words())
+    }
+
+    /// Whether the call names a deadline by the wall clock.
+    pub(crate) fn has_absolute_deadline(&self) -> bool {
+        (self.0.definition.has_absolute_deadline)(self.words())
+    }
+
+    /// Returns a slot for each key, with what `open` finds there.
+    pub(crate) fn slots(&self, mut open: impl FnMut(&Key) -> Option<Object>) -> Vec<Slot> {
+        let slot = |(key, _): &(Key, _)| Slot { key: key.clone(), object: None, is_changed: false };
+        let mut slots: Vec<Slot> = self.keys().iter().map(slot).collect();
+        slots.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        slots.dedup_by(|a, b| a.key == b.key);
+        slots.iter_mut().for_each(|slot| slot.object = open(&slot.key));
+        slots
+    }
+
+    /// Runs the function, and takes its cost from the budget. Returns `None`, and changes nothing,
+    /// if the call needs more rows than it may take on this thread.
+    pub(crate) fn run(
+        &self,
+        slots: &mut [Slot],
+        others: OtherKeys,
+        context: Context,
+        budget: &mut Budget,
+    ) -> Option<Value> {
+        let words = self.words();
+        let others = self.reads_other_keys().then_some(others);
+        let mut data = Data::new(slots, others, context, *budget, self.0.resp3);
+        let spent = data.spend(words.len()).and_then(|()| data.spend_bytes(words.size_bytes()));
+        let result = spent.and_then(|()| match self.0.definition.code {
+            Code::Query(query) => query(words, &data),
+            Code::Change(change) => change(words, &mut data),
+        });
+        let reply = result.map_or_else(|error| Value::Error(error.0.into_owned()), Value::packed);
+        data.finish(reply, budget)
+    }
+}
+
+/// The encoding is `database u8 | RESP3 u8 | length u32 | words …`.
+impl Wire for Call {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.0.db, self.0.resp3).encode(buffer);
+        self.0.words.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (db, resp3, words) = Wire::decode(reader)?;
+        Self::new(db, resp3, words).map_err(|_| Malformed("unknown command"))
+    }
+}
+
+/// The encoding that Redis would choose for a collection of this size, with its default settings.
+pub(crate) fn encoding_of(kind: Kind, rows: &Rows) -> Encoding {
+    const LIST_BYTES: usize = 8192;
+    let members = || rows.range(rows.section(MEMBERS)).map(|row| row.name.bytes);
+    let is_small = || members().len() <= members::SMALL && members().all(members::is_short);
+    let list_bytes =
+        || rows.iter().take(LIST_BYTES / 2).map(|it| it.value.len() + 2).sum::<usize>();
+    match kind {
+        Kind::Hash => hash::encoding(rows),
+        Kind::Set if set::is_intset(rows) => Encoding::Intset,
+        Kind::Set | Kind::SortedSet if is_small() => Encoding::Listpack,
+        Kind::Set => Encoding::Hashtable,
+        Kind::SortedSet => Encoding::Skiplist,
+        Kind::List if list_bytes() < LIST_BYTES => Encoding::Listpack,
+        Kind::List => Encoding::Quicklist,
+        Kind::Stream | Kind::String => Encoding::Stream,
+    }
+}

@@ -1,0 +1,92 @@
+//! A row of the table of calls, and the macro that declares rows.
+
+use super::data::{Data, Outcome};
+use super::words::Words;
+use crate::request::declaration::Declaration;
+
+/// Declares the commands of a type as `COMMANDS`. After its function, a row may name further
+/// fields of its [`Definition`], as in `=> Change(setbit), size: size_after_setbit;`.
+macro_rules! commands {
+    (group $group:literal $(
+        #[doc = $summary:literal]
+        $name:literal $arity:literal $memory:ident [$($category:ident)*]
+        [$($access:ident $(.$method:ident $arguments:tt)+),+]
+        => $code:ident($function:expr) $(, $field:ident: $value:expr)*;
+    )+) => {
+        pub(super) static COMMANDS: &[super::Definition] = &[$(super::Definition {
+            $($field: $value,)*
+            group: $group,
+            ..super::Definition::new(
+                $crate::request::Declaration {
+                    name: $name,
+                    arity: $arity,
+                    categories: &[$($crate::request::Category::$category),*],
+                    keys: &[$($crate::request::Access::$access$(.$method$arguments)+),+],
+                    summary: $summary.trim_ascii_start(),
+                },
+                super::Memory::$memory,
+                super::Code::$code($function),
+            )
+        },)+];
+    };
+}
+pub(super) use commands;
+
+/// The function of a command.
+#[derive(Debug, Clone, Copy)]
+pub enum Code {
+    /// It only reads, so any node serves it like GET.
+    Query(fn(&Words, &Data) -> Outcome),
+    /// It goes through the log.
+    Change(fn(&Words, &mut Data) -> Outcome),
+}
+
+/// The memory that a command needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::upper_case_acronyms, reason = "the rows read like those of `protocol::resp`")]
+pub enum Memory {
+    /// It needs next to none, and also works when memory is full.
+    PLAIN,
+    /// It adds about as much as its words have.
+    GROWS,
+    /// It stores a result that may be as large as the keys that it reads.
+    STORES,
+}
+
+/// All that is known about a command.
+#[derive(Debug, Clone, Copy)]
+pub struct Definition {
+    pub declaration: Declaration,
+    /// The command's group in the documentation of Redis.
+    pub group: &'static str,
+    pub memory: Memory,
+    pub code: Code,
+    /// The bytes that the first key may have afterwards, if that can be more than the words have.
+    pub size: fn(&Words) -> u64,
+    /// Whether a call uses [`Data::other`].
+    pub reads_other_keys: fn(&Words) -> bool,
+    /// Whether a call names a deadline by the wall clock.
+    pub has_absolute_deadline: fn(&Words) -> bool,
+}
+
+impl Definition {
+    pub const fn new(declaration: Declaration, memory: Memory, code: Code) -> Self {
+        Self {
+            declaration,
+            group: "",
+            memory,
+            code,
+            size: |_| 0,
+            reads_other_keys: |_| false,
+            has_absolute_deadline: |_| false,
+        }
+    }
+}
+
+impl PartialEq for Definition {
+    fn eq(&self, other: &Self) -> bool {
+        self.declaration == other.declaration
+    }
+}
+
+impl Eq for Definition {}

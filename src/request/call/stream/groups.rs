@@ -1,0 +1,166 @@
+//! XGROUP and XACK, and the progress of a group through its stream.
+
+use super::*;
+use crate::request::syntax::CommandError;
+
+/// The error for a subcommand with unknown options.
+pub fn bad_options(words: &Words) -> CommandError {
+    let (command, name) = (words.name().to_ascii_uppercase(), words.shown(1));
+    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP.")
+        .into()
+}
+
+/// Finds the stream and the group that the words at these positions name.
+pub fn find<'d, 'w>(
+    words: &'w Words,
+    data: &'d Data,
+    key: usize,
+    group: usize,
+) -> Outcome<(&'d Rows, Group<'w>)> {
+    let stream = data.get(&words[key], Stream)?;
+    let missing = || {
+        let (key, group) = (words.shown(key), words.shown(group));
+        let place = if words.is(0, "xreadgroup") { " in XREADGROUP with GROUP option" } else { "" };
+        format!("NOGROUP No such key '{key}' or consumer group '{group}'{place}")
+    };
+    Ok((stream, Group::find(stream, &words[group]).ok_or_else(missing)?))
+}
+
+/// Finds the group of a subcommand.
+pub fn group_of<'a>(words: &'a Words, stream: &Rows) -> Outcome<Group<'a>> {
+    Group::find(stream, &words[3]).ok_or_else(|| {
+        let (key, group) = (words.shown(2), words.shown(3));
+        format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into()
+    })
+}
+
+/// Parses the options of XGROUP. Returns the stream and the value of ENTRIESREAD.
+fn open<'a>(words: &Words, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
+    let (mut may_create, mut read, mut positions) = (false, -1, 5..words.len());
+    while let Some(i) = positions.next() {
+        match &words.keyword(i)[..] {
+            b"mkstream" if words.is(1, "create") => may_create = true,
+            b"entriesread" if positions.next().is_some() => read = words.integer(i + 1)?,
+            _ => return Err(bad_options(words)),
+        }
+        if read < -1 {
+            return Err("ERR value for ENTRIESREAD must be positive or -1".into());
+        }
+    }
+    let stream = data.get(&words[2], Stream)?;
+    if stream.is_empty() && !may_create {
+        return Err(
+            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you \
+                    may want to use the MKSTREAM option to create an empty stream automatically."
+                .into(),
+        );
+    }
+    Ok((stream, (read >= 0).then(|| read.min(Counters::of(stream).added))))
+}
+
+pub fn create(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, read) = open(words, data)?;
+    let last = match &words[4] {
+        _ if words.len() > 8 => return Err(bad_options(words)),
+        b"$" => Counters::of(stream).last,
+        id => Id::parse(id)?,
+    };
+    if Group::find(stream, &words[3]).is_some() {
+        return Err("BUSYGROUP Consumer Group name already exists".into());
+    }
+    Group::create(data.edit(&words[2], Stream), &words[3], last, read);
+    Ok(ok())
+}
+
+pub fn setid(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, read) = open(words, data)?;
+    let group = group_of(words, stream)?;
+    let last = match &words[4] {
+        _ if words.len() > 7 => return Err(bad_options(words)),
+        b"$" => Counters::of(stream).last,
+        id => Id::parse_bound(id, 0)?,
+    };
+    Group { last, read, ..group }.save(data.edit(&words[2], Stream));
+    Ok(ok())
+}
+
+pub fn destroy(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, _) = open(words, data)?;
+    let Some(group) = Group::find(stream, &words[3]) else { return Ok(count(false)) };
+    group.consumers(stream).try_for_each(|consumer| consumer.spend(data, stream))?;
+    group.remove(data.edit(&words[2], Stream));
+    Ok(count(true))
+}
+
+pub fn createconsumer(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, _) = open(words, data)?;
+    let (group, now_ms) = (group_of(words, stream)?.serial, data.unix_ms() as i64);
+    let is_new = Consumer::find(stream, group, &words[4]).is_none();
+    if is_new {
+        Consumer::touch(data.edit(&words[2], Stream), group, &words[4], now_ms, None);
+    }
+    Ok(count(is_new))
+}
+
+pub fn delconsumer(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, _) = open(words, data)?;
+    let group = group_of(words, stream)?.serial;
+    let Some(consumer) = Consumer::find(stream, group, &words[4]) else { return Ok(count(false)) };
+    let pending = consumer.pending(stream, ..).len();
+    consumer.spend(data, stream)?;
+    consumer.remove(data.edit(&words[2], Stream));
+    Ok(count(pending))
+}
+
+pub fn xack(words: &Words, data: &mut Data) -> Outcome {
+    let stream = data.get(&words[1], Stream)?;
+    let Some(group) = Group::find(stream, &words[2]) else { return Ok(count(false)) };
+    let mut ids = words.from(3).map(Id::parse).collect::<Outcome<Vec<_>>>()?;
+    ids.retain(|&id| Pending::find(stream, group.serial, id).is_some());
+    ids.retain(|&id| Pending::remove(data.edit(&words[1], Stream), group.serial, id));
+    Ok(count(ids.len()))
+}
+
+/// The facts from which Redis derives how far a group has read. XDEL can make that unknown.
+pub struct Progress {
+    counters: Counters,
+    first: Id,
+    len: i64,
+}
+
+impl Progress {
+    pub fn of(stream: &Rows) -> Self {
+        let len = Entry::all(stream).len() as i64;
+        Self { counters: Counters::of(stream), first: Entry::first_id(stream), len }
+    }
+
+    /// The number of entries that were ever added up to an id. It is known only at both ends.
+    pub fn added_until(&self, id: Id) -> Option<i64> {
+        let Counters { last, deleted, added, .. } = self.counters;
+        if added == 0 || id == last || (self.len == 0 && id < last) {
+            return Some(added);
+        }
+        let is_known =
+            id <= self.first && deleted < self.first && (id == Id::ZERO || id >= deleted);
+        is_known.then(|| added.saturating_sub(self.len - i64::from(id == self.first)))
+    }
+
+    /// The group's own count, unless entries ahead of the group may have been removed.
+    fn read(&self, group: Group) -> Option<i64> {
+        group.read.filter(|_| group.last > self.counters.deleted && group.last >= self.first)
+    }
+
+    /// Moves a group on to its next entry.
+    pub fn advance(&self, group: &mut Group, id: Id) {
+        group.read = self.read(*group).map(|read| read.saturating_add(1)).or(self.added_until(id));
+        group.last = id;
+    }
+
+    /// The number of entries that are new to a group.
+    pub fn lag(&self, group: Group) -> Option<i64> {
+        if self.len == 0 || group.last.max(self.counters.deleted) < self.first {
+            return Some(self.len);
+        }
+        Some(self.counters.added.saturating_sub(self.read(group).or(self.added_until(group.last))?))
+    }
+}

@@ -1,0 +1,135 @@
+//! The words of a call, and the parsers for the arguments that several types have.
+
+use std::ops::{Index, Range};
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use crate::encoding::{Malformed, Reader, Wire, parse_i64, put_bytes};
+use crate::request::syntax::{CommandError, NOT_AN_INTEGER};
+
+const LENGTH_BYTES: usize = 4;
+
+/// No name of a command or an option is this long.
+const KEYWORD_BYTES: usize = 24;
+
+/// The name of a command, which is word 0, and its arguments. A word beyond the last is empty.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Words {
+    /// Each word after its length, a u32.
+    list: Bytes,
+    /// The offset at which each word ends.
+    ends: SmallVec<[u32; 6]>,
+}
+
+impl Words {
+    pub fn of<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
+        let mut list = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
+        let put = |word| {
+            put_bytes(&mut list, word);
+            list.len() as u32
+        };
+        Self { ends: words.map(put).collect(), list: list.into() }
+    }
+
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// The length of the encoding.
+    pub fn size_bytes(&self) -> usize {
+        self.list.len()
+    }
+
+    pub fn get(&self, i: usize) -> Option<&[u8]> {
+        let end = *self.ends.get(i)? as usize;
+        let start = i.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
+        Some(&self.list[start + LENGTH_BYTES..end])
+    }
+
+    /// Word `i`, sharing the memory of all words.
+    pub fn bytes(&self, i: usize) -> Bytes {
+        self.list.slice_ref(&self[i])
+    }
+
+    /// The words from `first` on.
+    pub fn from(&self, first: usize) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
+        (first..self.len()).map(|i| &self[i])
+    }
+
+    /// The words from `first` on, two at a time.
+    pub fn pairs(&self, first: usize) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> + Clone {
+        (first..self.len()).step_by(2).map(|i| (&self[i], &self[i + 1]))
+    }
+
+    /// Whether word `i` is this one, ignoring case.
+    pub fn is(&self, i: usize, word: &str) -> bool {
+        self[i].eq_ignore_ascii_case(word.as_bytes())
+    }
+
+    /// The beginning of word `i` in lower case, to match it with the names of options.
+    pub fn keyword(&self, i: usize) -> SmallVec<[u8; KEYWORD_BYTES]> {
+        let mut word = SmallVec::from_slice(&self[i][..self[i].len().min(KEYWORD_BYTES)]);
+        word.make_ascii_lowercase();
+        word
+    }
+
+    /// The beginning of word `i`, for the text of an error.
+    pub fn shown(&self, i: usize) -> String {
+        String::from_utf8_lossy(&self[i][..self[i].len().min(128)]).into_owned()
+    }
+
+    /// The name of the command in lower case, for the text of an error.
+    pub fn name(&self) -> String {
+        self.shown(0).to_ascii_lowercase()
+    }
+
+    pub fn integer(&self, i: usize) -> Result<i64, CommandError> {
+        parse_i64(&self[i]).ok_or(NOT_AN_INTEGER)
+    }
+
+    /// Word `i` as a number, or `None` if it is none or is below `least`.
+    pub fn at_least(&self, i: usize, least: usize) -> Option<usize> {
+        usize::try_from(parse_i64(&self[i])?).ok().filter(|&number| number >= least)
+    }
+
+    /// Word `i` as the number of elements to pop.
+    pub fn count(&self, i: usize) -> Result<usize, CommandError> {
+        Ok(self.at_least(i, 0).ok_or("ERR value is out of range, must be positive")?)
+    }
+}
+
+/// The positions from `start` to `stop` among `len` elements. Both are included, and negative ones
+/// count from the end.
+pub fn positions(start: i64, stop: i64, len: usize) -> Range<usize> {
+    let absolute = |index: i64| if index < 0 { index + len as i64 } else { index };
+    let end = absolute(stop).saturating_add(1).clamp(0, len as i64);
+    absolute(start).clamp(0, end) as usize..end as usize
+}
+
+impl Index<usize> for Words {
+    type Output = [u8];
+
+    fn index(&self, i: usize) -> &[u8] {
+        self.get(i).unwrap_or_default()
+    }
+}
+
+impl Wire for Words {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.list.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (list, mut ends) = (reader.bytes()?, SmallVec::new());
+        let mut rest = &list[..];
+        while !rest.is_empty() {
+            let word = rest.split_first_chunk();
+            let after =
+                word.and_then(|(&length, it)| it.get(u32::from_le_bytes(length) as usize..));
+            rest = after.ok_or(Malformed("a word ends early"))?;
+            ends.push((list.len() - rest.len()) as u32);
+        }
+        Ok(Self { list, ends })
+    }
+}
