@@ -74,6 +74,21 @@ pub(crate) fn has_seed(config: &ServerConfig) -> Result<bool, StartError> {
     }
 }
 
+/// Waits while a member of the seed's old cluster answers. Only other programs call this; a node
+/// leaves the wait to [`founding`](super::founding).
+#[doc(hidden)]
+pub fn await_old_members(config: &ServerConfig) -> Result<(), StartError> {
+    let answers = || -> Result<bool, Box<dyn std::error::Error>> {
+        let seed = backup::open(std::fs::File::open(config.data_dir.join(SEED))?, SEED)?;
+        Ok(!super::old_members::find(seed.cluster(), &seed.meta().membership)?.is_empty())
+    };
+    let failure = |error: Box<_>| StartError::Seed(config.data_dir.join(SEED), format!("{error}"));
+    while has_seed(config)? && answers().map_err(failure)? {
+        std::thread::sleep(std::time::Duration::from_millis(500));
+    }
+    Ok(())
+}
+
 /// Notes that the seed must found no cluster. The note is empty, so that it fits on a full disk.
 pub(crate) fn hold(dir: &Path) -> io::Result<()> {
     File::create(dir.join(HELD))?.sync_all()?;
