@@ -309,7 +309,8 @@ impl Command {
             Self::Operation(operation) => operation.expiry(),
             _ => None,
         };
-        self.steps().iter().any(|step| matches!(expiry(step), Some(Expiry::AtMs(1..))))
+        matches!(self, Self::Call(call) if call.has_absolute_deadline())
+            || self.steps().iter().any(|step| matches!(expiry(step), Some(Expiry::AtMs(1..))))
     }
 
     /// The name in statistics.

@@ -14,6 +14,7 @@ pub fn release(reads: Format) -> Program {
 /// Whether the release of a format would close the connection on which this message arrives.
 pub fn is_too_new(reads: Format, message: &PeerMessage) -> bool {
     match message {
+        PeerMessage::Problems(_) => reads < Format::V3,
         _ if reads == Format::V1 => needs_format_2(message),
         PeerMessage::Raft {
             envelope: Envelope { message: Message::Append(append), .. }, ..

@@ -1,8 +1,7 @@
 //! What the suites with real processes share. This folder has no tests of its own.
 //!
-//! `fake_node.rs` and `faulty_disk.rs` need no process, so a suite includes them by their path.
+//! The other files need no process, so a suite includes them by their path.
 
 pub mod processes;
 pub mod resp_client;
-pub mod templates;
 pub mod tools;
