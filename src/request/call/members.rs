@@ -44,6 +44,10 @@ impl<'a> Page<'a> {
         kind: Kind,
         is_live: impl Fn(Row) -> bool,
     ) -> Outcome<Self> {
+        // SCAN still takes an empty or negative cursor, as older versions of Redis did.
+        if words[2].is_empty() || words.integer(2).is_ok_and(i64::is_negative) {
+            return Err("ERR invalid cursor".into());
+        }
         let cursor = parse_cursor(&words[2])?;
         let (rows, mut page) = (data.get(&words[1], kind)?, Self::default());
         let (mut count, mut pattern, mut options) = (10, None, 3..words.len());
