@@ -25,7 +25,8 @@
 //! | [`encoding`] | reads and writes little-endian fields, with limits; all our formats use it | – |
 //! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
 //! | [`format`](mod@format) | the cluster format, and which versions read it; every module below may import it | `encoding` |
-//! | [`request`] | what a client can ask, and the replies: the same for every protocol | `encoding` |
+//! | [`collection`] | sorted rows, the one structure behind all value types; `fsm` and `protocol` import it too | `encoding` |
+//! | [`request`] | what a client can ask, the replies, and the commands of the value types | `collection` `encoding` |
 //! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
@@ -71,7 +72,8 @@
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
 //! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/capacity/admission.rs` refuses writes |
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
-//! | What does a command do? | `fsm/execute.rs`; its definition is in `request/command.rs` |
+//! | What does a command do? | on a collection, the file of its type in `request/call/`; otherwise `fsm/execute.rs` |
+//! | How does a long command avoid an election? | `fsm/call.rs`, `group/requests/long_calls.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
 //! | Which keys are evicted when memory is full? | `group/capacity/eviction.rs`, `request/eviction.rs` |
@@ -89,7 +91,7 @@
 //! | Which nodes may connect? | `server/peer_auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
 //! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
 //! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
-//! | How do I add a command? | [`request::operation`] |
+//! | How do I add a command? | [`request::call`] |
 //!
 //! # Glossary
 //!
@@ -97,6 +99,7 @@
 //!
 //! | term | meaning |
 //! |---|---|
+//! | call | A command that travels as its words and runs as one function, as all do on collections. |
 //! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
 //! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
 //! | evidence | The last entry that each member has acknowledged. Every node keeps it, to notice a disk that has lost entries. |
@@ -113,7 +116,7 @@
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
-//! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. |
+//! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. The value type of this name is unrelated. |
 //! | ticket | Identifies a request: the number of its connection and its number there. |
 //! | ordering thread | The thread of the event loop. It owns the replica, and puts all requests in order. |
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |

@@ -12,8 +12,8 @@
 //! ```
 //!
 //! The row has the name, the arity, the need for memory, the ACL categories and the keys. All
-//! protocols, MULTI, COMMAND, rights and `cachecli` need no further code. A test names the line that
-//! the manual lacks.
+//! protocols, MULTI, COMMAND, rights and `cachecli` need no further code. Tests then ask for its
+//! name in `src/docs/types.md`, and for a template in `tests/compatibility/differential/types`.
 //!
 //! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes
 //!   anything. Edit only if a change is certain, because an edit fails a WATCH.
@@ -22,6 +22,8 @@
 //! - **Never panic.** That would stop all nodes at every start.
 //! - Old logs are applied again, and sessions keep replies. So once a format is released, the
 //!   effects, replies and spending of its commands change only with a new format.
+//!
+#![doc = include_str!("../docs/types.md")]
 
 mod bitmap;
 mod data;
