@@ -29,7 +29,7 @@ use tokio::time::timeout;
 
 pub use calls::SetOutcome;
 use connection::Connection;
-use pending::{PendingCall, explain_loss, give_up_before_last_write, remove_stamp, unsettled};
+use pending::{Frame, PendingCall, explain_loss, give_up_before_last_write, unsettled};
 
 use crate::protocol::Limits;
 use crate::request::security::Password;
@@ -169,7 +169,8 @@ impl Client {
     /// has taken effect. For the same reason, nothing is sent after a request that no node is known
     /// to have executed or finally refused.
     pub async fn call_many(&mut self, requests: Vec<Request>) -> Vec<Result<Reply, Error>> {
-        let mut calls: Vec<_> = requests.into_iter().map(PendingCall::new).collect();
+        let mut calls: Vec<_> =
+            requests.into_iter().map(Frame::Request).map(PendingCall::new).collect();
         let is_sent_alone = |call: &PendingCall| call.is_stamped() || self.needs_stamp(call);
         let alone: Vec<bool> = calls.iter().map(is_sent_alone).collect();
         let mut ends: Vec<_> =
@@ -204,28 +205,25 @@ impl Client {
                 return;
             }
             self.session = None;
-            calls.iter_mut().filter(|call| call.needs_new_session()).for_each(remove_stamp);
+            calls
+                .iter_mut()
+                .filter(|call| call.needs_new_session())
+                .for_each(|it| it.set_stamp(None));
         }
     }
 
     /// Stamps the writes that are still to be sent, if this client stamps its writes.
     async fn stamp(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
         for call in unsettled(calls) {
-            if !self.needs_stamp(call) {
-                continue;
-            }
-            let stamp = self.next_stamp().await?;
-            if let Request::Run { session, .. } = &mut call.request {
-                *session = Some(stamp);
-                call.has_own_stamp = true;
+            if self.needs_stamp(call) {
+                call.set_stamp(Some(self.next_stamp().await?));
             }
         }
         Ok(())
     }
 
     fn needs_stamp(&self, call: &PendingCall) -> bool {
-        let is_run = matches!(call.request, Request::Run { .. });
-        self.stamps_writes && is_run && call.is_write() && !call.is_stamped()
+        self.stamps_writes && call.takes_stamp() && !call.is_stamped()
     }
 
     async fn next_stamp(&mut self) -> Result<SessionStamp, Error> {
@@ -240,7 +238,7 @@ impl Client {
     }
 
     async fn open_session(&mut self) -> Result<u64, Error> {
-        let mut calls = [PendingCall::new(Request::OpenSession)];
+        let mut calls = [PendingCall::new(Frame::Request(Request::OpenSession))];
         self.run(&mut calls).await;
         let [call] = calls;
         // The write itself wasn't sent, whether or not the session was opened.
@@ -284,7 +282,11 @@ impl Client {
     /// the connection can be used again.
     async fn exchange(&self, connection: &mut Connection, calls: &mut [PendingCall]) -> bool {
         for call in unsettled(calls) {
-            if let Err(error) = connection.send(&call.request, &self.limits) {
+            let sent = match &call.frame {
+                Frame::Request(request) => connection.send(request, &self.limits),
+                Frame::Call(call) => connection.send_call(call, &self.limits),
+            };
+            if let Err(error) = sent {
                 call.note_error(Error::Refused(ErrorKind::Invalid, error.to_string()));
                 call.is_settled = true;
             }

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 
+use super::pending::{Frame, PendingCall};
 use super::{Client, Error};
+use crate::protocol::calls::{Effect, Invocation};
 use crate::request::security::{Security, SecurityChange};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, MemberInfo,
@@ -37,6 +39,15 @@ macro_rules! expect {
             other => Err(unexpected(&other)),
         }
     };
+}
+
+/// Returns the result of a call or an operation.
+fn value_of(reply: Reply) -> Result<Value, Error> {
+    match expect!(reply, Reply::Answers(mut answers) => answers.pop())? {
+        Some(Answer::Value(Value::Error(why))) => Err(Error::Refused(ErrorKind::Invalid, why)),
+        Some(Answer::Failed(failure)) => Err(failure.into()),
+        answer => expect!(answer, Some(Answer::Value(value)) => value),
+    }
 }
 
 impl Client {
@@ -170,10 +181,30 @@ impl Client {
     /// Executes an operation such as INCREX, which [`Operation::parse`] makes of its words. An
     /// error reply becomes [`Error::Refused`].
     pub async fn run_operation(&mut self, operation: Operation) -> Result<Value, Error> {
-        match self.one(Command::Operation(operation), Consistency::Linearizable).await? {
-            Answer::Value(Value::Error(why)) => Err(Error::Refused(ErrorKind::Invalid, why)),
-            answer => expect!(answer, Answer::Value(value) => value),
-        }
+        value_of(self.call(Request::run(Command::Operation(operation))).await?)
+    }
+
+    /// Executes any command of Redis in database `db`, such as `["HSET", "user:1", "name", "Ada"]`.
+    /// The reply has the shape of RESP3, and an error reply becomes [`Error::Refused`].
+    pub async fn run_call(&mut self, db: u8, words: &[impl AsRef<[u8]>]) -> Result<Value, Error> {
+        self.run_call_with(db, words, Consistency::Linearizable).await
+    }
+
+    /// Like [`Client::run_call`], with the given consistency.
+    pub async fn run_call_with(
+        &mut self,
+        db: u8,
+        words: &[impl AsRef<[u8]>],
+        consistency: Consistency,
+    ) -> Result<Value, Error> {
+        let words: Vec<_> =
+            words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
+        // A command of a later version may do anything, so it is sent only once.
+        let allowed = Effect::of(&words).unwrap_or(Effect::Other);
+        let call = Invocation { db, consistency, allowed, session: None, words };
+        let mut call = PendingCall::new(Frame::Call(call));
+        self.run_stamped(std::slice::from_mut(&mut call)).await;
+        value_of(call.result?)
     }
 
     /// Returns the number of keys in a database.

@@ -14,7 +14,8 @@ use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 use super::sockets;
-use crate::protocol::binary::{Awaited, decode_reply, encode_request};
+use crate::protocol::binary::{Awaited, decode_reply, encode_call, encode_request};
+use crate::protocol::calls::Invocation;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{Reply, Request};
 use crate::tls::{Session, Trust};
@@ -98,6 +99,16 @@ impl Connection {
     ) -> std::result::Result<(), ProtocolError> {
         let awaited = encode_request(request, limits, &mut self.output)?;
         self.awaited.push_back(awaited);
+        Ok(())
+    }
+
+    /// Does the same for a command in words.
+    pub(super) fn send_call(
+        &mut self,
+        call: &Invocation,
+        limits: &Limits,
+    ) -> std::result::Result<(), ProtocolError> {
+        self.awaited.push_back(encode_call(call, limits, &mut self.output)?);
         Ok(())
     }
 

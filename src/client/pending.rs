@@ -2,14 +2,22 @@
 
 use super::Error;
 use super::connection::CLOSED;
-use crate::request::{ErrorKind, Reply, Request};
+use crate::protocol::calls::{Effect, Invocation};
+use crate::request::{ErrorKind, Reply, Request, SessionStamp};
+
+/// The content of a frame.
+#[derive(Debug)]
+pub(super) enum Frame {
+    Request(Request),
+    Call(Invocation),
+}
 
 /// A request until its result is known.
 #[derive(Debug)]
 pub(super) struct PendingCall {
-    pub request: Request,
+    pub frame: Frame,
     /// Whether this client has stamped it, not the caller.
-    pub has_own_stamp: bool,
+    has_own_stamp: bool,
     /// Whether an earlier attempt may have taken effect. Then only a reply with a result counts.
     may_have_run: bool,
     /// Whether it isn't sent again.
@@ -18,13 +26,17 @@ pub(super) struct PendingCall {
 }
 
 impl PendingCall {
-    pub fn new(request: Request) -> Self {
+    pub fn new(frame: Frame) -> Self {
         let result = Err(Error::Unreachable("no address".to_owned()));
-        Self { request, has_own_stamp: false, may_have_run: false, is_settled: false, result }
+        Self { frame, has_own_stamp: false, may_have_run: false, is_settled: false, result }
     }
 
     pub fn is_write(&self) -> bool {
-        match &self.request {
+        let request = match &self.frame {
+            Frame::Request(request) => request,
+            Frame::Call(call) => return call.allowed != Effect::Read,
+        };
+        match request {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
             Request::Upgrade { check } => !check,
@@ -46,7 +58,27 @@ impl PendingCall {
     }
 
     pub fn is_stamped(&self) -> bool {
-        matches!(self.request, Request::Run { session: Some(_), .. })
+        match &self.frame {
+            Frame::Request(request) => matches!(request, Request::Run { session: Some(_), .. }),
+            Frame::Call(call) => call.session.is_some(),
+        }
+    }
+
+    /// Whether it is a write that a session covers.
+    pub fn takes_stamp(&self) -> bool {
+        match &self.frame {
+            Frame::Request(request) => matches!(request, Request::Run { .. }) && self.is_write(),
+            Frame::Call(call) => call.allowed == Effect::Write,
+        }
+    }
+
+    /// Gives a write this client's stamp, or removes it so that it can be sent in a new session.
+    pub fn set_stamp(&mut self, stamp: Option<SessionStamp>) {
+        if let Frame::Request(Request::Run { session, .. })
+        | Frame::Call(Invocation { session, .. }) = &mut self.frame
+        {
+            (*session, self.has_own_stamp, self.is_settled) = (stamp, true, false);
+        }
     }
 
     /// Whether it may be sent again after it was sent.
@@ -68,7 +100,13 @@ impl PendingCall {
     pub fn note_lost(&mut self, reason: &str) {
         self.may_have_run |= self.is_write();
         self.is_settled = !self.is_repeatable();
-        self.note_error(Error::Unreachable(explain_loss(&self.request, reason)));
+        self.note_error(Error::Unreachable(match &self.frame {
+            Frame::Request(request) => explain_loss(request, reason),
+            Frame::Call(_) if reason.ends_with(CLOSED) => {
+                format!("{reason}; if it runs version 0.2 or older, update it for this command")
+            }
+            Frame::Call(_) => reason.to_owned(),
+        }));
     }
 
     /// Records the reply of a node.
@@ -119,14 +157,6 @@ pub(super) fn unsettled(calls: &mut [PendingCall]) -> impl Iterator<Item = &mut 
 pub(super) fn give_up_before_last_write(calls: &mut [PendingCall]) {
     let last = calls.iter().rposition(|call| call.is_write() && call.may_have_taken_effect());
     unsettled(&mut calls[..last.unwrap_or(0)]).for_each(|call| call.is_settled = true);
-}
-
-/// Removes the stamp of a write that wasn't executed, so that it can be sent in a new session.
-pub(super) fn remove_stamp(call: &mut PendingCall) {
-    if let Request::Run { session, .. } = &mut call.request {
-        *session = None;
-        call.is_settled = false;
-    }
 }
 
 /// Adds the likely cause if a node has closed the connection at a request about security.

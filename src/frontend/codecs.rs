@@ -8,6 +8,7 @@ use super::context::Context;
 use crate::acl::{Calls, User};
 use crate::address::has_password;
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
+use crate::protocol::calls::Caller;
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::{Judgement, LoginScope, NodeContext};
 use crate::protocol::plain_lines::{PlainLines, ends_in_option};
@@ -24,18 +25,18 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
     let is_reached = |bound: &SocketAddr| {
         bound.port() == local.port() && (bound.ip() == local.ip() || bound.ip().is_unspecified())
     };
+    let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
+    let caller = Caller::new(limits, cx.id, seed);
     match protocol {
         Protocol::Binary if cx.common.cashe_addresses.iter().any(is_reached) => {
             Box::new(CasheCodec::new(limits))
         }
-        Protocol::Binary => Box::new(BinaryCodec::new(limits)),
-        Protocol::Resp => {
-            let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
-            Box::new(RespCodec::new(limits, cx.id, seed))
-        }
+        Protocol::Binary => Box::new(BinaryCodec::new(limits).with_caller(caller)),
+        Protocol::Resp => Box::new(RespCodec::new(limits, cx.id, seed)),
         Protocol::Http => {
             let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
-            Box::new(HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback))
+            let codec = HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback);
+            Box::new(codec.with_caller(caller))
         }
         Protocol::Text => Box::new(TextCodec::new(limits)),
     }
@@ -45,7 +46,8 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
 pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<Reply>> {
     let check = &|user: &User| user.check_request(calls, request);
     let verdict = match request {
-        _ if matches!(calls, Calls::Exempt) => return Poll::Ready(None),
+        // A command of Redis was judged when it was planned.
+        _ if matches!(calls, Calls::Exempt | Calls::One(_)) => return Poll::Ready(None),
         Request::Run { .. } | Request::OpenSession => cx.authorize(Judgement::Repeated, check),
         Request::Login { user, password } => {
             let user = if user.is_empty() { DEFAULT_USER } else { user };

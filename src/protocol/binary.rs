@@ -24,11 +24,14 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes, BytesMut};
 
 pub use cashe::CasheCodec;
+pub(crate) use encode::encode_call;
 pub use encode::{encode_classic, encode_request};
 pub use reply::{Awaited, Form, decode_reply};
 
+use super::calls::{Caller, Effect};
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
+use crate::acl::Calls;
 use crate::encoding::Malformed;
 use crate::request::{
     Command, Condition, ErrorKind, Expected, Expiry, Key, Reply, Request, operation,
@@ -73,6 +76,7 @@ mod op {
     pub const FOUND: u8 = 0x0e;
     pub const BACKUP: u8 = 0x0f;
     pub const PROBLEMS: u8 = 0x10;
+    pub const CALL: u8 = 0x20;
 }
 
 /// The status codes of replies.
@@ -96,6 +100,7 @@ mod status {
     pub const NO_AUTH: u8 = 17;
     pub const WRONG_PASSWORD: u8 = 18;
     pub const NO_PERMISSION: u8 = 19;
+    pub const GREATER_EFFECT: u8 = 20;
 }
 
 /// The maximum size of the fields of SECURE. They take up to forty times as much once decoded.
@@ -103,6 +108,9 @@ const MAX_CHANGE_BYTES: usize = 16 << 10;
 
 /// The maximum number of addresses in FOUND. A cluster has at most 31 members.
 const MAX_LEFT_OUT: usize = 30;
+
+/// The maximum number of words in the calls of a request. They are all decoded in one turn.
+const MAX_WORDS: usize = 250_000;
 
 /// The database number with which CLEAR clears all databases.
 const ALL_DATABASES: u8 = 0xff;
@@ -126,6 +134,8 @@ enum ReplyFormat {
     One,
     /// A frame with a list of answers.
     List,
+    /// A frame with the value that the [`Caller`] makes of the reply.
+    Call,
 }
 
 impl ReplyFormat {
@@ -133,7 +143,7 @@ impl ReplyFormat {
         match self {
             Self::ClassicStatus => reply::encode_classic_status(reply, output),
             Self::ClassicValue => reply::encode_classic_value(reply, output),
-            Self::One => reply::encode_one(reply, limits, output),
+            Self::One | Self::Call => reply::encode_one(reply, limits, output),
             Self::List => reply::encode_list(reply, limits, output),
         }
     }
@@ -145,12 +155,46 @@ pub struct BinaryCodec {
     limits: Limits,
     /// The formats of the replies that are not encoded yet, the oldest first.
     reply_formats: VecDeque<ReplyFormat>,
+    caller: Caller,
+    /// Whether the verdict on a CALL is pending.
+    holds_call: bool,
 }
 
 impl BinaryCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, reply_formats: VecDeque::new() }
+        Self { limits, caller: Caller::new(limits, 0, 0), ..Self::default() }
+    }
+
+    pub(crate) fn with_caller(self, caller: Caller) -> Self {
+        Self { caller, ..self }
+    }
+
+    /// Decodes a CALL, or goes on with the one whose verdict was pending.
+    fn decode_call(
+        &mut self,
+        input: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Result<Option<Decoded>, ProtocolError> {
+        if !self.holds_call {
+            let Some(call) = decode::decode_call(input, &self.limits)? else { return Ok(None) };
+            if Effect::of(&call.words) > Some(call.allowed) {
+                let why = "the command has a greater effect than the request allows";
+                return Ok(Some(reply::refusal(status::GREATER_EFFECT, why)));
+            } else if let Err(why) = self.caller.begin(&call) {
+                return Ok(Some(reply::refusal(status::ERROR, &why)));
+            }
+        }
+        let decoded = self.caller.plan(node, |reply, _| {
+            let mut output = BytesMut::new();
+            reply::encode_one(reply, &self.limits, &mut output);
+            output.freeze()
+        });
+        self.holds_call = decoded.is_none();
+        if let Some(Decoded::Request(_)) = decoded {
+            self.reply_formats.push_back(ReplyFormat::Call);
+        }
+        Ok(decoded)
     }
 }
 
@@ -158,8 +202,11 @@ impl Codec for BinaryCodec {
     fn decode_with(
         &mut self,
         input: &mut BytesMut,
-        _: &mut dyn NodeContext,
+        node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
+        if self.holds_call || decode::is_call(input) {
+            return self.decode_call(input, node);
+        }
         let Some(&opcode) = input.first() else { return Ok(None) };
         let request = match opcode {
             op::CLASSIC_SET => classic_set(input, &self.limits),
@@ -189,12 +236,38 @@ impl Codec for BinaryCodec {
         &mut self,
         reply: &Reply,
         output: &mut BytesMut,
-        _: &mut dyn NodeContext,
+        node: &mut dyn NodeContext,
     ) -> Option<Request> {
         let format =
             self.reply_formats.pop_front().expect("each reply belongs to a decoded request");
-        format.write(reply, &self.limits, output);
+        match (format == ReplyFormat::Call).then(|| self.caller.finish(reply, node)) {
+            None => format.write(reply, &self.limits, output),
+            Some(Ok(reply)) => format.write(&reply, &self.limits, output),
+            Some(Err(next)) => {
+                self.reply_formats.push_front(format);
+                return Some(next);
+            }
+        }
         None
+    }
+
+    fn calls(&self) -> Calls {
+        match self.reply_formats.back() {
+            Some(ReplyFormat::Call) => self.caller.calls(),
+            _ => Calls::Implied,
+        }
+    }
+
+    fn awaits_reply(&self) -> bool {
+        self.caller.awaits_reply()
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.caller.buffered_bytes()
+    }
+
+    fn ends_connection(&self) -> bool {
+        self.caller.ends_connection()
     }
 }
 

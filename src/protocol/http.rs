@@ -28,6 +28,7 @@ mod routes;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::Poll;
@@ -37,6 +38,7 @@ use bytes::{Buf, Bytes, BytesMut};
 pub use access::HttpSettings;
 pub use json::result as result_json;
 
+use super::calls::Caller;
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::acl::Calls;
@@ -45,7 +47,7 @@ use body::Body;
 use head::{Framing, Head, end_of_head};
 use reply::{ReplyFormat, error_response};
 use response::{ConnectionHeader, Response, ResponseOptions};
-use routes::Route;
+use routes::{Action, Route};
 
 /// The largest head of a request.
 const MAX_HEAD_BYTES: usize = 16 << 10;
@@ -127,6 +129,9 @@ pub struct HttpCodec {
     /// Number of input bytes that are known not to contain the end of the head.
     scanned_bytes: usize,
     partial: Option<PartialRequest>,
+    caller: Caller,
+    /// How to write the response to the command whose verdict is pending.
+    held: Option<ResponseOptions>,
     /// Whether the last decoded request ends the connection.
     is_closing: bool,
 }
@@ -134,12 +139,16 @@ pub struct HttpCodec {
 impl HttpCodec {
     /// Creates a codec with these limits.
     pub fn new(limits: Limits) -> Self {
-        Self { limits, ..Self::default() }
+        Self { limits, caller: Caller::new(limits, 0, 0), ..Self::default() }
     }
 
     /// Creates a codec for a client of a node.
     pub fn of_client(limits: Limits, settings: Arc<HttpSettings>, is_loopback: bool) -> Self {
         Self { settings, is_loopback, ..Self::new(limits) }
+    }
+
+    pub(crate) fn with_caller(self, caller: Caller) -> Self {
+        Self { caller, ..self }
     }
 
     /// Decodes the head at the front of `input`. Returns `None` while it is incomplete, or while
@@ -166,16 +175,43 @@ impl HttpCodec {
         })
     }
 
-    fn finish(&mut self, partial: PartialRequest, body: Bytes, node: &dyn NodeContext) -> Decoded {
+    fn finish(
+        &mut self,
+        partial: PartialRequest,
+        body: Bytes,
+        node: &mut dyn NodeContext,
+    ) -> Option<Decoded> {
         let PartialRequest { route, options, .. } = partial;
-        match route.and_then(|route| route.request(body, &self.limits)) {
-            Ok((request, format)) => {
+        let response = match route.and_then(|route| route.action(body, &self.limits)) {
+            Ok(Action::Request(request, format)) => {
                 self.is_closing = options.connection == ConnectionHeader::Close;
                 self.reply_formats.push_back((format, options));
-                Decoded::Request(request)
+                return Some(Decoded::Request(request));
             }
-            Err(response) => self.answer(&response, options, node),
+            Ok(Action::Call(call)) => match self.caller.begin(&call) {
+                Ok(()) => return self.plan_call(options, node),
+                Err(why) => Response::error(400, &why),
+            },
+            Err(response) => response,
+        };
+        Some(self.answer(&response, options, node))
+    }
+
+    fn plan_call(
+        &mut self,
+        options: ResponseOptions,
+        node: &mut dyn NodeContext,
+    ) -> Option<Decoded> {
+        self.held = Some(options);
+        let decoded = self.caller.plan(node, |reply, node| {
+            let response = ReplyFormat::Call.response(reply, &self.limits, node);
+            response.to_bytes(options, node.wall_time_s())
+        })?;
+        (self.held, self.is_closing) = (None, options.connection == ConnectionHeader::Close);
+        if let Decoded::Request(_) = decoded {
+            self.reply_formats.push_back((ReplyFormat::Call, options));
         }
+        Some(decoded)
     }
 
     fn answer(
@@ -195,6 +231,9 @@ impl Codec for HttpCodec {
         input: &mut BytesMut,
         node: &mut dyn NodeContext,
     ) -> Result<Option<Decoded>, ProtocolError> {
+        if let Some(options) = self.held {
+            return Ok(self.plan_call(options, node));
+        }
         let mut partial = match self.partial.take() {
             Some(partial) => partial,
             None => match self.decode_head(input, node) {
@@ -210,7 +249,7 @@ impl Codec for HttpCodec {
             return Ok(Some(Decoded::EncodedReply(Bytes::from_static(CONTINUE))));
         }
         match partial.body.take(input) {
-            Ok(Some(body)) => Ok(Some(self.finish(partial, body, node))),
+            Ok(Some(body)) => Ok(self.finish(partial, body, node)),
             Ok(None) => {
                 self.partial = Some(partial);
                 Ok(None)
@@ -234,27 +273,40 @@ impl Codec for HttpCodec {
             self.reply_formats.push_front((format, options));
             return Some(write);
         }
-        format.response(reply, &self.limits, node).encode(options, node.wall_time_s(), output);
+        let reply = match (format == ReplyFormat::Call).then(|| self.caller.finish(reply, node)) {
+            None => Cow::Borrowed(reply),
+            Some(Ok(reply)) => reply,
+            Some(Err(next)) => {
+                self.reply_formats.push_front((format, options));
+                return Some(next);
+            }
+        };
+        format.response(&reply, &self.limits, node).encode(options, node.wall_time_s(), output);
         None
     }
 
     fn awaits_reply(&self) -> bool {
         matches!(self.reply_formats.back(), Some((ReplyFormat::WriteIf(..), _)))
+            || self.caller.awaits_reply()
     }
 
     fn buffered_bytes(&self) -> usize {
         match self.reply_formats.back() {
             Some((ReplyFormat::WriteIf(_, write), _)) => write.size_bytes(),
-            _ => 0,
+            _ => self.caller.buffered_bytes(),
         }
     }
 
     fn calls(&self) -> Calls {
-        if self.is_public { Calls::Exempt } else { Calls::Implied }
+        match self.reply_formats.back() {
+            Some((ReplyFormat::Call, _)) => self.caller.calls(),
+            _ if self.is_public => Calls::Exempt,
+            _ => Calls::Implied,
+        }
     }
 
     fn ends_connection(&self) -> bool {
-        self.is_closing
+        self.is_closing || self.caller.ends_connection()
     }
 }
 

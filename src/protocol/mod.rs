@@ -12,6 +12,8 @@
 //! | [`text`] | a command per line | `src/docs/text.md` |
 //! | [`peer`] | what nodes send to each other, on a port of its own | the module |
 //!
+//! Through [`calls`], the binary protocol and HTTP also have the commands of Redis.
+//!
 //! A [`Codec`] is the server's side of one connection. It turns bytes into [`Request`]s, and
 //! [`Reply`]s into bytes. Replies come in the order of the requests. How a reply is written can
 //! depend on its request, so the codec remembers a format for each request that has no reply yet.
@@ -24,6 +26,7 @@
 //! protocol takes part by implementing `Client` in `tests/protocols/client.rs`.
 
 pub mod binary;
+pub mod calls;
 pub mod denial_log;
 pub mod http;
 pub mod node_context;

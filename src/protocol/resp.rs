@@ -65,7 +65,7 @@ use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Consistency, Declaration, Expected, Guard, Reply, Request};
+use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};
@@ -82,6 +82,11 @@ const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send"
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
     table::find(name).map(|spec| &spec.declaration)
+}
+
+/// Returns all commands, without their subcommands.
+pub(super) fn declarations() -> impl Iterator<Item = &'static Declaration> {
+    table::ALL.iter().map(|spec| &spec.declaration)
 }
 
 /// Whether a word is a command of Redis, be it one that raftcache has or not.
@@ -130,6 +135,43 @@ impl RespCodec {
             awaits_reply: false,
             last_spec: None,
             held: None,
+        }
+    }
+
+    /// Makes a command of another protocol the next one to decode. Its reply is in RESP3.
+    pub(super) fn hold(
+        &mut self,
+        db: u8,
+        consistency: Consistency,
+        words: &[Bytes],
+    ) -> Result<(), ProtocolError> {
+        let Session { settings, resp3, .. } = &mut self.session;
+        (settings.db, settings.consistency, *resp3) = (db, consistency, true);
+        let mut input = BytesMut::with_capacity(words.iter().map(|word| word.len() + 16).sum());
+        Writer { bytes: &mut input, resp3: true }.list(words);
+        self.held = Parser::default().next(&mut input, &self.limits)?;
+        Ok(())
+    }
+
+    /// Ends the oldest command without writing its reply, if that is a finished value already.
+    pub(super) fn skip_value(&mut self, reply: &Reply) -> bool {
+        let is_value = matches!(reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)]));
+        let next = self.pending.front().map(|pending| &pending.continuation);
+        let skips = is_value && matches!(next, Some(Continuation::Write(format::Format::Bulk)));
+        if skips && let Some(pending) = self.pending.pop_front() {
+            self.forget(pending.shown_length);
+        }
+        skips
+    }
+
+    /// Cleans up after the oldest command, which has left `pending`.
+    #[inline(always)]
+    fn forget(&mut self, shown_length: Length) {
+        self.pending_commands.pop(shown_length);
+        // Only the newest request can block later commands, so none is blocked once all are done.
+        self.awaits_reply &= !self.pending.is_empty();
+        if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
+            self.pending.shrink_to(MAX_IDLE_CAPACITY);
         }
     }
 
@@ -348,12 +390,7 @@ impl Codec for RespCodec {
             self.pending.push_front(PendingReply { continuation, ..pending });
             return Some(request);
         }
-        self.pending_commands.pop(shown_length);
-        // Only the newest request can block later commands, so none is blocked once all are done.
-        self.awaits_reply &= !self.pending.is_empty();
-        if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
-            self.pending.shrink_to(MAX_IDLE_CAPACITY);
-        }
+        self.forget(shown_length);
         if output.len() - start > transaction::max_encoded_bytes(&self.limits) {
             output.truncate(start);
             Writer { bytes: output, resp3 }.error(REPLY_TOO_LARGE);

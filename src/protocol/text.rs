@@ -16,7 +16,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError, is_cross_protocol};
 use crate::encoding::Malformed;
-use crate::request::{Answer, Command, ErrorKind, Expiry, Key, Password, Reply, Request, Ttl};
+use crate::request::{
+    Answer, Command, ErrorKind, Expiry, Failure, Key, Password, Reply, Request, Ttl,
+};
 
 /// The longest line, without its `\n`.
 pub(super) const MAX_LINE_BYTES: usize = 64 << 10;
@@ -249,6 +251,9 @@ impl ReplyFormat {
         match (self, reply, answers) {
             (Self::Pong, Reply::Pong, _) => output.put_slice(b"+PONG\r\n"),
             (_, _, [Answer::Failed(failure)]) => put_line(output, format!("ERR {failure}")),
+            (_, _, [Answer::Collection(_)]) => {
+                put_line(output, format!("ERR {}", Failure::WrongType))
+            }
             (Self::Success, Reply::Done, _)
             | (Self::Success, _, [Answer::Stored { .. } | Answer::Integer(_)])
             | (Self::IfPresent, _, [Answer::Integer(1)]) => put_line(output, "Success"),

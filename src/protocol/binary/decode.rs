@@ -6,14 +6,16 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::{
-    ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, MAX_LEFT_OUT, ReplyFormat, has_consistency, op,
+    ALL_DATABASES, FrameResult, MAX_CHANGE_BYTES, MAX_LEFT_OUT, MAX_WORDS, ReplyFormat,
+    has_consistency, op,
 };
 use crate::encoding::{Malformed, Reader, Wire};
+use crate::protocol::calls::{Effect, Invocation};
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
 use crate::request::{
-    Batch, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key, Operation,
-    Reply, Request, SessionStamp,
+    Batch, Call, Command, Condition, Consistency, DATABASES, ErrorKind, Expiry, Guard, Key,
+    Operation, Reply, Request, SessionStamp, operation,
 };
 
 /// The smallest encodings of a command (CLEAR), a guard, a key, and a pair of MSET. No count can be
@@ -30,7 +32,7 @@ pub(super) fn decode(opcode: u8, input: &mut BytesMut, limits: &Limits) -> Frame
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 1, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits };
+    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
     let decoded = match opcode {
         op::PING => (Request::Ping, ReplyFormat::One),
         _ => fields.run(opcode, None)?,
@@ -60,7 +62,7 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
         return Err(ProtocolError::UnknownOpcode(opcode));
     }
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
-    let mut fields = Fields { reader: Reader::new(body), limits };
+    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
     let one = |request| (request, ReplyFormat::One);
     let decoded = match opcode {
         op::SESSION => one(Request::OpenSession),
@@ -95,6 +97,38 @@ pub(super) fn decode_extended(input: &mut BytesMut, limits: &Limits) -> FrameRes
     };
     fields.reader.finish()?;
     Ok(Some(decoded))
+}
+
+/// Whether `input` begins with a CALL, stamped or not.
+pub(super) fn is_call(input: &[u8]) -> bool {
+    const STAMPED_HEAD_BYTES: usize = 2 + 4 + 8 + 8;
+    let at = if input.starts_with(&[op::EXTENDED, op::STAMPED]) { STAMPED_HEAD_BYTES } else { 0 };
+    matches!(input.get(at..), Some([op::EXTENDED, op::CALL, ..]))
+}
+
+/// Takes the CALL that [`is_call`] has found off the front of `input`.
+pub(super) fn decode_call(
+    input: &mut BytesMut,
+    limits: &Limits,
+) -> Result<Option<Invocation>, ProtocolError> {
+    let is_stamped = input[1] == op::STAMPED;
+    let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
+    let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
+    let mut session = None;
+    if is_stamped {
+        session = Some(fields.stamp()?);
+        let _opcode = fields.reader.take(2)?;
+    }
+    let consistency = fields.consistency()?;
+    let allowed = match (fields.reader.u8()?, is_stamped) {
+        (0, false) => Effect::Read,
+        (1, _) => Effect::Write,
+        (2, false) => Effect::Other,
+        _ => return Err(Malformed("invalid effect").into()),
+    };
+    let (db, words) = (fields.reader.u8()?, fields.words()?);
+    fields.reader.finish()?;
+    Ok(Some(Invocation { db, consistency, allowed, session, words }))
 }
 
 /// Takes a frame off the front of `input`. `head` is the size of its opcode, which the length
@@ -135,6 +169,8 @@ pub(super) fn check_databases(request: Request) -> Decoded {
 struct Fields<'a> {
     reader: Reader,
     limits: &'a Limits,
+    /// The number of words that were read.
+    word_count: usize,
 }
 
 impl Fields<'_> {
@@ -168,6 +204,17 @@ impl Fields<'_> {
         Limits::check("count", declared, self.limits.batch_commands)?;
         let count = self.reader.count(min_bytes)?;
         (0..count).map(|_| read(self)).collect()
+    }
+
+    fn words(&mut self) -> Result<Vec<Bytes>, ProtocolError> {
+        let count = self.reader.count(4)?;
+        self.word_count += count;
+        Limits::check("count", self.word_count, MAX_WORDS)?;
+        (0..count).map(|_| self.value()).collect()
+    }
+
+    fn stamp(&mut self) -> Result<SessionStamp, ProtocolError> {
+        Ok(SessionStamp { session: self.reader.u64()?, sequence: self.reader.u64()? })
     }
 
     fn consistency(&mut self) -> Result<Consistency, ProtocolError> {
@@ -222,6 +269,10 @@ impl Fields<'_> {
                 let keys = self.list(MIN_KEY_BYTES, Self::key)?;
                 Command::Operation(Operation::from_parts(id, keys, self.value()?)?)
             }
+            op::EXTENDED if self.reader.u8() == Ok(op::CALL) => {
+                let call = Call::parse(self.reader.u8()?, &self.words()?);
+                Command::Call(call.map_err(|_| operation::INVALID)?)
+            }
             op::CLEAR => {
                 let db = self.reader.u8()?;
                 Command::Clear { db: Some(db).filter(|&db| db != ALL_DATABASES) }
@@ -270,7 +321,7 @@ impl Fields<'_> {
     }
 
     fn stamped(&mut self) -> Result<(Request, ReplyFormat), ProtocolError> {
-        let stamp = SessionStamp { session: self.reader.u64()?, sequence: self.reader.u64()? };
+        let stamp = self.stamp()?;
         let opcode = self.reader.u8()?;
         self.run(opcode, Some(stamp))
     }

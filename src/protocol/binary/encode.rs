@@ -5,8 +5,12 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{ALL_DATABASES, MAX_CHANGE_BYTES, MAX_LEFT_OUT, has_consistency, op, reply::Awaited};
+use super::{
+    ALL_DATABASES, MAX_CHANGE_BYTES, MAX_LEFT_OUT, MAX_WORDS, has_consistency, op,
+    reply::{Awaited, Form},
+};
 use crate::encoding::{Wire, put_bytes};
+use crate::protocol::calls::Invocation;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::security::MAX_PASSWORD_BYTES;
 use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
@@ -19,11 +23,32 @@ pub fn encode_request(
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {
     let start = output.len();
-    let encoded = Writer { output, limits }.request(request);
+    let encoded = Writer { output, limits, word_count: 0 }.request(request);
     if encoded.is_err() {
         output.truncate(start);
     }
     encoded.map(|()| Awaited::of(request))
+}
+
+/// Like [`encode_request`], for a CALL.
+pub(crate) fn encode_call(
+    call: &Invocation,
+    limits: &Limits,
+    output: &mut BytesMut,
+) -> Result<Awaited, ProtocolError> {
+    let start = output.len();
+    let opcode = [op::EXTENDED, if call.session.is_some() { op::STAMPED } else { op::CALL }];
+    let encoded = Writer { output, limits, word_count: 0 }.frame(&opcode, |frame| {
+        if let Some(stamp) = call.session {
+            frame.output.put_u64_le(stamp.session);
+            frame.output.put_u64_le(stamp.sequence);
+            frame.output.put_slice(&[op::EXTENDED, op::CALL]);
+        }
+        let is_stale = call.consistency == Consistency::Stale;
+        frame.output.put_slice(&[is_stale.into(), call.allowed as u8, call.db]);
+        frame.words(call.words.iter().map(|word| &word[..]))
+    });
+    encoded.inspect_err(|_| output.truncate(start)).map(|()| Awaited::One(Form::Value))
 }
 
 /// The shortest opcode that can express a batch.
@@ -31,7 +56,7 @@ pub(super) fn opcode_of_batch(batch: &Batch) -> Result<u8, ProtocolError> {
     let is_get = |command: &Command| matches!(command, Command::Get(_));
     Ok(match &batch.commands[..] {
         _ if !batch.guards.is_empty() => op::BATCH,
-        [] => op::BATCH,
+        [] | [Command::Call(_)] => op::BATCH,
         [command] => opcode_of(command)?,
         commands if commands.iter().all(is_get) => op::MGET,
         commands if commands.iter().all(is_plain_set) => op::MSET,
@@ -56,6 +81,7 @@ fn opcode_of(command: &Command) -> Result<u8, ProtocolError> {
         Command::Increment { .. } => op::INCRBY,
         Command::Clear { .. } => op::CLEAR,
         Command::Operation(_) => op::OPERATION,
+        Command::Call(_) => op::EXTENDED,
         _ => return Err(ProtocolError::Unspoken),
     })
 }
@@ -64,6 +90,8 @@ fn opcode_of(command: &Command) -> Result<u8, ProtocolError> {
 struct Writer<'a> {
     output: &'a mut BytesMut,
     limits: &'a Limits,
+    /// The number of words that were written.
+    word_count: usize,
 }
 
 impl Writer<'_> {
@@ -209,6 +237,10 @@ impl Writer<'_> {
                 self.output.put_i64_le(*by);
             }
             Command::Clear { db } => self.output.put_u8(db.unwrap_or(ALL_DATABASES)),
+            Command::Call(call) => {
+                self.output.put_slice(&[op::CALL, call.db()]);
+                self.words(call.words().from(0))?;
+            }
             Command::Operation(operation) => {
                 let (value_type, number) = operation.definition().encoded_id();
                 self.output.put_slice(&[value_type, number]);
@@ -249,6 +281,16 @@ impl Writer<'_> {
         Limits::check("count", count, self.limits.batch_commands)?;
         self.output.put_u32_le(count as u32);
         Ok(())
+    }
+
+    fn words<'a>(
+        &mut self,
+        mut words: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) -> Result<(), ProtocolError> {
+        self.word_count += words.len();
+        Limits::check("count", self.word_count, MAX_WORDS)?;
+        self.output.put_u32_le(words.len() as u32);
+        words.try_for_each(|word| self.value(word))
     }
 
     fn expiry(&mut self, expiry: Expiry) -> Result<(), ProtocolError> {

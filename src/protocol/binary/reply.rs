@@ -8,10 +8,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{info, status};
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
-use crate::protocol::{Limits, ProtocolError};
+use crate::protocol::{Decoded, Limits, ProtocolError};
+use crate::request::value::Token;
 use crate::request::{
     Answer, BackupStep, Command, ErrorKind, Failure, Item, Reply, Request, TOO_LARGE_TO_SEND, Ttl,
-    Upgrade,
+    Upgrade, Value,
 };
 
 /// The reply to TTL for a key without a deadline.
@@ -20,6 +21,17 @@ const NO_DEADLINE: i64 = -1;
 /// Size of the status and the length with which a reply begins. Only the classic replies to SET and
 /// JOIN have no length.
 const HEAD_BYTES: usize = 1 + 4;
+
+/// The message for [`Failure::WrongType`]. It has no status of its own, because clients of version
+/// 0.2 would take that for an unknown outcome.
+const WRONG_TYPE: &str = "WRONGTYPE the key holds a value that is not a string";
+
+/// Answers a request with an error at once.
+pub(super) fn refusal(status: u8, message: &str) -> Decoded {
+    let mut output = BytesMut::new();
+    put_message(&mut output, status, message);
+    Decoded::EncodedReply(output.freeze())
+}
 
 pub(super) fn encode_classic_status(reply: &Reply, output: &mut BytesMut) {
     let done = match reply {
@@ -48,7 +60,7 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
             [Answer::Value(value)] if value.size_bytes() > limits.reply_bytes => {
                 put_error(output, ErrorKind::Unknown, TOO_LARGE_TO_SEND);
             }
-            [answer] => put_answer(output, answer),
+            [answer] => put_answer(output, answer, status::ERROR),
             // This would be a bug in the node, but the client still needs a reply.
             _ => put_error(output, ErrorKind::Unknown, "the node gave no valid reply"),
         },
@@ -73,6 +85,12 @@ pub(super) fn encode_one(reply: &Reply, limits: &Limits, output: &mut BytesMut) 
 /// Encodes the reply to MGET, MSET or BATCH.
 pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut) {
     let Reply::Answers(answers) = reply else { return encode_one(reply, limits, output) };
+    // Some clients would show an error inside the reply to MGET as a missing key.
+    if answers.iter().any(|it| matches!(it, Answer::Collection(_)))
+        && answers.iter().all(|it| matches!(it, Answer::Collection(_) | Answer::Item(_)))
+    {
+        return put_message(output, status::ERROR, WRONG_TYPE);
+    }
     let size: usize = answers.iter().map(answer_bytes).sum();
     if size + HEAD_BYTES + 4 > limits.reply_bytes {
         // The outcome is called unknown, because a batch that writes has been applied.
@@ -81,7 +99,8 @@ pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut)
     put_reply(output, status::OK, |output| {
         output.put_u32_le(answers.len() as u32);
         for answer in answers {
-            put_answer(output, answer);
+            // The Rust client of version 0.2 can't decode `ERROR` inside a list.
+            put_answer(output, answer, status::NOT_AN_INTEGER);
         }
     });
 }
@@ -90,14 +109,14 @@ pub(super) fn encode_list(reply: &Reply, limits: &Limits, output: &mut BytesMut)
 fn answer_bytes(answer: &Answer) -> usize {
     let payload = match answer {
         Answer::Item(Some(item)) => 8 + item.value.len(),
-        Answer::Failed(_) => 64,
+        Answer::Failed(_) | Answer::Collection(_) => 64,
         Answer::Value(value) => value.size_bytes(),
         _ => 8,
     };
     HEAD_BYTES + payload
 }
 
-fn put_answer(output: &mut BytesMut, answer: &Answer) {
+fn put_answer(output: &mut BytesMut, answer: &Answer, wrong_type_status: u8) {
     match answer {
         Answer::Done => put_reply(output, status::OK, |_| ()),
         Answer::Stored { version } => put_number(output, status::OK, *version),
@@ -112,13 +131,18 @@ fn put_answer(output: &mut BytesMut, answer: &Answer) {
         Answer::Integer(number) => put_number(output, status::OK, *number as u64),
         Answer::Ttl(Ttl::Never) => put_number(output, status::OK, NO_DEADLINE as u64),
         Answer::Ttl(Ttl::Ms(ms)) => put_number(output, status::OK, (*ms).min(i64::MAX as u64)),
-        Answer::Value(value) => {
-            put_reply(output, status::OK, |output| output.put_slice(&value.encoded()));
-        }
+        Answer::Value(value) => put_reply(output, status::OK, |output| {
+            value.each_token(&mut |token| match token {
+                Token::NullList => Token::Null.encode(output),
+                _ => token.encode(output),
+            });
+        }),
         Answer::Names { .. } | Answer::Nested(_) => {
             put_message(output, status::ERROR, "this protocol does not support it");
         }
-        Answer::Collection(_) => put_answer(output, &Answer::Failed(Failure::WrongType)),
+        Answer::Collection(_) | Answer::Failed(Failure::WrongType) => {
+            put_message(output, wrong_type_status, WRONG_TYPE)
+        }
         Answer::Failed(failure) => {
             put_message(output, status_of_failure(*failure), &failure.to_string());
         }
@@ -236,7 +260,7 @@ pub enum Form {
     Ttl,
     /// Nothing.
     Nothing,
-    /// The reply of an operation.
+    /// The reply of a call or an operation.
     Value,
 }
 
@@ -247,7 +271,7 @@ impl Form {
             Command::Set { .. } => Self::Version,
             Command::Ttl(_) => Self::Ttl,
             Command::Clear { .. } => Self::Nothing,
-            Command::Operation(_) => Self::Value,
+            Command::Operation(_) | Command::Call(_) => Self::Value,
             // Commands that this protocol doesn't support are never sent.
             _ => Self::Integer,
         }
@@ -260,6 +284,7 @@ impl Awaited {
         match request {
             Request::Ping => Self::Pong,
             Request::Run { batch, .. } => match &batch.commands[..] {
+                [Command::Call(_)] => Self::List(vec![Form::Value]),
                 [command] if batch.guards.is_empty() => Self::One(Form::of(command)),
                 commands => Self::List(commands.iter().map(Form::of).collect()),
             },
@@ -373,13 +398,18 @@ fn list(forms: &[Form], reader: &mut Reader) -> Result<Vec<Answer>, Malformed> {
 
 /// Decodes the answer to one command. `None` if the status is that of an error.
 fn answer(form: Form, status: u8, payload: Bytes) -> Result<Option<Answer>, Malformed> {
-    if let Some(failure) = failure_of_status(status) {
+    if matches!(status, status::ERROR | status::NOT_AN_INTEGER) && payload.starts_with(b"WRONGTYPE")
+    {
+        return Ok(Some(Answer::Failed(Failure::WrongType)));
+    } else if let Some(failure) = failure_of_status(status) {
         return Ok(Some(Answer::Failed(failure)));
     }
     let mut reader = Reader::new(payload);
     let answer = match (status, form) {
         (status::OK, Form::Nothing) => Answer::Done,
-        (status::OK, Form::Value) => Answer::Value(Wire::decode(&mut reader)?),
+        (status::OK, Form::Value) => {
+            Answer::Value(Value::Packed(reader.take(reader.remaining())?).unpacked()?)
+        }
         (status::OK, Form::Version) => Answer::Stored { version: reader.u64()? },
         (status::OK, Form::Integer) => Answer::Integer(reader.i64()?),
         (status::OK, Form::Ttl) => Answer::Ttl(match reader.i64()? {

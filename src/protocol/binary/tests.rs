@@ -448,7 +448,7 @@ fn unknown_opcodes_end_the_connection() {
         assert_eq!(decode_error(&hex(&[opcode])), ProtocolError::UnknownOpcode(opcode));
     }
     assert_eq!(decode_error("1f00"), ProtocolError::UnknownOpcode(0));
-    assert_eq!(decode_error("1f20"), ProtocolError::UnknownOpcode(0x20));
+    assert_eq!(decode_error("1f21"), ProtocolError::UnknownOpcode(0x21));
     // A batch can't contain an MGET, and a stamped request can't contain another.
     assert_eq!(
         decode_error("1e 0b000000 00 00000000 01000000 1a 00"),

@@ -8,7 +8,9 @@ use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
 use crate::format::{Format, VERSION};
-use crate::request::{self, Health, MemberInfo, Security, Status, operation};
+use crate::protocol::{calls, resp};
+use crate::request::value::Token;
+use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
@@ -60,42 +62,70 @@ pub fn pair(key: &str, value: &str) -> Value {
 
 /// The document of `/v1/commands`.
 pub fn commands() -> Value {
-    let describe = |definition: &operation::Definition| {
-        let operation::Definition { declaration, usage, .. } = definition;
-        json!({ "name": declaration.name, "usage": usage, "summary": declaration.summary })
+    let describe = |command: &Declaration| {
+        let usage = operation::find(command.name.as_bytes()).map_or("", |it| it.usage);
+        json!({ "name": command.name, "usage": usage, "summary": command.summary })
     };
-    operation::definitions().map(describe).collect()
+    resp::declarations().filter(|it| !calls::needs_resp(it)).map(describe).collect()
 }
 
-/// The reply of an operation as a JSON document.
+/// The reply of a command as a JSON document.
 pub fn result(value: &request::Value) -> Value {
-    json!({ "result": element(value) })
+    serde_json::from_slice(&result_text(value, usize::MAX).unwrap_or_default()).unwrap_or_default()
 }
 
-/// A double becomes a string, because it can have more digits than readers of JSON keep. A map
-/// becomes a list of pairs, because its names needn't be text.
-fn element(value: &request::Value) -> Value {
-    use request::Value::{Bytes, Double, Error, Integer, List, Map, Null, Set, Status};
-    match value {
-        Null | request::Value::NullList | request::Value::Packed(_) => Value::Null,
-        Integer(number) => json!(number),
-        Double(text) | Status(text) => json!(text),
-        Error(text) => json!({ "error": text }),
-        Bytes(bytes) => match std::str::from_utf8(bytes) {
-            Ok(text) => json!(text),
-            Err(_) => json!({ "hex": format!("{bytes:x}") }),
+/// The text of that document, or `None` if it is over the limit. A map becomes a list of pairs,
+/// because its names needn't be text.
+pub fn result_text(value: &request::Value, limit_bytes: usize) -> Option<Vec<u8>> {
+    let mut out = br#"{"result":"#.to_vec();
+    // Each open array has the number of its missing elements, and whether they are pairs.
+    let mut open: Vec<(usize, bool)> = Vec::new();
+    value.each_token(&mut |token| {
+        if out.len() > limit_bytes {
+            return;
+        } else if let Some((_, true)) = open.last() {
+            out.push(b'[');
+            open.push((2, false));
+        }
+        if let Token::List(count @ 1..) | Token::Set(count @ 1..) | Token::Map(count @ 1..) = token
+        {
+            out.push(b'[');
+            return open.push((count, matches!(token, Token::Map(_))));
+        }
+        write_element(token, &mut out).expect("a vector takes all bytes");
+        while open.pop_if(|(missing, _)| *missing == 1).is_some() {
+            out.push(b']');
+        }
+        if let Some((missing, _)) = open.last_mut() {
+            *missing -= 1;
+            out.push(b',');
+        }
+    });
+    out.push(b'}');
+    (out.len() <= limit_bytes).then_some(out)
+}
+
+/// Writes a value without elements. A double becomes a string, because it can have more digits than
+/// readers of JSON keep.
+fn write_element(token: Token, out: &mut Vec<u8>) -> serde_json::Result<()> {
+    let element = match token {
+        Token::Null | Token::NullList => Value::Null,
+        Token::Integer(number) => json!(number),
+        Token::Double(text) | Token::Status(text) => return serde_json::to_writer(out, text),
+        Token::Error(text) => json!({ "error": text }),
+        Token::Bytes(bytes) => match str::from_utf8(bytes) {
+            Ok(text) => return serde_json::to_writer(out, text),
+            Err(_) => {
+                let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+                out.extend(br#"{"hex":""#);
+                out.extend(digits.map(|digit| b"0123456789abcdef"[usize::from(digit)]));
+                out.extend(br#""}"#);
+                return Ok(());
+            }
         },
-        List(values) | Set(values) => values.iter().map(element).collect(),
-        Map(pairs) => pairs.iter().map(|(name, value)| [name, value].map(element)).collect(),
-    }
-}
-
-/// The largest size of the reply of an operation as JSON, in bytes.
-pub fn max_result_bytes(value: &request::Value) -> usize {
-    const FIXED_BYTES: usize = 32;
-    let text = value.text().unwrap_or_default();
-    let text_bytes = std::str::from_utf8(text).map_or(2 * text.len(), max_text_bytes);
-    FIXED_BYTES + text_bytes + value.elements().map(max_result_bytes).sum::<usize>()
+        Token::List(_) | Token::Set(_) | Token::Map(_) => json!([]),
+    };
+    serde_json::to_writer(out, &element)
 }
 
 /// The document of `/status`. Ids and the hash are strings, because they don't fit into a double.

@@ -8,8 +8,8 @@ use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
 use crate::request::{
-    Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Guard, Item, Reply,
-    Request, TOO_LARGE_TO_SEND, Value,
+    Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Failure, Guard, Item,
+    Reply, Request, TOO_LARGE_TO_SEND, Value,
 };
 
 /// What has to be encoded in a segment of a path.
@@ -39,8 +39,8 @@ pub enum ReplyFormat {
     ReadIf(Conditions, Box<Self>),
     /// 412 if a condition fails for the key that was read. Otherwise this write follows.
     WriteIf(Conditions, Box<Command>),
-    /// The reply of an operation as JSON, or 400 if it is an error.
-    Operation,
+    /// The reply of a command as JSON, or 400 if it is an error.
+    Call,
     /// The document of `/status`.
     Status,
     /// The text of `/metrics`.
@@ -61,7 +61,7 @@ impl ReplyFormat {
             return None;
         };
         let version = match (&answers[..], &**write) {
-            ([Answer::Item(Some(item))], _) => item.version,
+            ([found @ (Answer::Item(Some(_)) | Answer::Collection(_))], _) => found.version(),
             ([Answer::Item(None)], Command::Set { .. }) => 0,
             _ => return None,
         };
@@ -139,12 +139,12 @@ impl ReplyFormat {
                 no_such_key()
             }
             (Self::Done, Answer::Stored { .. } | Answer::Integer(_)) => Response::text(""),
-            (Self::Operation, Answer::Value(Value::Error(why))) => bad_request(why),
-            (Self::Operation, Answer::Value(value)) => {
-                if json::max_result_bytes(value) > limits.reply_bytes {
-                    return error_response(ErrorKind::Unknown, TOO_LARGE_TO_SEND);
+            (Self::Call, Answer::Value(Value::Error(why))) => bad_request(why),
+            (Self::Call, Answer::Value(value)) => {
+                match json::result_text(value, limits.reply_bytes) {
+                    Some(text) => Response::json_text(text),
+                    None => error_response(ErrorKind::Unknown, TOO_LARGE_TO_SEND),
                 }
-                Response::json(200, &json::result(value))
             }
             (Self::Ready, Answer::Integer(_)) => Response::text("OK"),
             (Self::Stored { .. }, Answer::Stored { version }) => {
@@ -161,6 +161,9 @@ impl ReplyFormat {
             (Self::Deleted, Answer::Integer(_)) => no_such_key(),
             (Self::Json(key), Answer::Item(None)) => Response::json(404, &json::pair(key, "")),
             (Self::Line | Self::Raw, Answer::Item(None)) => no_such_key(),
+            (_, Answer::Collection(_)) => {
+                bad_request(&format!("{}; use /v1/commands", Failure::WrongType))
+            }
             (_, Answer::Item(Some(item))) => self.value_response(item, limits),
             _ => missing_answer(),
         }

@@ -75,6 +75,11 @@ impl Response {
         Self::new(status, JSON, body.to_string())
     }
 
+    /// 200 with a JSON document that is encoded already.
+    pub fn json_text(body: Vec<u8>) -> Self {
+        Self::new(200, JSON, body)
+    }
+
     /// 204 without a body.
     pub fn no_content() -> Self {
         Self::new(204, TEXT, Bytes::new())

@@ -15,10 +15,10 @@ use super::query::{Parameters, percent_decoded, percent_decoded_text};
 use super::reply::ReplyFormat;
 use super::response::{Response, bad_request};
 use super::{INDEX, MAX_SMALL_BODY_BYTES};
+use crate::protocol::calls::{Effect, Invocation};
+use crate::protocol::resp::find_declaration;
 use crate::protocol::{HTTP_METHODS, Limits, ProtocolError};
-use crate::request::{
-    Batch, Command, Condition, Consistency, Expiry, Key, Operation, Request, operation,
-};
+use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
 
 /// The format of a value, which depends on the path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ enum Style {
 
 /// What to do once the body has arrived.
 #[derive(Debug)]
-pub enum Route {
+pub(super) enum Route {
     /// Execute this request. The body is ignored.
     Request(Request, ReplyFormat),
     /// Store all pairs in the body.
@@ -44,8 +44,14 @@ pub enum Route {
     Join { id: &'static str, is_id_required: bool },
     /// Remove the node that the body names.
     Leave,
-    /// Execute the operation with these words. A body that isn't empty is one more word.
-    Operation(Vec<Bytes>),
+    /// Execute this command. A body that isn't empty is one more word.
+    Call(Invocation),
+}
+
+/// The meaning of a complete request.
+pub(super) enum Action {
+    Request(Request, ReplyFormat),
+    Call(Invocation),
 }
 
 impl Route {
@@ -113,12 +119,12 @@ impl Route {
                 allow("GET, HEAD").and(Err(Response::json(200, &json::commands())))
             }
             ["v1", "commands", name, ..] => {
-                if operation::find(name.as_bytes()).is_none() {
+                if find_declaration(name.as_bytes()).is_none() {
                     return Err(Response::error(404, "no such command; see GET /v1/commands"));
                 }
-                write("POST")?;
-                let words = segments[2..].iter().map(|word| percent_decoded(word));
-                Ok(Self::Operation(words.collect::<Result<_, _>>()?))
+                allow("POST")?;
+                reject_options(head, "")?;
+                call(&segments[2..], Parameters::parse(query)?)
             }
             ["join"] => write("POST").map(|()| Self::Join { id: "id", is_id_required: false }),
             ["api", "v1", "node"] => {
@@ -138,15 +144,14 @@ impl Route {
     pub fn body_limit(&self, limits: &Limits) -> usize {
         match self {
             Self::SetAll => limits.request_bytes,
-            Self::Put { .. } | Self::Operation(_) => limits.value_bytes,
+            Self::Put { .. } | Self::Call(_) => limits.value_bytes,
             Self::Request(..) | Self::Join { .. } | Self::Leave => MAX_SMALL_BODY_BYTES,
         }
     }
 
-    /// The request for the node and the format of its reply, or the response if the body is
-    /// invalid.
-    pub fn request(self, body: Bytes, limits: &Limits) -> Result<(Request, ReplyFormat), Response> {
-        match self {
+    /// Combines the route with its body, or returns the response if that is invalid.
+    pub fn action(self, body: Bytes, limits: &Limits) -> Result<Action, Response> {
+        let (request, format) = match self {
             Self::Request(request, format) => Ok((request, format)),
             Self::SetAll => set_all(&body, limits),
             Self::Put { key, expiry, condition: required } => {
@@ -160,10 +165,9 @@ impl Route {
                 let name = if is_id_required { node.required(id)? } else { node.get(id)? };
                 Ok((Request::Join { name, peer_address }, ReplyFormat::Done))
             }
-            Self::Operation(mut words) => {
-                words.extend(Some(body).filter(|body| !body.is_empty()));
-                let operation = Operation::parse(0, &words).map_err(|why| bad_request(&why.0))?;
-                Ok((Request::run(Command::Operation(operation)), ReplyFormat::Operation))
+            Self::Call(mut call) => {
+                call.words.extend(Some(body).filter(|body| !body.is_empty()));
+                return Ok(Action::Call(call));
             }
             Self::Leave => {
                 let node = NodeFields { fields: pairs(&body, limits)?, limits };
@@ -171,7 +175,8 @@ impl Route {
                 let name = if id.is_empty() { node.required("addr")? } else { id };
                 Ok((Request::Leave { name }, ReplyFormat::Done))
             }
-        }
+        }?;
+        Ok(Action::Request(request, format))
     }
 }
 
@@ -238,12 +243,25 @@ fn route_of_key(head: &Head, query: &str, style: Style, key: Key) -> Result<Rout
     }
 }
 
+fn take_consistency(parameters: &mut Parameters) -> Result<Consistency, Response> {
+    match parameters.take("consistency").as_deref() {
+        None | Some("linearizable") => Ok(Consistency::Linearizable),
+        Some("stale") => Ok(Consistency::Stale),
+        Some(_) => Err(bad_request("consistency must be linearizable or stale")),
+    }
+}
+
+fn call(segments: &[&str], mut parameters: Parameters) -> Result<Route, Response> {
+    let consistency = take_consistency(&mut parameters)?;
+    let db = parameters.take("db").map_or(Ok(0), |db| db.parse());
+    let db = db.map_err(|_| bad_request("db must be a number from 0 to 15"))?;
+    parameters.check_all_used()?;
+    let words = segments.iter().map(|word| percent_decoded(word)).collect::<Result<_, _>>()?;
+    Ok(Route::Call(Invocation { db, consistency, allowed: Effect::Other, session: None, words }))
+}
+
 fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {
-    let consistency = match parameters.take("consistency").as_deref() {
-        None | Some("linearizable") => Consistency::Linearizable,
-        Some("stale") => Consistency::Stale,
-        Some(_) => return Err(bad_request("consistency must be linearizable or stale")),
-    };
+    let consistency = take_consistency(&mut parameters)?;
     parameters.check_all_used()?;
     let format = match style {
         Style::Json => match std::str::from_utf8(&key.name) {

@@ -110,7 +110,8 @@ fn sample(opcode: &[u8]) -> Option<Vec<u8>> {
     let zeros = (0..64).flat_map(|count| {
         [count, 0].map(|length| [opcode, &[length, 0, 0, 0], &vec![0; count.into()]].concat())
     });
-    others.chain(zeros).filter(|frame| frame.starts_with(opcode)).find(|frame| {
+    let call = b"\x1f\x20\x11\0\0\0\0\0\0\x01\0\0\0\x06\0\0\0dbsize".to_vec();
+    others.chain([call]).chain(zeros).filter(|frame| frame.starts_with(opcode)).find(|frame| {
         matches!(
             BinaryCodec::default().decode(&mut frame[..].into()),
             Ok(Some(Decoded::Request(_)))

@@ -1,0 +1,208 @@
+//! Any command of Redis as a list of words, for the binary protocol and HTTP.
+//!
+//! The words go through a [`RespCodec`] in RESP3, which checks the rights and plans the command.
+//! Its reply becomes a [`Value`]. So a new command needs no code here.
+
+use std::borrow::Cow;
+
+use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+
+use super::node_context::NodeContext;
+use super::resp::{RespCodec, find_declaration};
+use super::{Codec, Decoded, Limits};
+use crate::acl::Calls;
+use crate::request::value::Token;
+use crate::request::{
+    Answer, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request, SessionStamp,
+    Value,
+};
+
+/// Finds the command or the subcommand that these words call.
+pub fn declaration_of(words: &[Bytes]) -> Option<&'static Declaration> {
+    const NAME_BYTES: usize = 32;
+    let name = words.first().filter(|name| name.len() < NAME_BYTES && !name.contains(&b'|'))?;
+    let second = words.get(1).filter(|word| word.len() < NAME_BYTES);
+    let subcommand = second.and_then(|word| find_declaration(&[name, &b"|"[..], word].concat()));
+    subcommand.or_else(|| find_declaration(name))
+}
+
+/// Whether a command changes its connection, so that only clients of RESP can use it.
+pub fn needs_resp(command: &Declaration) -> bool {
+    const NAMES: [&str; 8] =
+        ["auth", "client|reply", "hello", "quit", "readonly", "readwrite", "reset", "select"];
+    command.is_in(Category::Transaction) || NAMES.contains(&command.name)
+}
+
+/// The most that a command does. This decides whether a client may send it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// It changes nothing.
+    Read = 0,
+    /// It changes keys, and a session recognises a repetition.
+    Write = 1,
+    /// It may change users, settings or connections, which no session covers.
+    Other = 2,
+}
+
+impl Effect {
+    /// The effect of the command that these words call, if it is known.
+    pub fn of(words: &[Bytes]) -> Option<Self> {
+        declaration_of(words).map(|command| match command.name {
+            _ if command.is_in(Category::Admin) => Self::Other,
+            _ if command.is_in(Category::Write) => Self::Write,
+            "eval" | "evalsha" => Self::Write,
+            _ => Self::Read,
+        })
+    }
+}
+
+/// A command, with the settings that RESP would take from the connection.
+#[derive(Debug)]
+pub(crate) struct Invocation {
+    pub db: u8,
+    pub consistency: Consistency,
+    /// The greatest effect that the client is prepared for.
+    pub allowed: Effect,
+    pub session: Option<SessionStamp>,
+    pub words: Vec<Bytes>,
+}
+
+/// Turns the invocations of one connection into requests, and their replies into values.
+#[derive(Default)]
+pub(crate) struct Caller {
+    limits: Limits,
+    id: u64,
+    seed: u64,
+    /// The codec, from the first invocation on. The lock only keeps the public codecs `Sync`.
+    resp: Option<Box<Mutex<RespCodec>>>,
+    /// The session's stamp for the last invocation.
+    stamp: Option<SessionStamp>,
+}
+
+impl std::fmt::Debug for Caller {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Caller").finish_non_exhaustive()
+    }
+}
+
+impl Caller {
+    /// Takes the arguments of [`RespCodec::new`].
+    pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
+        Self { limits, id, seed, resp: None, stamp: None }
+    }
+
+    fn resp(&mut self) -> &mut RespCodec {
+        let new = || Box::new(Mutex::new(RespCodec::new(self.limits, self.id, self.seed)));
+        self.resp.get_or_insert_with(new).get_mut()
+    }
+
+    /// Accepts an invocation for [`Self::plan`], or returns the reason why it is invalid.
+    pub fn begin(&mut self, call: &Invocation) -> Result<(), String> {
+        if let Some(command) = declaration_of(&call.words).filter(|it| needs_resp(it)) {
+            let name = command.name;
+            return Err(format!("'{name}' changes its connection: use a Redis client for it"));
+        } else if call.words.is_empty() {
+            return Err("the command has no name".to_owned());
+        } else if call.db >= DATABASES {
+            return Err("no such database".to_owned());
+        }
+        self.stamp = call.session;
+        self.resp().hold(call.db, call.consistency, &call.words).map_err(|it| it.to_string())
+    }
+
+    /// Returns the request for the invocation, or a reply that `encode` has written. While the
+    /// verdict is pending, it returns `None` and has to be called again.
+    pub fn plan(
+        &mut self,
+        node: &mut dyn NodeContext,
+        encode: impl FnOnce(&Reply, &mut dyn NodeContext) -> Bytes,
+    ) -> Option<Decoded> {
+        let mut decoded = self.resp().decode_with(&mut BytesMut::new(), node).ok()??;
+        match &mut decoded {
+            Decoded::Request(Request::Run { batch, session, .. }) if batch.is_write() => {
+                *session = self.stamp;
+            }
+            Decoded::EncodedReply(bytes) | Decoded::DelayedReply(_, bytes) => {
+                *bytes = encode(&reply_of(bytes), node);
+            }
+            _ => {}
+        }
+        Some(decoded)
+    }
+
+    /// Makes an error or an [`Answer::Value`] of the reply to the oldest request. A command such as
+    /// KEYS may return its next request instead.
+    pub fn finish<'a>(
+        &mut self,
+        reply: &'a Reply,
+        node: &mut dyn NodeContext,
+    ) -> Result<Cow<'a, Reply>, Request> {
+        let (resp, mut written) = (self.resp(), BytesMut::new());
+        if resp.skip_value(reply) {
+            return Ok(Cow::Borrowed(reply));
+        }
+        match (resp.encode_with(reply, &mut written, node), reply) {
+            (Some(next), _) => Err(next),
+            (None, Reply::Error(..)) if written.starts_with(b"-") => Ok(Cow::Borrowed(reply)),
+            (None, _) => Ok(Cow::Owned(reply_of(&written))),
+        }
+    }
+
+    /// The command of the last invocation.
+    pub fn calls(&self) -> Calls {
+        self.resp.as_deref().map_or(Calls::Implied, |it| it.lock().calls())
+    }
+
+    pub fn awaits_reply(&self) -> bool {
+        self.resp.as_deref().is_some_and(|it| it.lock().awaits_reply())
+    }
+
+    pub fn buffered_bytes(&self) -> usize {
+        self.resp.as_deref().map_or(0, |it| it.lock().buffered_bytes())
+    }
+
+    pub fn ends_connection(&self) -> bool {
+        self.resp.as_deref().is_some_and(|it| it.lock().ends_connection())
+    }
+}
+
+/// Reads a reply that this node has written in RESP3.
+fn reply_of(mut resp: &[u8]) -> Reply {
+    let one = |value| Reply::Answers(vec![Answer::Value(value)]);
+    let mut tokens = std::iter::from_fn(|| take_token(&mut resp)).peekable();
+    let Some(&Token::Error(text)) = tokens.peek() else {
+        let mut packed = Vec::new();
+        tokens.for_each(|token| token.encode(&mut packed));
+        return one(Value::Packed(packed.into()));
+    };
+    // These errors are no result of the command, so they say nothing about an earlier attempt.
+    let (kind, reason) = match text.split_once(' ') {
+        Some(("NOAUTH", reason)) => (ErrorKind::NoAuth, reason),
+        Some(("NOPERM", reason)) => (ErrorKind::NoPermission, reason),
+        Some(("UNKNOWN", reason)) => (ErrorKind::Unknown, reason),
+        Some(("CLUSTERDOWN" | "LOADING" | "MASTERDOWN", reason)) => (ErrorKind::NoLeader, reason),
+        _ => return one(Value::Error(text.to_owned())),
+    };
+    Reply::Error(kind, reason.to_owned())
+}
+
+fn take_token<'a>(resp: &mut &'a [u8]) -> Option<Token<'a>> {
+    let line = resp.split_off(..=resp.iter().position(|&byte| byte == b'\n')?)?;
+    let (kind, text) = line.strip_suffix(b"\r\n")?.split_first()?;
+    let text = str::from_utf8(text).ok()?;
+    Some(match (kind, text.parse::<usize>()) {
+        (b'+', _) => Token::Status(text),
+        (b'-', _) => Token::Error(text),
+        (b':', _) => Token::Integer(text.parse().ok()?),
+        (b',', _) => Token::Double(text),
+        (b'$', Ok(length)) => Token::Bytes(resp.split_off(..length + 2)?.get(..length)?),
+        (b'=', Ok(length)) => {
+            Token::Bytes(resp.split_off(..length + 2)?.get("txt:".len()..length)?)
+        }
+        (b'*', Ok(count)) => Token::List(count),
+        (b'~', Ok(count)) => Token::Set(count),
+        (b'%', Ok(pairs)) => Token::Map(pairs),
+        _ => Token::Null,
+    })
+}
