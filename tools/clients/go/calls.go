@@ -2,7 +2,10 @@ package raftcache
 
 // A typed method for each request.
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 func do[T any](c *Client, q *Request) (T, error) {
 	value, err := c.Do(q)
@@ -70,6 +73,22 @@ func (c *Client) Clear(db byte) error { return doNothing(c, Clear(db)) }
 // Batch executes commands together and returns the outcome of each.
 func (c *Client) Batch(guards []Guard, commands ...*Request) ([]Outcome, error) {
 	return do[[]Outcome](c, Batch(Linearizable, guards, commands...))
+}
+
+// RunCall executes any command of Redis in a database. The result is nil, an int64, a float64,
+// a []byte, a string such as "OK", a []any, or for a map a [][2]any. An error of the command
+// is a *Refused.
+func (c *Client) RunCall(db byte, name string, words ...string) (any, error) {
+	words, name = append([]string{name}, words...), strings.ToLower(name)
+	// A command counts as a read until a node has said that it does more.
+	known, _ := c.effects.Load(name)
+	for effect, _ := known.(Effect); ; effect++ {
+		value, err := c.Do(Command(db, Linearizable, effect, words...))
+		if !isRefused(err, GreaterEffect) || effect == AnyEffect {
+			return value, err
+		}
+		c.effects.Store(name, effect+1)
+	}
 }
 
 // Join adds a node to the cluster.

@@ -60,6 +60,7 @@ func TestLogins(t *testing.T) {
 		must(app.Do(set("app:a", "1")))
 		failsWith(t, app.Pipeline(set("other", "1"))[0].Err, "no permission")
 		reader := client("reader", "reader-secret")
+		expect(t, "reader's call", must(reader.RunCall(0, "STRLEN", "app:a")), int64(1))
 		outcomes := reader.Pipeline(set("app:a", "2"), Get(key("app:a"), Linearizable))
 		failsWith(t, outcomes[0].Err, "no permission")
 		expect(t, "reader", outcomes[1].Value.(*Item).Value, []byte("1"))

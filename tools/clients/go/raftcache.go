@@ -6,6 +6,7 @@
 //	_, err := cache.Set(raftcache.K("greeting"), []byte("hello"), in10s)
 //	item, err := cache.Get(raftcache.K("greeting")) // nil if the key is absent
 //	outcomes := cache.Pipeline(raftcache.Incr(one, 1), raftcache.Incr(two, 1))
+//	added, err := cache.RunCall(0, "HSET", "user:1", "name", "Ada")
 //
 // It uses the binary protocol, which src/docs/binary.md describes. The functions of this
 // package create requests. A Client has a typed method for each, and sends many requests
@@ -75,13 +76,14 @@ const (
 	NoAuth         Kind = 17
 	WrongPassword  Kind = 18
 	NoPermission   Kind = 19
+	GreaterEffect  Kind = 20
 )
 
 var kinds = map[Kind]string{
 	Invalid: "invalid", NoLeader: "no leader", OutOfMemory: "out of memory", DiskFull: "disk full", Busy: "busy",
 	SessionExpired: "session expired", NotAllowed: "refused", NotServing: "not serving", GuardFailed: "guard failed",
 	NotAnInteger: "not an integer", Overflow: "overflow", InvalidExpiry: "invalid expiry",
-	NoAuth: "no auth", WrongPassword: "wrong password", NoPermission: "no permission",
+	NoAuth: "no auth", WrongPassword: "wrong password", NoPermission: "no permission", GreaterEffect: "greater effect",
 }
 
 func (k Kind) String() string { return kinds[k] }
@@ -91,6 +93,7 @@ const (
 	requestBytes, replyBytes        = 32 << 20, 64 << 20
 	batchCommands                   = 10_000
 	passwordBytes                   = 4 << 10
+	callWords, resultLevels         = 250_000, 16
 	// NoDeadline is the result of TTL for a key without a deadline.
 	NoDeadline = time.Duration(-1)
 )
@@ -160,6 +163,7 @@ type Client struct {
 	conn      *connection
 	session   uint64 // 0 without a session
 	sequence  uint64
+	effects   sync.Map // the Effect of each command that does more than read
 }
 
 // New returns a client for the nodes at these addresses, each host:port. It connects

@@ -432,6 +432,17 @@ func TestLive(t *testing.T) {
 	// The classic requests, with the opcodes 1 and 2.
 	classic := cache.Pipeline(ClassicSet(a.Name, []byte("c"), 60), ClassicGet(a.Name))
 	expect(t, "classic", classic, []Outcome{{}, some([]byte("c"))})
+	// Any command.
+	must(cache.Delete(b))
+	expect(t, "sadd", must(cache.RunCall(0, "SADD", b.Name, "7")), int64(1))
+	expect(t, "set", must(cache.RunCall(0, "SMEMBERS", b.Name)), []any{[]byte("7")})
+	expect(t, "type", must(cache.RunCall(1, "TYPE", b.Name)), "none")
+	expect(t, "double", must(cache.RunCall(0, "INCREX", n.Name, "BYFLOAT", "0.5")), []any{1002.5, 0.5})
+	expect(t, "map", must(cache.RunCall(0, "CONFIG", "GET", "databases")), [][2]any{{[]byte("databases"), []byte("16")}})
+	_, err = cache.RunCall(0, "GET", b.Name)
+	failsWith(t, err, "WRONGTYPE")
+	_, err = cache.MGet(a, b)
+	failsWith(t, err, "WRONGTYPE")
 	// The cluster.
 	members, status := must(cache.Members()), must(cache.Status())
 	expect(t, "members", status.Members, members)
@@ -449,4 +460,14 @@ func TestLive(t *testing.T) {
 	if must(cache.Count(0)) < 2 {
 		t.Fatal("count")
 	}
+}
+
+func TestACallIsRepeatedOnlyIfASessionCoversIt(t *testing.T) {
+	const greater, null = "1400000000", "010100000000"
+	call := func(first ...string) error {
+		_, err := New(Options{Session: true}, newFake(t, first...).address, newFake(t, null).address).RunCall(0, "X")
+		return err
+	}
+	expect(t, "a write", call(greater, sessionReply, hangUp), nil)
+	failsWith(t, call(greater, sessionReply, greater, hangUp), "outcome unknown")
 }

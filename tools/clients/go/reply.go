@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"math/big"
+	"strconv"
 	"time"
 )
 
@@ -78,6 +79,7 @@ const (
 	memberList
 	nodeStatus
 	list
+	callResult
 )
 
 func (q *Request) read(f form, r *reader) any {
@@ -106,9 +108,48 @@ func (q *Request) read(f form, r *reader) any {
 		return r.members()
 	case nodeStatus:
 		return r.status()
+	case callResult:
+		return r.result(1)
 	case list:
 		return q.outcomes(r)
 	}
+	return nil
+}
+
+func (r *reader) result(level int) any {
+	if level > resultLevels {
+		r.err = errMalformed
+	}
+	switch r.number(1) {
+	case 0:
+		return nil
+	case 1:
+		return int64(r.u64())
+	case 2:
+		if number, err := strconv.ParseFloat(r.string(), 64); err == nil {
+			return number
+		}
+	case 3:
+		data := r.bytes()
+		return data[:len(data):len(data)] // An append must not overwrite the next element.
+	case 4:
+		return r.string()
+	case 5:
+		return &Refused{Invalid, r.string()}
+	case 6, 7:
+		elements := []any{}
+		for left := r.number(4); left > 0 && r.err == nil; left-- {
+			elements = append(elements, r.result(level+1))
+		}
+		return elements
+	case 8:
+		pairs := [][2]any{}
+		for left := r.number(4); left > 0 && r.err == nil; left-- {
+			pairs = append(pairs, [2]any{r.result(level + 1), r.result(level + 1)})
+		}
+		return pairs
+	}
+	r.err = errMalformed
 	return nil
 }
 
@@ -191,6 +232,9 @@ func (q *Request) outcome(f form, status byte, payload []byte) (Outcome, error) 
 	}
 	if len(r.rest) > 0 {
 		r.err = errMalformed
+	}
+	if err, ok := result.(*Refused); ok {
+		return Outcome{Err: err}, r.err
 	}
 	return Outcome{Value: result}, r.err
 }

@@ -296,6 +296,28 @@ func repeat(f form, count int) []form {
 	return forms
 }
 
+// Effect is the most that a command may do.
+type Effect byte
+
+// A session covers WritesKeys. A command with AnyEffect is never sent again.
+const (
+	OnlyReads Effect = iota
+	WritesKeys
+	AnyEffect
+)
+
+// Command is any command of Redis, for a pipeline; see Client.RunCall. It is refused as
+// GreaterEffect if it does more than e allows.
+func Command(db byte, c Consistency, e Effect, words ...string) *Request {
+	fields := []any{bool(c), byte(e), db, raw(binary.LittleEndian.AppendUint32(nil, uint32(len(words))))}
+	for _, word := range words {
+		fields = append(fields, []byte(word))
+	}
+	q := asking(0x20, callResult, []kind{read, write, once}[e], fields...)
+	q.limit("command", len(words), callWords)
+	return q
+}
+
 // OpenSession returns a uint64: the number of a new session. Unused sessions expire.
 func OpenSession() *Request { return asking(0x01, session, read) }
 

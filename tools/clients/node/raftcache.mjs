@@ -4,6 +4,7 @@
 //     await cache.set('greeting', 'hello', { ttlMs: 10_000 });
 //     console.log((await cache.get('greeting')).value.toString());
 //     const [one, two] = await cache.pipeline([request.get('one'), request.incr('two')]);
+//     await cache.runCall(['HSET', 'user:1', 'name', 'Ada']);
 //     cache.close();
 //
 // It uses the binary protocol, which src/docs/binary.md describes. The functions of
@@ -40,13 +41,13 @@ export const NO_DEADLINE = -1n;
 
 export const LIMITS = {
   key: 64 << 10, value: 16 << 20, name: 1 << 10, commands: 10_000, request: 32 << 20, reply: 64 << 20,
-  password: 4 << 10,
+  password: 4 << 10, words: 250_000, levels: 16,
 };
 
 const KINDS = {
   2: 'invalid', 4: 'no leader', 6: 'out of memory', 7: 'disk full', 8: 'busy', 10: 'session expired',
   11: 'refused', 12: 'not serving', 13: 'guard failed', 14: 'not an integer', 15: 'overflow', 16: 'invalid expiry',
-  17: 'no auth', 18: 'wrong password', 19: 'no permission',
+  17: 'no auth', 18: 'wrong password', 19: 'no permission', 20: 'greater effect',
 };
 const ROLES = ['follower', 'candidate', 'leader', 'learner', 'joining'];
 
@@ -107,6 +108,22 @@ const listOf = (forms) => (reader) => {
   return forms.map((form) => outcome(form, reader.u8(), reader.bytes()));
 };
 
+function callResult(reader, level = 1) {
+  if (level > LIMITS.levels) throw new Malformed('a result has too many levels');
+  const next = () => callResult(reader, level + 1);
+  switch (reader.u8()) {
+    case 0: return null;
+    case 1: return reader.i64();
+    case 2: return Number(reader.string().replace('inf', 'Infinity'));
+    case 3: return reader.bytes();
+    case 4: return reader.string();
+    case 5: return new Refused('invalid', reader.string());
+    case 6: case 7: return reader.list(next);
+    case 8: return reader.list(() => [next(), next()]);
+    default: throw new Malformed('unknown kind of result');
+  }
+}
+
 // Later versions may add fields to members and status. Unknown fields at the end are skipped.
 function versioned(reader) {
   const inner = new Reader(reader.rest());
@@ -154,6 +171,7 @@ function outcome(form, status, payload) {
 // ---- Requests ----------------------------------------------------------------
 
 const [READ, WRITE, STAMPED, ONCE] = ['read', 'write', 'stamped write', 'not a write to the key space'];
+const EFFECTS = [READ, WRITE, ONCE];
 
 /** An opcode with its fields, the form of the reply, and whether the request can be repeated. */
 class Request {
@@ -290,6 +308,16 @@ export const request = {
     const kind = commands.some((one) => one.kind === WRITE) ? WRITE : READ;
     const fields = [u8(options.stale ?? false), counted(guards, guard), counted(commands, command)];
     return new Request([0x1e], fields, listOf(commands.map((one) => one.form)), kind);
+  },
+  /**
+   * Any command of Redis, for a pipeline; see `runCall`. It is refused if it does more than `effect` allows: 0 reads,
+   * 1 also writes keys, and 2 does anything but is never repeated.
+   */
+  command: (words, { db = 0, stale = false, effect = 1 } = {}) => {
+    if (words.length > LIMITS.words) throw tooLarge('command', words.length, LIMITS.words);
+    const values = words.map((word) => data('value', ['number', 'bigint'].includes(typeof word) ? `${word}` : word));
+    const fields = [u8(stale), u8(effect), u8(db), u32(words.length), Buffer.concat(values)];
+    return asking(0x20, callResult, EFFECTS[effect], ...fields);
   },
   /** Returns the number of a new session. Unused sessions expire. */
   openSession: () => asking(0x01, session, READ),
@@ -482,7 +510,7 @@ const unsettled = (attempts) => attempts.filter((attempt) => !attempt.settled);
 export class Client {
   #addresses; #timeoutMs; #stampsWrites; #login; #secureContext;
   #at = 0; #connection = null; #session = null; #sequence = 0n;
-  #queue = []; #busy = false;
+  #queue = []; #busy = false; #effects = new Map();
 
   constructor(addresses, options = {}) {
     const { timeoutMs = 5000, session: stampsWrites = false, user, password, tls, tlsCa } = options;
@@ -504,6 +532,24 @@ export class Client {
     const [result] = await this.pipeline([one]);
     if (result instanceof CacheError) throw result;
     return result;
+  }
+
+  /**
+   * Executes any command of Redis. Options: db, stale. The result is null, a BigInt, a number, a Buffer, a string such
+   * as 'OK', or an array; a map is one of pairs. An error of the command is thrown as Refused. Calls that are under
+   * way together may take effect in any order; a pipeline of `request.command` keeps it.
+   */
+  async runCall(words, options = {}) {
+    const name = `${words[0]}`.toLowerCase();
+    // A command counts as a read until a node has said that it does more.
+    for (let effect = this.#effects.get(name) ?? 0; ; effect += 1) {
+      try {
+        return await this.call(request.command(words, { ...options, effect }));
+      } catch (error) {
+        if (error.kind !== 'greater effect' || EFFECTS[effect] === ONCE) throw error;
+        this.#effects.set(name, effect + 1);
+      }
+    }
   }
 
   /** Sends all requests before it waits for a reply. Returns the outcome of each; errors are returned, not thrown. */

@@ -232,6 +232,10 @@ async function failover() {
   await assert.rejects(use([await deadAddress(), await deadAddress()], {}, write), Unreachable);
   // A request that exceeds a limit is refused before it is sent.
   assert.throws(() => ask.get('k'.repeat(65537)), { name: 'Refused', kind: 'invalid' });
+  // A call is stamped once it turns out to write, and is never repeated if it does even more.
+  const [greater, nil, call] = ['1400000000', '010100000000', (cache) => cache.runCall(['SPOP', 's'])];
+  assert.equal(await use([fake(greater, SESSION, null), fake(nil)], { session: true }, call), null);
+  await assert.rejects(use([fake(greater, SESSION, greater, null), fake(nil)], { session: true }, call), OutcomeUnknown);
   // A node that doesn't answer.
   await assert.rejects(use([fake()], { timeoutMs: 100 }, write), OutcomeUnknown);
   await assert.rejects(use([fake()], { timeoutMs: 100 }, (cache) => cache.get('a')), Unreachable);
@@ -288,6 +292,14 @@ async function live(address) {
   await assert.rejects(cache.call(ask.stamped(2n ** 63n, 1, ask.incr(n))), { kind: 'session expired' });
   // The classic requests, with the opcodes 1 and 2.
   assert.deepEqual(await cache.pipeline([ask.classicSet(a, 'c', 60), ask.classicGet(a)]), [undefined, Buffer.from('c')]);
+  // Any command.
+  await cache.delete(b);
+  assert.equal(await cache.runCall(['SADD', b, 7]), 1n);
+  assert.deepEqual(await cache.runCall(['SMEMBERS', b]), [Buffer.from('7')]);
+  assert.equal(await cache.runCall(['TYPE', b], { db: 1 }), 'none');
+  assert.deepEqual(await cache.runCall(['INCREX', n, 'BYFLOAT', 0.5]), [1004.5, 0.5]);
+  assert.deepEqual(await cache.runCall(['CONFIG', 'GET', 'databases']), [[Buffer.from('databases'), Buffer.from('16')]]);
+  await assert.rejects(cache.runCall(['GET', b]), /WRONGTYPE/);
   // The cluster.
   const [members, status] = [await cache.members(), await cache.status()];
   assert.ok(members.some(({ name, voter }) => name === status.name && voter));
@@ -314,6 +326,7 @@ async function logins({ CLOSED_NODE: node, CLOSED_NODE_CA: ca, MISNAMED_NODE: mi
     await app.set('app:a', '1');
     await assert.rejects(app.get('other'), { kind: 'no permission' });
     const reader = client('reader', 'reader-secret');
+    assert.equal(await reader.runCall(['STRLEN', 'app:a']), 1n);
     const [denied, found] = await reader.pipeline([ask.set('app:a', '2'), ask.get('app:a')]);
     assert.deepEqual([denied.kind, `${found.value}`], ['no permission', '1']);
   }

@@ -4,6 +4,7 @@
         cache.set("greeting", "hello", ttl_ms=10_000)
         print(cache.get("greeting").value)
         one, two = cache.pipeline([get("one"), incr("two")])
+        cache.run_call("HSET", "user:1", "name", "Ada")
 
 It uses the binary protocol, which `src/docs/binary.md` describes. The functions of this
 module create requests (`get`, `set`, ...). A `Client` has a method of the same name for each,
@@ -41,14 +42,14 @@ NO_DEADLINE = -1
 """The result of `ttl` for a key without a deadline."""
 
 KEY_BYTES, VALUE_BYTES, NAME_BYTES = 64 << 10, 16 << 20, 1 << 10
-PASSWORD_BYTES = 4 << 10
+PASSWORD_BYTES, CALL_WORDS, RESULT_LEVELS = 4 << 10, 250_000, 16
 BATCH_COMMANDS, REQUEST_BYTES, REPLY_BYTES = 10_000, 32 << 20, 64 << 20
 
 KINDS = {
     2: "invalid", 4: "no leader", 6: "out of memory", 7: "disk full", 8: "busy",
     10: "session expired", 11: "refused", 12: "not serving", 13: "guard failed",
     14: "not an integer", 15: "overflow", 16: "invalid expiry",
-    17: "no auth", 18: "wrong password", 19: "no permission",
+    17: "no auth", 18: "wrong password", 19: "no permission", 20: "greater effect",
 }  # fmt: skip
 ROLES = ("follower", "candidate", "leader", "learner", "joining")
 
@@ -143,6 +144,21 @@ def _list(forms: list) -> Form:
     return read
 
 
+def _result(reader: _Reader, level: int = 1) -> Any:
+    kind = reader.number("B")
+    if kind > 8 or level > RESULT_LEVELS:
+        raise Malformed("an unknown kind of result, or too many levels")
+    if kind < 6:
+        return _SCALARS[kind](reader)
+    length = reader.number("I") * (2 if kind == 8 else 1)
+    elements = [_result(reader, level + 1) for _ in range(length)]
+    return dict(zip(elements[::2], elements[1::2])) if kind == 8 else elements
+
+
+_SCALARS: list[Form] = [_nothing, _i64, lambda it: float(it.data()), _Reader.data, _Reader.string,
+                        lambda it: Refused("invalid", it.string())]  # fmt: skip
+
+
 def _versioned(payload: bytes) -> _Reader:
     reader = _Reader(payload)
     if reader.number("B") != 1:
@@ -197,6 +213,7 @@ def _outcome(form: Form, status: int, payload: bytes) -> Any:
 # -- Requests -----------------------------------------------------------------
 
 READ, WRITE, STAMPED, ONCE = "read", "write", "stamped write", "not a write to the key space"
+_EFFECTS = (READ, WRITE, ONCE)
 
 
 class Request(NamedTuple):
@@ -387,6 +404,17 @@ def batch(commands: Iterable, guards: Iterable = (), *, stale: bool = False) -> 
     kind = WRITE if any(command.kind == WRITE for command in commands) else READ
     form = _list([command.form for command in commands])
     return Request(b"\x1e", bytes([stale]) + fields, form, kind)
+
+
+def command(*words: Union[str, bytes, float], db: int = 0, stale: bool = False,
+            effect: int = 1) -> Request:  # fmt: skip
+    """Any command of Redis, for a pipeline; see `Client.run_call`. It is refused if it does more
+    than `effect` allows: 0 reads, 1 also writes keys, and 2 does anything but is never repeated."""
+    if len(words) > CALL_WORDS:
+        raise Refused("invalid", f"{len(words)} words; the limit is {CALL_WORDS}")
+    values = (_value(str(word) if isinstance(word, (int, float)) else word) for word in words)
+    fields = struct.pack("<BBBI", stale, effect, db, len(words)) + b"".join(values)
+    return _admin(0x20, fields, _result, _EFFECTS[effect])
 
 
 def open_session() -> Request:
@@ -582,6 +610,7 @@ class Client:
         self._at, self._connection = 0, None
         self._timeout_s, self._stamps_writes = timeout_s, session
         self._session, self._sequence = None, 0
+        self._effects: dict[Union[str, bytes], int] = {}
 
     def __enter__(self) -> Client:
         return self
@@ -600,6 +629,20 @@ class Client:
         if isinstance(outcome, Error):
             raise outcome
         return outcome
+
+    def run_call(self, name: Union[str, bytes], *words: Union[str, bytes, float],
+                 db: int = 0, stale: bool = False) -> Any:  # fmt: skip
+        """Executes any command of Redis. The result is None, an int, a float, bytes, a str such as
+        "OK", a list or a dict. An error of the command is raised as `Refused`."""
+        # A command counts as a read until a node has said that it does more.
+        while True:
+            effect = self._effects.get(name.lower(), 0)
+            try:
+                return self.call(command(name, *words, db=db, stale=stale, effect=effect))
+            except Refused as error:
+                if error.kind != "greater effect" or _EFFECTS[effect] == ONCE:
+                    raise
+                self._effects[name.lower()] = effect + 1
 
     def pipeline(self, requests: Iterable[Request]) -> list:
         """Sends all requests before it waits for the first reply. Returns the outcome of each;

@@ -233,6 +233,13 @@ def failover():
     lost, other = Fake(SESSION, None), Fake(STORED)
     expect("stamped", client(lost, other, session=True).set("a", "1"), SetResult(True, 7))
     expect("the same bytes", other.seen, lost.seen[1:])
+    # A call is stamped once it turns out to write, and is never repeated if it does even more.
+    greater, nil = "1400000000", "010100000000"
+    lost, other = Fake(greater, SESSION, None), Fake(nil)
+    expect("call", client(lost, other, session=True).run_call("SPOP", "s"), None)
+    expect("the same call", other.seen, lost.seen[2:])
+    cache = client(Fake(greater, SESSION, greater, None), Fake(nil), session=True)
+    expect("lost call", type(error_of(cache.run_call, "ACL", "DELUSER", "a")), OutcomeUnknown)
     # If the session has expired, nothing was executed, and the write gets a new one.
     node = Fake(SESSION, EXPIRED, SESSION, STORED)
     expect("expired", client(node, session=True).set("a", "1"), SetResult(True, 7))
@@ -309,6 +316,14 @@ def live(address):
         expect("no such session", error_of(cache.call, rc.stamped(2**63, 1, rc.incr(n))).kind, "session expired")
         # The classic requests, with the opcodes 1 and 2.
         expect("classic", cache.pipeline([rc.classic_set(a, "c", 60), rc.classic_get(a)]), [None, b"c"])
+        # Any command.
+        cache.delete(b)
+        expect("sadd", (cache.run_call("SADD", b, 7), cache.run_call("SMEMBERS", b)), (1, [b"7"]))
+        expect("type", cache.run_call("TYPE", b, db=1), "none")
+        expect("double", cache.run_call("INCREX", n, "BYFLOAT", 0.5), [1002.5, 0.5])
+        expect("map", cache.run_call("CONFIG", "GET", "databases"), {b"databases": b"16"})
+        for error in error_of(cache.get, b), error_of(cache.mget, [a, b]), error_of(cache.run_call, "GET", b):
+            assert error.message.startswith("WRONGTYPE"), error
         # The cluster.
         members, status = cache.members(), cache.status()
         assert status.name in [member.name for member in members] and any(member.voter for member in members)
@@ -335,6 +350,7 @@ def logins(address, ca):
         app.set("app:a", "1")
         expect("another key", error_of(app.get, "other").kind, "no permission")
         reader = client("reader", "reader-secret")
+        expect("reader's call", reader.run_call("STRLEN", "app:a"), 1)
         denied, found = reader.pipeline([rc.set("app:a", "2"), rc.get("app:a")])
         expect("reader", (denied.kind, found.value), ("no permission", b"1"))
     assert "CERTIFICATE_VERIFY_FAILED" in str(error_of(Client([address], tls=True).ping))
