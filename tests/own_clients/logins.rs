@@ -13,7 +13,7 @@ use crate::support::processes::{Cluster, User, eventually};
 /// Runs `cachecli` in the cluster's directory, and checks its exit code and a part of its output.
 /// As in a shell, `NAME=value` sets a variable, and `<file` is the standard input.
 #[track_caller]
-fn cli(cluster: &Cluster, line: &str, code: i32, expected: &str) -> String {
+pub fn cli(cluster: &Cluster, line: &str, code: i32, expected: &str) -> String {
     let mut command = Process::new(env!("CARGO_BIN_EXE_cachecli"));
     command.current_dir(&cluster.dir).env_clear().env("CACHECLI_ADDR", &cluster.nodes[0].address);
     for word in line.split(' ') {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod cachecli;
+mod calls;
 #[path = "../support/fake_node.rs"]
 mod fake_node;
 mod logins;

@@ -1,5 +1,6 @@
 //! The command line: options, commands and their help. The prompt takes the same commands.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use clap::{
 };
 use raftcache::client::{Trust, without_scheme};
 use raftcache::format::LONG_VERSION;
+use raftcache::protocol::{calls, resp};
 use raftcache::request::operation;
 use raftcache::units::{self, duration};
 
@@ -37,8 +39,24 @@ pub struct Args {
 impl Args {
     /// Reads the command line and the variables.
     pub fn read() -> Result<Self, clap::Error> {
-        let args: Vec<_> = std::env::args_os().collect();
-        raftcache::command_line::parse(crate::help::arrange(Self::command()), &args)
+        let (program, mut args) = (Self::command(), std::env::args_os().collect());
+        imply_call(&program, &mut args);
+        raftcache::command_line::parse(crate::help::arrange(program), &args)
+    }
+}
+
+/// Puts `call` before a command of Redis that stands where one of `program` is expected.
+pub fn imply_call(program: &clap::Command, args: &mut Vec<OsString>) {
+    /// Only options come before a command, and all of them together have fewer words.
+    const MAX_POSITION: usize = 64;
+    let is_call = |(i, word): (usize, &OsString)| {
+        let error = || program.clone().try_get_matches_from(&args[..=i]).err().map(|it| it.kind());
+        resp::find_declaration(word.as_encoded_bytes()).is_some_and(|it| !calls::needs_resp(it))
+            && error() == Some(ErrorKind::InvalidSubcommand)
+    };
+    let unknown = args.iter().take_while(|word| program.find_subcommand(word).is_none());
+    if let Some(position) = unknown.take(MAX_POSITION).enumerate().position(is_call) {
+        args.insert(position, "call".into());
     }
 }
 
@@ -247,6 +265,18 @@ pub enum Command {
     },
     #[command(flatten)]
     Operation(Words),
+    /// Run any command of Redis; `call` is optional: hset user:1 name Ada
+    ///
+    /// `command list` names the commands. Put -- before a word that looks like an option, such as
+    /// -inf.
+    Call {
+        /// The command and its arguments
+        #[arg(required = true, allow_negative_numbers = true, value_parser = raw_bytes())]
+        words: Vec<Bytes>,
+        /// Read what the node has, without asking the leader whether it is the latest
+        #[arg(long)]
+        stale: bool,
+    },
     /// Show the state of every node
     Status,
     /// List the members

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache::client::{Client, Error, SetOutcome, TlsError, Trust};
+use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
-    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl, operation,
+    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
@@ -134,6 +135,17 @@ impl Session {
         names.iter().map(|name| self.key(name)).collect()
     }
 
+    /// Applies `--key-hex` to the keys among the words of a command.
+    fn with_keys(&self, words: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
+        let mut decoded = words.clone();
+        if let Some(command) = declaration_of(&words).filter(|it| it.fits(words.len())) {
+            for (i, _) in command.keys_of(words.len(), |i| &words[i]) {
+                decoded[i] = self.key(&words[i])?.name;
+            }
+        }
+        Ok(decoded)
+    }
+
     /// Goes on with another member, if one is known that answers. Returns whether there is one.
     async fn change_node(&mut self) -> bool {
         let current = self.client.address().to_owned();
@@ -230,10 +242,13 @@ impl Session {
                 let number = self.client.increment(self.key(&key)?, by).await?;
                 Ok(Shown::text(number.to_string(), json!({ "value": number })))
             }
-            Command::Operation(Words(mut words)) => {
-                for position in key_positions(&words) {
-                    words[position] = self.key(&words[position])?.name;
-                }
+            Command::Call { words, stale } => {
+                let (db, words) = (self.options.db, self.with_keys(words)?);
+                let value = self.client.run_call_with(db, &words, consistency(stale)).await?;
+                Ok(Shown::result(&value).exiting(u8::from(value == request::Value::Null)))
+            }
+            Command::Operation(Words(words)) => {
+                let words = self.with_keys(words)?;
                 let usage = |why| Failure::Usage(format!("{why}; see {} --help", text(&words[0])));
                 let operation = Operation::parse(self.options.db, &words).map_err(usage)?;
                 Ok(Shown::result(&self.client.run_operation(operation).await?))
@@ -451,13 +466,6 @@ fn from_hex(digits: &Bytes) -> Result<Bytes, Failure> {
     let wrong =
         || Failure::Usage(format!("--key-hex: write {:?} as pairs of hex digits", text(digits)));
     digits.chunks(2).map(byte).collect::<Option<Bytes>>().ok_or_else(wrong)
-}
-
-/// The positions of the keys among the words of an operation.
-fn key_positions(words: &[Bytes]) -> Vec<usize> {
-    let found = operation::find(&words[0]).map(|definition| definition.declaration);
-    let Some(declaration) = found.filter(|it| it.fits(words.len())) else { return Vec::new() };
-    declaration.keys_of(words.len(), |i| &words[i]).map(|(position, _)| position).collect()
 }
 
 fn missing(name: &Bytes) -> Failure {

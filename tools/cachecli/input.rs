@@ -15,7 +15,7 @@ use raftcache::client::Error;
 use raftcache::protocol::Limits;
 use raftcache::{command_line, request};
 
-use crate::args::{Command, Line, with_tip};
+use crate::args::{Command, Line, imply_call, with_tip};
 use crate::commands::Failure;
 
 const OPEN_QUOTE: &str = "a quote is not closed";
@@ -35,11 +35,13 @@ struct Word {
 pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
     let refusal = |reason| clap::Error::raw(ErrorKind::InvalidValue, format!("{reason}\n"));
     let words = split(line).map_err(refusal)?;
-    let texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
+    let mut texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
+    let program = Line::command();
+    imply_call(&program, &mut texts);
     let values = LazyCell::new(|| values_in(&texts));
     let mut quoted_dashes =
         words.iter().filter(|it| it.is_quoted && it.text.as_encoded_bytes().starts_with(b"-"));
-    match command_line::parse::<Line>(Line::command(), &texts) {
+    match command_line::parse::<Line>(program, &texts) {
         Err(error) if error.use_stderr() => Err(with_tip(error)),
         _ if quoted_dashes.any(|word| !values.contains(&word.text)) => Err(refusal(LIKE_OPTION)),
         // `set -h` asks for help, but `set k -h` must not succeed without storing anything.

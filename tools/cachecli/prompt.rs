@@ -5,10 +5,13 @@ use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
 use raftcache::protocol::Limits;
+use raftcache::protocol::calls::{declaration_of, needs_resp};
+use raftcache::request::Category;
 use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
+use crate::args::Command;
 use crate::commands::Session;
 use crate::input;
 
@@ -93,10 +96,15 @@ fn is_quit(line: &[u8]) -> bool {
     matches!(line.trim_ascii(), b"quit" | b"exit")
 }
 
-/// No valid command takes a password. But people type Redis' commands such as AUTH, paste a
+/// Commands for administrators, such as ACL SETUSER, take passwords. People also type AUTH, paste a
 /// password by accident, or try `passwd secret` and `status -a secret`.
 fn may_hold_password(line: &str) -> bool {
-    input::parse(line.as_bytes()).is_err()
+    match input::parse(line.as_bytes()).map(|line| line.command) {
+        Ok(Command::Call { words, .. }) => declaration_of(&words).is_none_or(|it| {
+            it.is_in(Category::Admin) || needs_resp(it) || matches!(it.name, "acl" | "config")
+        }),
+        parsed => parsed.is_err(),
+    }
 }
 
 fn history_file() -> Option<PathBuf> {
