@@ -186,6 +186,7 @@ impl Options {
         let only_one =
             |of: &str| Err(format!("ERR Only one of {of} arguments can be specified").into());
         let (mut options, mut rest) = (Self::default(), 2 + usize::from(is_expire)..words.len());
+        let mut has_conflict = false;
         while let Some(i) = rest.next() {
             match &words.keyword(i)[..] {
                 b"fields" if options.fields.is_empty() => {
@@ -196,10 +197,8 @@ impl Options {
                 }
                 b"fields" => return Err("ERR FIELDS keyword specified multiple times".into()),
                 word @ (b"nx" | b"xx" | b"gt" | b"lt") if is_expire => {
-                    if options.condition.replace(i).is_some_and(|old| *words.keyword(old) != *word)
-                    {
-                        return Err("ERR Multiple condition flags specified".into());
-                    }
+                    let old = options.condition.replace(i);
+                    has_conflict |= old.is_some_and(|old| *words.keyword(old) != *word);
                 }
                 b"fnx" | b"fxx" if is_set && options.condition.is_none() => {
                     options.condition = Some(i)
@@ -219,6 +218,9 @@ impl Options {
                     None => options.expiry = Some(untimed),
                 },
             }
+        }
+        if has_conflict && !options.fields.is_empty() {
+            return Err("ERR Multiple condition flags specified".into());
         }
         if options.fields.is_empty() {
             Err("ERR missing FIELDS argument".into())
