@@ -27,6 +27,8 @@ SIM       = $(CARGO) test --locked --profile sim --features mutants --test sim
 # The commit of the release that this version has to run beside, and where its build is kept.
 RELEASE   = a436f22
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
+# .ci/install puts Redis and Valkey here.
+SERVERS   = $(abspath $(TARGET))/servers
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
@@ -120,6 +122,7 @@ bench-build:
 bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth or ONLY=stability for long ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
 		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' \
+		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 
 instructions: ## count a node's processor instructions per request with valgrind; RECORD=1 saves the figures

@@ -9,3 +9,6 @@ mod rust_api;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/templates.rs"]
+mod templates;

@@ -38,7 +38,8 @@ pub static ALL: LazyLock<Vec<Template>> = LazyLock::new(|| {
     files.iter().flat_map(|file| parse(&std::fs::read_to_string(file).unwrap())).collect()
 });
 
-fn parse(text: &str) -> Vec<Template> {
+/// Reads the templates of one file.
+pub fn parse(text: &str) -> Vec<Template> {
     let lines = || text.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     let choice = |line: &str| {
         let (name, words) = line.strip_prefix('$')?.split_once(" = ")?;

@@ -5,7 +5,7 @@ use raftcache::request::security::PasswordHash;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::Redis;
+use super::{Redis, elements};
 use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient};
 
@@ -37,10 +37,6 @@ fn beside_redis(test: fn(Both, Both)) {
     let cluster = Cluster::one(&[]);
     let connect = || Both([&cluster.nodes[0].address, &redis.address].map(|to| RespClient::to(to)));
     test(connect(), connect());
-}
-
-fn elements(reply: &Reply) -> &[Reply] {
-    if let Reply::Many(_, elements) = reply { elements } else { &[] }
 }
 
 fn first_word(reply: &Reply) -> String {
@@ -84,7 +80,11 @@ fn rules_permit_the_same_calls_as_in_redis() {
     beside_redis(|mut admin, mut app| {
         let mut calls: Vec<_> = MORE_CALLS.split(", ").map(String::from).collect();
         for (name, arity) in common_commands(&mut admin) {
-            let words = name.split('|').chain(["1", "2", "3"]).take(arity);
+            // Redis checks no key at all in a call that lacks one of them.
+            let lacks_key =
+                ["pfmerge", "zdiffstore", "zinterstore", "zunionstore"].contains(&&*name);
+            let words =
+                name.split('|').chain(["1", "2", "3", "4"]).take(arity + usize::from(lacks_key));
             calls.push(words.collect::<Vec<_>>().join(" ").replace(
                 "1 2",
                 match &name[..3] {

@@ -4,22 +4,18 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
-use super::Redis;
+use super::{REDIS_8, Redis, ask, elements, follower};
 use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient};
-
-fn ask(client: &mut RespClient, line: &str) -> Reply {
-    client.ask(&line.split_whitespace().collect::<Vec<_>>())
-}
-
-fn elements(reply: &Reply) -> &[Reply] {
-    if let Reply::Many(_, elements) = reply { elements } else { &[] }
-}
 
 /// The arity, key positions, categories and key specifications in a reply of COMMAND.
 fn facts(info: &[Reply]) -> String {
     let specs = elements(&info[8]).iter().flat_map(|spec| elements(spec).chunks(2));
     let specs: Vec<_> = specs.filter(|field| field[0].text() != "$notes").collect();
+    // Redis declares no place for the keys in the options of SORT. Its PFCOUNT writes a cached
+    // count, and its XREADGROUP needs no right to write.
+    let differs = ["$sort", "$sort_ro", "$pfcount", "$xreadgroup"].contains(&&*info[0].text());
+    let specs = (!differs).then_some(specs);
     // Versions of Redis differ in the arity of COMMAND GETKEYS, and in whether WAIT blocks.
     let arity = Some(&info[1]).filter(|_| !info[0].text().contains("getkeys"));
     format!("{arity:?} {:?} {specs:?}", &info[3..=6]).replace(" +@blocking", "")
@@ -27,13 +23,13 @@ fn facts(info: &[Reply]) -> String {
 
 #[test]
 fn declarations_are_those_of_redis() {
-    let Some(redis) = Redis::start() else { return };
+    let Some(redis) = Redis::of(REDIS_8) else { return };
     let cluster = Cluster::one(&[]);
     let [mut ours, mut theirs] =
         [&cluster.nodes[0].address, &redis.address].map(|to| RespClient::to(to));
     let all = ask(&mut ours, "COMMAND");
     let subcommands = elements(&all).iter().flat_map(|info| elements(&elements(info)[9]));
-    let mut compared = 0;
+    let (mut compared, mut differences) = (0, Vec::new());
     for info in elements(&all).iter().chain(subcommands).map(elements) {
         let name = &info[0].text()[1..];
         let reply = theirs.ask(&["COMMAND", "INFO", name]);
@@ -41,24 +37,23 @@ fn declarations_are_those_of_redis() {
         if let [Reply::Many(_, expected)] = elements(&reply)
             && name != "debug"
         {
-            assert_eq!(facts(info), facts(expected), "{name}");
+            let (ours, theirs) = (facts(info), facts(expected));
+            if ours != theirs {
+                differences.push(format!("{name}: {ours}, not {theirs}"));
+            }
             compared += 1;
         }
     }
-    assert!(compared > 130, "only {compared} commands were compared");
+    assert!(differences.is_empty(), "{differences:#?}");
+    assert!(compared > 260, "only {compared} commands were compared");
     let calls = "SET a GET, SET a 1 NX get, MSET a 1 b 2, COPY a b DB 1, RENAME a b, LCS a b LEN, \
-                 EVAL x 2 a b c, EVAL_RO x 1 a b, OBJECT ENCODING a, OBJECT x a, DEL a b, PING a";
+                 EVAL x 2 a b c, EVAL_RO x 1 a b, OBJECT ENCODING a, OBJECT x a, DEL a b, PING a, \
+                 SORT a BY STORE STORE b, XREAD COUNT 1 STREAMS a b 0 0, ZUNIONSTORE a 2 b c, \
+                 GEORADIUS a 0 0 1 m STORE b, BITFIELD a GET u8 0, LMPOP 2 a b LEFT";
     for call in calls.split(", ") {
         let line = format!("COMMAND GETKEYSANDFLAGS {call}");
         assert_eq!(ask(&mut ours, &line), ask(&mut theirs, &line), "{call}");
     }
-}
-
-/// Starts three nodes, and returns them with the address of a follower.
-fn follower() -> (Cluster, String) {
-    let cluster = Cluster::of(3, &[]);
-    let address = cluster.nodes[(cluster.wait_leader() + 1) % 3].address.clone();
-    (cluster, address)
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A follower of three nodes and a `redis-server` get the same random streams of valid and invalid
 //! commands, in pipelines. The replies have to be the same byte for byte, except for the
 //! differences in [`matches_redis`]. Without a `redis-server` on the machine, the tests are
-//! skipped.
+//! skipped. Strings and keys have the replies of Redis 7.0, and the other types those of 8.8.
 //!
 //! `COMMANDS=200000` makes the streams longer, and `SEED=7` chooses the first one.
 
@@ -11,6 +11,7 @@ mod acl;
 mod declared;
 mod scripts;
 mod stream;
+mod values;
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -27,6 +28,12 @@ use crate::support::tools::skip;
 /// Number of commands in a stream. Each stream begins with empty databases.
 const COMMANDS_PER_STREAM: u64 = 2000;
 
+/// The name of a server, and the start of its version.
+type Release = (&'static str, &'static str);
+
+const REDIS_8: Release = ("redis", "8.8.");
+const VALKEY_9: Release = ("valkey", "9.1.");
+
 /// A `redis-server` without persistence.
 struct Redis {
     process: Child,
@@ -38,6 +45,28 @@ struct Redis {
 impl Redis {
     /// Returns `None` if the machine has no `redis-server`.
     fn start() -> Option<Self> {
+        // The limit for values is the same as that of a node.
+        Self::run("redis-server", &["--proto-max-bulk-len", "16777216"])
+    }
+
+    /// Starts a release that `.ci/install` has installed, or that is in `PATH`.
+    fn of((name, version): Release) -> Option<Self> {
+        let installed = format!("{}/../servers/{name}/bin", env!("CARGO_TARGET_TMPDIR"));
+        let folders = format!("{installed}:{}", std::env::var("PATH").unwrap());
+        let mut programs = folders.split(':').map(|folder| format!("{folder}/{name}-server"));
+        let Some(program) = programs.find(|program| {
+            let output = Command::new(program).arg("--version").output();
+            output.is_ok_and(|it| {
+                String::from_utf8_lossy(&it.stdout).contains(&format!("v={version}"))
+            })
+        }) else {
+            skip(&format!("{name}-server {version}x is not installed; run .ci/install"));
+            return None;
+        };
+        Self::run(&program, &["--locale-collate", "C"])
+    }
+
+    fn run(program: &str, flags: &[&str]) -> Option<Self> {
         // Each test process has an address of its own, so that all its ports are free. Its clusters
         // use the addresses that end in 1 to 254.
         static NEXT_PORT: AtomicU16 = AtomicU16::new(7001);
@@ -45,14 +74,13 @@ impl Redis {
         let host = format!("127.{}.{}.255", 16 + id / 256 % 224, id % 256);
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let directory = tempfile::tempdir().unwrap();
-        let process = Command::new("redis-server")
+        let process = Command::new(program)
             .current_dir(&directory)
             .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
-            // The limit for values is the same as that of a node.
-            .args(["--proto-max-bulk-len", "16777216"])
+            .args(flags)
             .stdout(Stdio::null())
             .spawn()
-            .inspect_err(|error| skip(&format!("redis-server cannot be run: {error}")))
+            .inspect_err(|error| skip(&format!("{program} cannot be run: {error}")))
             .ok()?;
         let redis = Self { process, address: format!("{host}:{port}"), _directory: directory };
         eventually("redis-server answers", || {
@@ -67,6 +95,28 @@ impl Drop for Redis {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+fn ask(client: &mut RespClient, line: &str) -> Reply {
+    client.ask(&line.split_whitespace().collect::<Vec<_>>())
+}
+
+fn elements(reply: &Reply) -> &[Reply] {
+    if let Reply::Many(_, elements) = reply { elements } else { &[] }
+}
+
+/// Starts three nodes, and returns them with the address of a follower.
+fn follower() -> (Cluster, String) {
+    let cluster = Cluster::of(3, &[]);
+    let address = cluster.nodes[(cluster.wait_leader() + 1) % 3].address.clone();
+    (cluster, address)
+}
+
+/// The seeds of the streams that `SEED` and `COMMANDS` ask for.
+fn seeds() -> std::ops::Range<u64> {
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let first = number("SEED", 1);
+    first..first + number("COMMANDS", 20_000) / COMMANDS_PER_STREAM
 }
 
 /// Whether a reply is the same as that of Redis, or differs only in an allowed way.
@@ -208,15 +258,12 @@ fn compare(seed: u64, ours: &str, theirs: &str) -> bool {
 #[test]
 fn random_commands_get_the_replies_of_redis() {
     let Some(redis) = Redis::start() else { return };
-    let commands = std::env::var("COMMANDS").map_or(20_000, |count| count.parse().unwrap());
-    let cluster = Cluster::of(3, &[]);
-    let leader = cluster.wait_leader();
-    let follower = (0..3).find(|&i| i != leader).unwrap();
-    let ours = cluster.nodes[follower].address.clone();
-    let first = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    let seeds = first..first + commands / COMMANDS_PER_STREAM;
-    let finished = seeds.clone().filter(|&seed| compare(seed, &ours, &redis.address)).count();
-    assert!(finished * 4 >= seeds.count() * 3, "only {finished} streams were compared completely");
+    let (_cluster, ours) = follower();
+    let finished = seeds().filter(|&seed| compare(seed, &ours, &redis.address)).count();
+    assert!(
+        finished * 4 >= seeds().count() * 3,
+        "only {finished} streams were compared completely"
+    );
 }
 
 #[test]
@@ -228,13 +275,9 @@ fn scripts_have_the_same_effect_as_in_redis() {
     scripts::compare(&cluster.nodes[follower].address, &redis.address);
 }
 
-/// The groups of commands in the documentation of Redis that raftcache doesn't have.
-const MISSING_GROUPS: [&str; 9] =
-    ["bitmap", "geo", "hash", "hyperloglog", "list", "pubsub", "set", "sorted-set", "stream"];
-
 /// The codec has a list of these commands. The test finds those that are missing from it.
 #[test]
-fn every_command_for_a_missing_type_gets_a_hint() {
+fn every_command_for_a_missing_feature_gets_a_hint() {
     let Some(redis) = Redis::start() else { return };
     let Reply::Many(_, docs) = RespClient::to(&redis.address).ask(&["COMMAND", "DOCS"]) else {
         panic!("the reply to COMMAND DOCS is a list")
@@ -242,7 +285,8 @@ fn every_command_for_a_missing_type_gets_a_hint() {
     for pair in docs.chunks(2) {
         let [Reply::Bulk(_, name), Reply::Many(_, fields)] = pair else { panic!("{pair:?}") };
         let group = fields.chunks(2).find(|field| field[0].text() == "$group").unwrap()[1].text();
-        let is_missing = MISSING_GROUPS.contains(&&group[1..]) || name.starts_with(b"sort");
+        let is_missing =
+            group == "$pubsub" || (name[0] == b'b' && ["$list", "$sorted-set"].contains(&&*group));
         let mut codec = RespCodec::new(Limits::default(), 1, 1);
         let decoded = codec.decode(&mut BytesMut::from(&command(&[name.clone(), b"k".into()])[..]));
         let has_hint = match decoded.unwrap() {
