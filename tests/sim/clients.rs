@@ -15,7 +15,8 @@ use rand::rngs::Xoshiro256PlusPlus;
 
 use super::checkers::linearizability::{Action, Operation, Value};
 use super::checkers::{atomicity, stale, ttl};
-use super::plan::{MS, SECOND};
+use super::collections::{as_for_string, call, write_pair};
+use super::plan::{MS, Plan, SECOND};
 use super::world::{Event, World};
 
 /// The keys of single commands.
@@ -96,10 +97,11 @@ pub struct Client {
     acts_at: u64,
     /// The number of spaces that are appended to each value.
     padding_bytes: usize,
+    has_collections: bool,
 }
 
 impl Client {
-    pub fn new(rng: &mut Xoshiro256PlusPlus, padding_bytes: usize) -> Self {
+    pub fn new(rng: &mut Xoshiro256PlusPlus, plan: &Plan) -> Self {
         Self {
             at: None,
             connection: 0,
@@ -112,7 +114,8 @@ impl Client {
             seen: BTreeMap::new(),
             resting: false,
             acts_at: 0,
-            padding_bytes,
+            padding_bytes: plan.padding_bytes,
+            has_collections: plan.has_collections(),
         }
     }
 
@@ -148,6 +151,13 @@ impl Client {
             Act::Delete(name) => vec![Command::Delete(key(name))],
             Act::Swap(name, old, new) => {
                 vec![set(name, *new, Expiry::Never, Condition::IfValue(text(*old)))]
+            }
+            Act::Increment if self.has_collections => {
+                vec![call(&format!("RPUSH {COUNTER} {:040}", self.connection))]
+            }
+            Act::WritePair(value) if self.has_collections => write_pair(PAIR, *value),
+            Act::ReadPair if self.has_collections => {
+                PAIR.map(|name| call(&format!("HGETALL {name}"))).into()
             }
             Act::Increment => vec![Command::Increment { key: key(COUNTER), by: 1 }],
             Act::WritePair(value) => PAIR.iter().map(|name| plain(name, *value)).collect(),
@@ -415,6 +425,7 @@ impl World {
                 if waiting.is_retry {
                     self.trace.count("answered retries");
                 }
+                let answers = Vec::from_iter(answers.into_iter().map(as_for_string));
                 self.answered(client, &waiting, &answers);
             }
             other => panic!("client {client}: unexpected reply {other:?} to {waiting:?}"),

@@ -27,6 +27,7 @@
 mod checkers;
 mod clients;
 mod clock;
+mod collections;
 mod damage;
 mod faults;
 #[expect(dead_code, reason = "the tests of the journal use the rest")]
@@ -43,6 +44,9 @@ mod old_program;
 mod operator;
 mod plan;
 mod scenarios;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/templates.rs"]
+mod templates;
 mod trace;
 mod versions;
 mod world;

@@ -270,6 +270,9 @@ pub fn boot(
     };
     if plan.applies_slowly {
         config.applied_bytes_per_turn = 32;
+    } else if plan.has_collections() {
+        // Nodes differ in which calls they take for long.
+        config.applied_bytes_per_turn = [3000, 10_000, 1 << 20][(seed % 3) as usize];
     }
     let router = Router::new(Group::new(config, raft, fsm, newest_snapshot));
     let mut process = Process {

@@ -189,6 +189,7 @@ pub struct Plan {
     /// The shortest and the longest time of a sync.
     pub sync_us: (u64, u64),
     pub faults: Vec<Fault>,
+    wants_collections: bool,
     /// Whether the cluster starts with format 2. Every fifth seed does.
     starts_with_format_2: bool,
     /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
@@ -202,6 +203,11 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Whether clients use collections. Every seventh seed does, if its format allows that.
+    pub fn has_collections(&self) -> bool {
+        self.wants_collections && !self.mixes_versions && !self.starts_with_format_2
+    }
+
     /// The format in which the cluster is founded. It stays unless versions are mixed.
     pub fn first_format(&self) -> Format {
         match (self.starts_with_format_2, self.mixes_versions) {
@@ -299,6 +305,7 @@ impl Plan {
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
+            wants_collections: seed % 7 == 3,
             starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
         }

@@ -8,7 +8,7 @@ use std::iter;
 
 use bytes::BytesMut;
 use raftcache::format::Format;
-use raftcache::group::{CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket};
+use raftcache::group::{CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket, Work};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
@@ -70,6 +70,12 @@ pub enum Event {
     SnapshotsDone {
         machine: usize,
         epoch: u64,
+    },
+    /// A worker completes a long call, unless its process has ended.
+    Worked {
+        machine: usize,
+        epoch: u64,
+        work: Work,
     },
     Probed {
         machine: usize,
@@ -272,7 +278,7 @@ impl World {
             }
         }
         for number in 0..world.plan.clients {
-            let client = Client::new(&mut world.rng, world.plan.padding_bytes);
+            let client = Client::new(&mut world.rng, &world.plan);
             world.clients.push(client);
             world.client_later(number, SECOND + number as u64);
         }
@@ -346,6 +352,11 @@ impl World {
             Event::JournalDone { machine, epoch } => self.journal_done(machine, epoch),
             Event::JournalIdle { machine, epoch } => self.journal_idle(machine, epoch),
             Event::SnapshotsDone { machine, epoch } => self.snapshots_done(machine, epoch),
+            Event::Worked { machine, epoch, work } => {
+                if self.process(machine, epoch).is_some() {
+                    self.input(machine, Input::Worked(work.run()));
+                }
+            }
             Event::Probed { machine, epoch, probe } => self.probed(machine, epoch, probe),
             Event::AskToJoin { machine, epoch } => self.ask_to_join(machine, epoch),
             Event::Request { machine, epoch, ticket, request } => {
@@ -664,6 +675,15 @@ impl World {
         }
         if asks_for_transfer {
             self.lose_transfer(number);
+        }
+        for work in effects.work {
+            self.trace.count(if work.is_entry() {
+                "long calls in entries"
+            } else {
+                "long queries"
+            });
+            let delay = self.within((10, 10 * MS));
+            self.after(delay, Event::Worked { machine: number, epoch, work });
         }
         for probe in effects.probes {
             let delay = self.within((MS, 20 * MS));

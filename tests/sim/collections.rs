@@ -1,0 +1,40 @@
+//! In some seeds, the pair is a field in each of two large hashes, and the counter is the length of
+//! a list. So the checkers notice a stale or torn read, and an element that is lost or doubled.
+
+use raftcache::request::{Answer, Call, Command, Item, Value};
+use rand::{SeedableRng, rngs::SmallRng, seq::IndexedRandom};
+
+use super::templates;
+
+pub fn call(line: &str) -> Command {
+    Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap())
+}
+
+/// Sets the field `value` of both hashes, lets them grow, and runs random commands on other keys.
+pub fn write_pair(pair: [&str; 2], value: u64) -> Vec<Command> {
+    let fields = Vec::from_iter((0..20).map(|n| format!("{} {value:040}", (value + n * 7) % 300)));
+    let write = |key| call(&format!("HSET {key} value {value} {}", fields.join(" ")));
+    let mut commands = Vec::from(pair.map(write));
+    commands.push(call(&format!("HPEXPIRE {} 500 FIELDS 1 {}", pair[0], value % 300)));
+    let rng = &mut SmallRng::seed_from_u64(value);
+    for _ in 0..3 {
+        let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
+        commands.extend(Call::parse(0, &words).map(Command::Call));
+    }
+    commands
+}
+
+/// Turns the answer to RPUSH or HGETALL into that to INCR or GET.
+pub fn as_for_string(answer: Answer) -> Answer {
+    let Answer::Value(value) = answer else { return answer };
+    match value.unpacked().unwrap() {
+        Value::Integer(length) => Answer::Integer(length),
+        Value::Map(fields) => Answer::Item(fields.into_iter().find_map(|field| match field {
+            (Value::Bytes(name), Value::Bytes(value)) if name == "value" => {
+                Some(Item { value, version: 0 })
+            }
+            _ => None,
+        })),
+        other => Answer::Value(other),
+    }
+}
