@@ -9,7 +9,7 @@ use raftcache::format::{Format, Program, Secret};
 use raftcache::fsm::{Fsm, Limits};
 use raftcache::group::{
     ClockNote, Config, Effects, Evidence, Group, Input, Now, Peer, PeerMessage, Probe, Run,
-    RunEvent, Ticket,
+    RunEvent, Ticket, Work,
 };
 use raftcache::raft::{
     self, ClusterId, DiskWrite, Entry, EntryId, HardState, Index, Member, Membership, NodeId,
@@ -27,6 +27,8 @@ pub struct Node {
     pub router: Router,
     inbox: Vec<Input>,
     disk: Vec<DiskWrite>,
+    /// The long calls that have not run yet.
+    pub work: Vec<Work>,
     pub journal: Recovered,
     pub run: Run,
     pub files: Files,
@@ -64,6 +66,8 @@ pub struct Cluster {
     pub expects_faults: bool,
     /// Nodes whose disks complete no write.
     pub stuck_disks: BTreeSet<NodeId>,
+    /// Whether no node completes a long call.
+    pub stuck_workers: bool,
     /// How long a write takes at most until it is durable.
     pub fsync_ms: u64,
     /// Nodes whose processes are paused. Their messages wait.
@@ -157,6 +161,7 @@ impl Cluster {
             faults: BTreeMap::new(),
             expects_faults: false,
             stuck_disks: BTreeSet::new(),
+            stuck_workers: false,
             fsync_ms: 1,
             paused: BTreeSet::new(),
             loses_snapshot_messages: false,
@@ -221,6 +226,7 @@ impl Cluster {
         let node = Node {
             router,
             inbox: Vec::new(),
+            work: Vec::new(),
             disk: Vec::new(),
             journal,
             run,
@@ -402,6 +408,9 @@ impl Cluster {
     fn run_one_ms(&mut self) {
         self.now_ms += 1;
         for (&id, node) in &mut self.nodes {
+            if !self.stuck_workers {
+                node.inbox.extend(node.work.drain(..).map(|work| Input::Worked(work.run())));
+            }
             if !self.stuck_disks.contains(&id) && self.now_ms.is_multiple_of(self.fsync_ms) {
                 complete_writes(node);
             }
@@ -471,7 +480,7 @@ impl Cluster {
             let read = node.journal_read(&fetch);
             node.inbox.push(Input::Fetched { fetch, read });
         }
-        node.inbox.extend(effects.work.into_iter().map(|work| Input::Worked(work.run())));
+        node.work.extend(effects.work);
         for job in effects.snapshots {
             let report = node.files.run_job(job);
             node.inbox.extend(report.map(Input::Snapshot));

@@ -9,6 +9,7 @@ mod backups;
 mod chaos;
 mod clocks;
 mod cluster;
+mod collections;
 mod eviction;
 mod failover;
 mod failures;
