@@ -1,7 +1,7 @@
 //! Snapshots and backups, and disks that are full, damaged, old or lost.
 
 mod damage;
-mod disasters;
+pub mod disasters;
 mod full_disk;
 mod snapshots;
 mod wrong_disks;

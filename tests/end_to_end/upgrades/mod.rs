@@ -18,6 +18,7 @@ use serde_json::Value;
 use crate::support::processes::churn::COMPACTING;
 use crate::support::processes::load::{Load, Written};
 use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, contents, eventually};
+use crate::support::resp_client::RespClient;
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
 
@@ -199,12 +200,21 @@ impl Rollout {
 
     /// Raises the format under load. Then the old `cached` must not start, but its `cachecli` works.
     fn upgrade(&mut self) -> Cost {
+        let expect_reply = |node: &Node, part: &str| {
+            eventually(part, || {
+                let reply = RespClient::to(&node.address).ask(&["HSET", "hash", "f", "v"]).text();
+                if reply.contains(part) { Ok(()) } else { Err(reply) }
+            });
+        };
+        self.cluster.nodes.iter().for_each(|node| expect_reply(node, "cachecli upgrade"));
         let upgrade = self.under_load(|cluster, _| {
             let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
             assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 3 now"));
         });
         self.expect([VERSION; 3], 3);
         self.cluster.nodes.iter().for_each(assert_executes_new_command);
+        // The reply is 0 once the field exists.
+        self.cluster.nodes.iter().for_each(|node| expect_reply(node, ":0"));
         assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":3"#));
         assert!(
             http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 3")
