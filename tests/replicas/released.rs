@@ -61,8 +61,13 @@ const VERSION_0_2: Release = Release {
     ],
 };
 
-/// The wall clocks at each start: after the data was written, and before its first deadline.
+/// The wall clocks at the first start: after the data was written, and before its first deadline.
 const WALL_MS: u64 = 1_800_000_000_000;
+
+thread_local! {
+    /// The time since then. If a restart set the clocks back, the cluster would shift its deadlines.
+    static ELAPSED_MS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
 
 /// The run of every process. No test here has two of one node.
 const RUN: Run = Run(1);
@@ -124,7 +129,8 @@ impl Nodes {
     /// Gives each node a turn, and returns the reply to a client if there is one.
     fn run_one_ms(&mut self) -> Option<Reply> {
         self.now_ms += 1;
-        let now = Now { time: Time::from_millis(self.now_ms), wall_ms: WALL_MS + self.now_ms };
+        ELAPSED_MS.set(ELAPSED_MS.get() + 1);
+        let now = Now { time: Time::from_millis(self.now_ms), wall_ms: WALL_MS + ELAPSED_MS.get() };
         let mut replies = Vec::new();
         for from in self.ids() {
             let Node { router, journal, inbox } = self.nodes.get_mut(&from).unwrap();

@@ -34,6 +34,11 @@ fn the_log_stays_short_and_a_restart_loses_nothing() {
     for round in 0..100 {
         HOT.write(&mut user, round);
         most = most.max(cluster.nodes[0].disk_bytes());
+        // Otherwise the size would depend on how much processor time the snapshot thread gets.
+        eventually("no snapshot is being written", || {
+            let files = cluster.nodes[0].files("snapshot-");
+            (files == cluster.nodes[0].snapshots()).then_some(()).ok_or(format!("{files:?}"))
+        });
     }
     // 24 MB were written to the log. The disk may hold two snapshots, an unfinished one, and the
     // log since the older one, which may grow to the size of a snapshot.
