@@ -379,11 +379,16 @@ impl Restored {
             }
         }
         let is_foreign = |cluster: &u128| *cluster as u64 != self.backup;
-        seen.led_since = led.iter().any(is_foreign).then(|| seen.led_since.unwrap_or(now));
-        let (&cluster, members) = clusters.iter().max_by_key(|(it, _)| is_foreign(it))?;
+        // A closed cluster doesn't tell a node that it refuses whether it has a leader.
+        let may_be_led = led.iter().any(is_foreign) || refusal(answers).is_some();
+        seen.led_since = may_be_led.then(|| seen.led_since.unwrap_or(now));
+        let holds = !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR);
+        let Some((&cluster, members)) = clusters.iter().max_by_key(|(it, _)| is_foreign(it)) else {
+            return holds.then_some(Restoring::Hold);
+        };
         if !is_foreign(&cluster) && clusters.len() == 1 && !led.is_empty() {
             return Some(Restoring::Join);
-        } else if !self.is_held && seen.led_since.is_some_and(|since| now >= since + LED_FOR) {
+        } else if holds {
             return Some(Restoring::Hold);
         }
         if mutants::on(Mutant::RestoreIgnoresCluster) {
@@ -409,7 +414,7 @@ impl Restored {
     /// Returns what forbids a founding although no member of a cluster answers.
     fn obstacle(self, answers: &[Answer], caller: Option<&str>) -> Option<String> {
         let is_held = if mutants::on(Mutant::RestoreForgetsLeader) { false } else { self.is_held };
-        if is_held {
+        if is_held && refusal(answers).is_none() {
             return Some(format!(
                 "this node has seen another cluster working, which may have newer data. If that is \
                  gone for good, repeat `cached restore` or `cached recover`; to keep it, {TAKE_BACK}"

@@ -484,3 +484,17 @@ fn no_order_of_starts_kills_and_answers_founds_two_clusters() {
 fn no_restore_and_no_emptied_list_founds_two_clusters() {
     with_seeds(240, play_restore);
 }
+
+#[test]
+fn a_restored_node_that_was_refused_founds_nothing_when_the_cluster_falls_silent() {
+    let mut seen = Sightings::default();
+    let mut step = |restored: Restored, failure: fn(String) -> Failure, seconds| {
+        let answer =
+            Answer { address: "a".into(), nodes: Err(failure("no".into())), is_proved: false };
+        restored.decide(1, &[answer], None, &mut seen, Duration::from_secs(seconds)).0
+    };
+    assert!(matches!(step(BACKUP, Failure::Refused, 0), Restoring::Wait(_)));
+    assert!(matches!(step(BACKUP, Failure::Refused, 2), Restoring::Hold));
+    let held = Restored { is_held: true, ..BACKUP };
+    assert!(matches!(step(held, Failure::Silent, 60), Restoring::Wait(_)));
+}
