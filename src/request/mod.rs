@@ -37,6 +37,7 @@ mod batch;
 pub mod bytes;
 pub mod call;
 pub mod command;
+mod condition;
 pub mod decimal;
 pub mod declaration;
 mod error;
