@@ -37,7 +37,6 @@ pub struct Rows {
     len: usize,
     /// `None` while the rows are flat.
     totals: Option<Totals>,
-    copied_bytes: u64,
 }
 
 impl Default for Rows {
@@ -50,7 +49,7 @@ impl Rows {
     /// Reads the result of [`Rows::flat`].
     pub fn from_flat(bytes: &[u8]) -> Self {
         let leaf = Leaf(bytes.to_vec());
-        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None, copied_bytes: 0 }
+        Self { len: leaf.len(), root: Arc::new(Node::Leaf(leaf)), totals: None }
     }
 
     /// Whether bytes from outside are fit for [`Rows::from_flat`].
@@ -78,11 +77,6 @@ impl Rows {
             self.iter().for_each(|row| totals.add(row));
             totals
         })
-    }
-
-    /// Returns the size of the shared leaves that writes have copied since the last call.
-    pub fn take_copied_bytes(&mut self) -> u64 {
-        std::mem::take(&mut self.copied_bytes)
     }
 
     /// The number of rows in all sections.
@@ -163,10 +157,9 @@ impl Rows {
     /// Returns whether the row existed.
     fn write(&mut self, name: Name, value: Option<&[u8]>) -> bool {
         debug_assert!(name.section <= DEADLINES, "a section has four bits");
-        let mut edit = Edit { name, value, old: None, copied_bytes: 0 };
+        let mut edit = Edit { name, value, old: None };
         edit.apply(&mut self.root);
         self.len = self.len + usize::from(value.is_some()) - usize::from(edit.old.is_some());
-        self.copied_bytes += edit.copied_bytes as u64;
         if let Some(totals) = &mut self.totals {
             let (hash, memory_bytes) = edit.old.unwrap_or_default();
             totals.hash = totals.hash.wrapping_sub(hash);

@@ -77,14 +77,9 @@ fn flat_rows_have_the_recorded_bytes_and_damaged_ones_never_panic() {
 }
 
 #[test]
-fn a_large_tree_is_freed_in_steps_and_only_shared_leaves_count_as_copied() {
+fn a_large_tree_is_freed_in_steps() {
     let mut rows = Rows::default();
     (0..2000).for_each(|number| _ = rows.put(chunk_name(number), &[0; CHUNK_BYTES]));
-    assert_eq!(rows.take_copied_bytes(), 0);
-    let clone = rows.clone();
-    (0..100).for_each(|_| _ = rows.put(chunk_name(5), &[1; CHUNK_BYTES]));
-    assert!((1024..=4096).contains(&rows.take_copied_bytes()));
-    drop(clone);
     let mut garbage = Garbage::default();
     rows.discard(&mut garbage);
     assert!(garbage.free_some(100) && !garbage.free_some(1000));

@@ -55,8 +55,6 @@ pub struct Edit<'a> {
     pub value: Option<&'a [u8]>,
     /// The hash and the memory of the row that had this name.
     pub old: Option<(u64, u64)>,
-    /// The size of the leaf, if it was shared and had to be copied.
-    pub copied_bytes: usize,
 }
 
 /// The child in which a name belongs.
@@ -125,7 +123,6 @@ impl Edit<'_> {
 
     /// Writes the row below a node. Returns the siblings that were split off, if any.
     fn descend(&mut self, node: &mut Arc<Node>) -> Vec<Child> {
-        self.copied_bytes = if Arc::strong_count(node) > 1 { node.fill() } else { 0 };
         let children = match Arc::make_mut(node) {
             Node::Leaf(leaf) => return self.write(leaf),
             Node::Inner(children) => children,

@@ -4,6 +4,8 @@
 //! A query takes clones, all at one moment, so it delays only its own connection. An entry counts
 //! as applied in part until its job is back.
 
+use std::collections::BTreeMap;
+
 use super::Fsm;
 use super::execute::{COMMAND_COST_BYTES, Execution, View};
 use super::hash;
@@ -65,7 +67,7 @@ impl Job {
     }
 }
 
-/// Where the job of an entry is.
+/// The state of an entry's job.
 #[derive(Debug)]
 pub(super) enum LongCall {
     Waiting(Box<Job>),
@@ -218,15 +220,32 @@ pub(super) fn growth_by_words(call: &Call) -> u64 {
     if call.definition().memory == Memory::PLAIN { 0 } else { OVERHEAD_BYTES + bytes }
 }
 
-/// What a call adds beyond that: the likely bytes, and further ones that are possible.
-pub(super) fn growth_by_keys(call: &Call, store: &Store) -> (u64, u64) {
-    let memory = |(key, _): &(Key, _)| store.find(key).map_or(0, Item::memory_bytes);
-    let likely_bytes = match (call.definition().size)(call.words()) {
-        0 => 0,
-        bytes => bytes.saturating_sub(call.keys().first().map_or(0, memory)),
-    };
-    let stores = call.definition().memory == Memory::STORES
-        && call.keys().iter().any(|(_, access)| access.writes());
-    let sources = call.keys().iter().filter(|(_, access)| stores && !access.writes());
-    (likely_bytes, sources.map(memory).sum())
+/// The most that a batch with calls adds beyond that. It follows the sizes of the keys, because a
+/// command may copy what an earlier one has made.
+pub(super) fn growth_by_keys(commands: &[Command], store: &Store) -> u64 {
+    let (mut sizes, mut sum) = (BTreeMap::<&Key, u64>::new(), 0_u64);
+    for command in commands {
+        let stored = |key| store.find(key).map_or(0, Item::memory_bytes);
+        let size = |key| sizes.get(key).copied().unwrap_or_else(|| stored(key));
+        let (target, bytes) = match command {
+            Command::Call(call) => {
+                let Some((target, _)) = call.keys().iter().find(|it| it.1.writes()) else {
+                    continue;
+                };
+                let stores = call.definition().memory == Memory::STORES;
+                let sources = call.keys().iter().filter(|it| stores && !it.1.writes());
+                let least = (call.definition().size)(call.words());
+                (target, sources.map(|(key, _)| size(key)).fold(least, u64::saturating_add))
+            }
+            Command::Copy { from, to, .. } | Command::Rename { from, to, .. } => {
+                (to, sizes.get(from).copied().unwrap_or(0))
+            }
+            _ => continue,
+        };
+        if bytes > 0 && bytes > size(target) {
+            sum = sum.saturating_add(bytes - size(target));
+            sizes.insert(target, bytes);
+        }
+    }
+    sum
 }

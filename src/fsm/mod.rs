@@ -120,6 +120,9 @@ use crate::request::{Batch, Command, ElectionTimeout, Expected, Key, Reply, Sess
 /// use the same number, so changing it means changing the format of the log.
 pub const MAX_EXPIRED_PER_ENTRY: usize = 64;
 
+/// No estimate for calls is higher, so that sums of estimates can't overflow.
+const MAX_GROWTH_BYTES: u64 = 1 << 44;
+
 /// By how much an action may increase the size of the data set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Growth {
@@ -254,7 +257,11 @@ impl Fsm {
         let mut parts = batch.commands.iter().flat_map(Command::steps);
         found
             || parts.any(|part| match part {
-                Command::Call(call) => call.reads_other_keys() && at_ms > self.log_time_ms,
+                Command::Call(call) => {
+                    call.reads_other_keys()
+                        && at_ms > self.log_time_ms
+                        && self.next_deadline_ms().is_some_and(|due| due <= at_ms)
+                }
                 _ => part.database().is_some_and(is_any_in_reach),
             })
     }
@@ -362,18 +369,18 @@ impl Fsm {
             }
             _ => WorkEstimate::default(),
         };
-        let (mut bytes, mut unsure_bytes) = (action.growth_bytes(), 0);
-        for command in
-            if let Action::Run { batch, .. } = action { &batch.commands[..] } else { &[] }
-        {
-            if let Command::Call(call) = command {
-                let (likely, unsure) = call::growth_by_keys(call, &self.store);
-                (bytes, unsure_bytes) = (bytes.saturating_add(likely), unsure_bytes + unsure);
+        let bytes = action.growth_bytes();
+        let most_bytes = match action {
+            Action::Run { batch, .. }
+                if batch.commands.iter().any(|it| matches!(it, Command::Call(_))) =>
+            {
+                bytes + call::growth_by_keys(&batch.commands, &self.store).min(MAX_GROWTH_BYTES)
             }
-        }
+            _ => bytes,
+        };
         Growth {
             likely_bytes: bytes.saturating_add(estimate(0).copied_bytes),
-            max_bytes: bytes.saturating_add(estimate(in_flight_bytes).copied_bytes + unsure_bytes),
+            max_bytes: most_bytes.saturating_add(estimate(in_flight_bytes).copied_bytes),
         }
     }
 

@@ -44,14 +44,10 @@ impl Store {
         match object.content {
             Content::String(value) => self.put(key.db, &NewItem { value: &value, ..item }),
             Content::Rows(_, rows) if rows.is_empty() => _ = self.remove(key.db, &key.name),
-            Content::Rows(kind, mut rows) => {
-                let copied_bytes = rows.take_copied_bytes();
+            Content::Rows(kind, rows) => {
                 let (form, value) = Form::of(kind, &rows);
                 let tree = form.is_tree().then_some(&rows);
                 self.put(key.db, &NewItem { value: &value, form, tree, ..item });
-                if let Some(walk) = &mut self.walk {
-                    walk.retain(key.db, &key.name, copied_bytes);
-                }
             }
         }
     }

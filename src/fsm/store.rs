@@ -187,7 +187,7 @@ impl Store {
             Some(found) => {
                 database.unregister(db, key_hash, found, self.walk.as_mut());
                 if let Some(walk) = self.walk.as_mut().filter(|_| new_item.tree.is_none()) {
-                    walk.retain(db, new_item.name, u64::MAX);
+                    walk.retain(db, new_item.name);
                 }
                 database.slots.replace(key_hash, found, new_item);
                 found
@@ -205,7 +205,7 @@ impl Store {
         let Some(found) = database.slots.find(key_hash, name) else { return false };
         database.unregister(db, key_hash, found, self.walk.as_mut());
         if let Some(walk) = &mut self.walk {
-            walk.retain(db, name, u64::MAX);
+            walk.retain(db, name);
         }
         database.slots.remove(found);
         true

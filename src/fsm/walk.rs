@@ -187,16 +187,15 @@ impl Walk {
         seen != self.number && item.version() <= self.applied
     }
 
-    /// Notes that the store has copied or dropped this much of a key's tree. If the walk has a clone
-    /// of it, that keeps the memory. New leaves don't count, or a busy queue would cancel every walk.
-    pub fn retain(&mut self, db: u8, name: &[u8], bytes: u64) {
+    /// Notes that the store drops a key. If the walk has a clone of its tree, that keeps the memory.
+    /// Leaves that a write copies don't count, or a large, busy tree would cancel every walk.
+    pub fn retain(&mut self, db: u8, name: &[u8]) {
         let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
-        if bytes > 0
-            && !trees.is_empty()
-            && let Some((tree, kept)) = trees.get_mut(&(db, name.to_vec()))
+        if !trees.is_empty()
+            && let Some((tree, kept @ 0)) = trees.get_mut(&(db, name.to_vec()))
         {
-            let more = bytes.min(tree.rows.totals().memory_bytes - *kept);
-            (*kept, *retained_bytes) = (*kept + more, *retained_bytes + more);
+            *kept = tree.rows.totals().memory_bytes;
+            *retained_bytes += *kept;
         }
     }
 

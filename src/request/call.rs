@@ -219,8 +219,9 @@ pub(crate) fn encoding_of(kind: Kind, rows: &Rows) -> Encoding {
     const LIST_BYTES: usize = 8192;
     let members = || rows.range(rows.section(MEMBERS)).map(|row| row.name.bytes);
     let is_small = || members().len() <= members::SMALL && members().all(members::is_short);
+    // A row counts for ten bytes and an eighth more than an element of a listpack.
     let list_bytes =
-        || rows.iter().take(LIST_BYTES / 2).map(|it| it.value.len() + 2).sum::<usize>();
+        || (rows.totals().memory_bytes as usize * 8 / 9).saturating_sub(10 * rows.len());
     match kind {
         Kind::Hash => hash::encoding(rows),
         Kind::Set if set::is_intset(rows) => Encoding::Intset,

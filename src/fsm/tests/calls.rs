@@ -163,7 +163,8 @@ fn a_busy_queue_cancels_no_snapshot_but_a_deleted_one_counts_as_retained() {
     let mut node = Node::with(Limits { snapshot_retained_bytes: 50_000, ..Limits::default() });
     node.run(1, call(&format!("RPUSH q {}", many("element-#", 5000))));
     let head = node.fsm.begin_snapshot();
-    for _ in 0..5000 {
+    for i in 0..5000 {
+        node.run(1, call(&format!("LSET q {i} changed")));
         node.run(1, call("RPUSH q element"));
         node.run(1, call("RPOP q"));
     }
@@ -175,4 +176,31 @@ fn a_busy_queue_cancels_no_snapshot_but_a_deleted_one_counts_as_retained() {
     node.run(1, Command::Delete(key("q")));
     node.run(1, call("RPUSH q element"));
     assert!(matches!(node.fsm.next_snapshot_piece(1), SnapshotProgress::Abandoned));
+}
+
+#[test]
+fn growth_counts_a_bitmap_once_and_each_copy_of_it_and_evicts_nothing_in_advance() {
+    let megabytes = |commands| {
+        let action = Action::Run { batch: Batch::all(commands), session: None };
+        let growth = node().fsm.growth(&action, 0);
+        (growth.likely_bytes / 1_000_000, growth.max_bytes / 1_000_000)
+    };
+    let mut commands = vec![call("SETBIT a 8000000 1"); 60];
+    assert_eq!(megabytes(commands.clone()), (0, 1));
+    commands.extend([
+        call("BITOP NOT b a"),
+        Command::Copy { from: key("b"), to: key("c"), replace: true },
+    ]);
+    assert_eq!(megabytes(commands), (0, 3));
+}
+
+#[test]
+fn sorts_by_other_keys_share_one_limit_and_wait_only_for_a_deadline() {
+    let mut node = node();
+    node.run(1, call(&format!("RPUSH l {}", many("#", 10_000))));
+    let batch = Batch::all(vec![call("SORT_RO l BY w* LIMIT 0 1"); 20]);
+    assert!(!node.fsm.has_deadline_by(&batch, 9));
+    let Reply::Answers(answers) = node.fsm.query(&batch, 0) else { panic!() };
+    let replies: Vec<_> = answers.into_iter().map(shown).collect();
+    assert!(replies[0] == "[0]" && replies[19].starts_with("ERR too many"), "{replies:?}");
 }

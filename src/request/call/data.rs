@@ -21,10 +21,6 @@ pub type Outcome<T = Value> = Result<T, CommandError>;
 /// Copying or comparing this many bytes counts as one row. A part of the log's format.
 const ROW_BYTES: usize = 1024;
 
-/// The most rows for a call that reads other keys, and so can't move to a worker thread. A part of
-/// the log's format.
-const ROWS_IN_PLACE: usize = 200_000;
-
 /// The value of a key.
 #[derive(Debug, Clone)]
 pub enum Content {
@@ -81,13 +77,20 @@ pub struct Budget {
     pub rows: usize,
     /// Beyond these rows, a call moves to a worker thread. This changes no result.
     pub short_rows: usize,
+    /// The rows for calls that read other keys, and so can't move to a worker thread.
+    pub in_place_rows: usize,
     /// Beyond this size of its reply, a call fails.
     pub reply_bytes: usize,
 }
 
 impl Budget {
     /// The budget of a log entry, whose replies fit every protocol. A part of the log's format.
-    pub const ENTRY: Self = Self { rows: 8_000_000, short_rows: usize::MAX, reply_bytes: 56 << 20 };
+    pub const ENTRY: Self = Self {
+        rows: 8_000_000,
+        short_rows: usize::MAX,
+        in_place_rows: 200_000,
+        reply_bytes: 56 << 20,
+    };
     /// The budget of a batch that only reads.
     pub const QUERY: Self = Self { rows: 64_000_000, reply_bytes: 120 << 20, ..Self::ENTRY };
 }
@@ -126,7 +129,7 @@ impl<'a> Data<'a> {
         resp3: bool,
     ) -> Self {
         if others.is_some() {
-            (budget.rows, budget.short_rows) = (budget.rows.min(ROWS_IN_PLACE), usize::MAX);
+            (budget.rows, budget.short_rows) = (budget.rows.min(budget.in_place_rows), usize::MAX);
         }
         let (chance, spent, undeclared, has_edited) = (seed.into(), 0.into(), None, false);
         Self {
@@ -155,6 +158,7 @@ impl<'a> Data<'a> {
             reply = Value::Error(error.0.into_owned());
         }
         budget.rows -= rows;
+        budget.in_place_rows -= if self.others.is_some() { rows } else { 0 };
         budget.short_rows = budget.short_rows.saturating_sub(rows);
         budget.reply_bytes = budget.reply_bytes.saturating_sub(reply.size_bytes());
         Some(reply)
