@@ -98,6 +98,7 @@ check: lint test ## check format, lints, documentation and tests; changes no fil
 verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000
 	$(MAKE) mutants
+	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
 	$(MAKE) upgrades RELEASE=d5b30b7
 	$(MAKE) clients PROFILE=test
 	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
