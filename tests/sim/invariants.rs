@@ -227,10 +227,11 @@ impl Invariants {
         assert!(process.inbox.len() + jobs < QUEUE_LIMIT, "{name}: too many inputs and jobs wait");
         assert!(fsm.memory_bytes() < MEMORY_LIMIT_BYTES, "{name}: the state takes too much memory");
         let log_bytes = raft.memory_bytes();
-        // Nothing slows down a leader for a node that applies entries more slowly than they arrive.
+        // Nothing slows down a leader for a node that applies entries more slowly than they arrive,
+        // as one does that waits for the worker of long calls.
         // A node on an old copy applies nothing, so it keeps what it has read from its journal.
-        let unapplied =
-            raft.peek_committed().take_while(|_| plan.applies_slowly || machine.is_copy);
+        let is_slow = plan.applies_slowly || plan.has_collections();
+        let unapplied = raft.peek_committed().take_while(|_| is_slow || machine.is_copy);
         let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
             log_bytes < most,

@@ -382,6 +382,12 @@ fn a_removed_leader_stops_and_the_others_continue() {
     let mut user = cluster.user_from(leader + 1);
     let removed = user.ask(async |client| client.leave(name.clone()).await);
     assert!(matches!(removed, Ok(()) | Err(Error::Unknown(_))), "{removed:?}");
+    // If the follower learns of the handover before the old leader's reply, the outcome is unknown,
+    // and the node may still be a member. Otherwise the second request is refused.
+    if removed.is_err() {
+        let again = user.ask(async |client| client.leave(name.clone()).await);
+        assert!(matches!(again, Ok(()) | Err(Error::Refused(..))), "{again:?}");
+    }
     assert!(cluster.nodes[leader].wait_for_end().success());
     let other = cluster.wait_leader();
     let status = cluster.nodes[other].user().status().expect("the node returns its status");
