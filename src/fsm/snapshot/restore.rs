@@ -75,7 +75,7 @@ impl Restore {
         fsm
     }
 
-    /// Stores the items of a piece, as [`Piece::encode`] wrote it.
+    /// Stores the items of a piece, as [`crate::fsm::Piece::encode`] wrote it.
     pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
         self.decoder.each_item(piece, |db, item| Self::push_item(&mut self.fsm, db, item))
     }
