@@ -32,23 +32,11 @@ use super::origin::Origin;
 use super::sessions::SESSION_BYTES;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
+pub use crate::request::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use crate::request::{Batch, Command, SecurityChange, SessionStamp, SettingsChange, Verb};
 
 const VERSION: u8 = 1;
 const SECURE: u8 = 4;
-
-/// The latest possible log time and deadline. It is the largest number of a signed 64-bit clock.
-pub const MAX_TIME_MS: u64 = i64::MAX as u64;
-
-/// Turns a log time into a time of the wall clock, by the cluster's offset.
-pub fn to_wall_ms(log_ms: u64, offset_ms: i64) -> u64 {
-    log_ms.saturating_add_signed(offset_ms).min(MAX_TIME_MS)
-}
-
-/// Turns a time of the wall clock into a log time, by the cluster's offset.
-pub fn to_log_ms(wall_ms: u64, offset_ms: i64) -> u64 {
-    wall_ms.saturating_sub_signed(offset_ms).min(MAX_TIME_MS)
-}
 
 /// The maximum length of an i64 in decimal notation.
 pub(super) const INTEGER_BYTES: u64 = 20;

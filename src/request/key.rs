@@ -36,3 +36,16 @@ pub enum Expiry {
     /// without a deadline stays without one.
     LaterMs(i64),
 }
+
+/// The latest possible log time and deadline. It is the largest number of a signed 64-bit clock.
+pub const MAX_TIME_MS: u64 = i64::MAX as u64;
+
+/// Turns a log time into a time of the wall clock, by the cluster's offset.
+pub fn to_wall_ms(log_ms: u64, offset_ms: i64) -> u64 {
+    log_ms.saturating_add_signed(offset_ms).min(MAX_TIME_MS)
+}
+
+/// Turns a time of the wall clock into a log time, by the cluster's offset.
+pub fn to_log_ms(wall_ms: u64, offset_ms: i64) -> u64 {
+    wall_ms.saturating_sub_signed(offset_ms).min(MAX_TIME_MS)
+}

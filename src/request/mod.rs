@@ -45,7 +45,7 @@ pub mod eviction;
 pub mod expected;
 pub mod glob;
 mod health;
-mod key;
+pub(crate) mod key;
 pub mod many;
 pub mod operation;
 mod rule;

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::collection::{Kind, Rows, joined};
 use crate::encoding::digest;
-use crate::request::key::Key;
+use crate::request::key::{Key, to_log_ms, to_wall_ms};
 use crate::request::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::request::value::Value;
 
@@ -152,9 +152,7 @@ impl<'a> Data<'a> {
         let rows = self.spent.get() / ROW_BYTES;
         if rows > self.budget.short_rows && !self.has_edited {
             return None;
-        } else if let Err(error) = self.check_reply(reply.size_bytes())
-            && !self.has_edited
-        {
+        } else if let Err(error) = self.check_reply(reply.size_bytes()) {
             reply = Value::Error(error.0.into_owned());
         }
         budget.rows -= rows;
@@ -211,11 +209,11 @@ impl<'a> Data<'a> {
     }
 
     pub fn to_unix_ms(&self, log_ms: u64) -> u64 {
-        log_ms.saturating_add_signed(self.offset_ms).min(i64::MAX as u64)
+        to_wall_ms(log_ms, self.offset_ms)
     }
 
     pub fn to_log_ms(&self, unix_ms: u64) -> u64 {
-        unix_ms.saturating_sub_signed(self.offset_ms).min(i64::MAX as u64)
+        to_log_ms(unix_ms, self.offset_ms)
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {
