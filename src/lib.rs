@@ -143,6 +143,7 @@ pub mod format;
 pub mod frontend;
 pub mod fsm;
 pub mod group;
+mod lua;
 pub mod mutants;
 mod old_paths;
 pub mod protocol;

@@ -252,7 +252,8 @@ impl User {
         commands.iter().flat_map(Command::steps).try_for_each(|step| {
             let (needed, _) = meaning_of(step);
             let has_other = synonyms.iter().any(|&(it, other)| it == needed && self.may_run(other));
-            if has_other { Ok(()) } else { self.check_command(needed) }
+            let is_own = matches!(step, Command::Call(call) if call.definition().is_internal());
+            if has_other || is_own { Ok(()) } else { self.check_command(needed) }
         })
     }
 
@@ -272,7 +273,7 @@ impl User {
                 Err(Denial::Key(self.name.clone(), "*".to_owned()))
             }
             Command::Call(call) => call
-                .keys()
+                .named_keys()
                 .iter()
                 .try_for_each(|(key, access)| self.check_key(&key.name, (*access).into())),
             Command::Many(many) if self.has_keys_with_prefix(many.common_prefix(), needed) => {

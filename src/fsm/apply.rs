@@ -19,6 +19,7 @@ use super::sessions::SessionDecision;
 use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
+use crate::request::event::Event;
 use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
 };
@@ -29,6 +30,8 @@ pub(super) struct Unfinished {
     pub hash_before: u64,
     pub keys_before: u64,
     pub memory_bytes_before: u64,
+    /// The number of recorded events that belong to earlier entries.
+    events_before: usize,
     pub progress: Progress,
     /// The write of a session whose reply has to be kept for retries.
     record_as: Option<SessionStamp>,
@@ -60,6 +63,7 @@ impl Fsm {
                     hash_before: self.contents_hash(),
                     keys_before: self.keys(),
                     memory_bytes_before: self.memory_bytes(),
+                    events_before: self.store.events.count(),
                     progress: Progress::default(),
                     record_as: None,
                 });
@@ -101,6 +105,22 @@ impl Fsm {
         };
         (self.applied, self.unfinished) = (index, None);
         Some(reply)
+    }
+
+    /// Starts or stops to record events.
+    pub fn listen(&mut self, listens: bool) {
+        let events = &mut self.store.events.0;
+        *events = listens.then(|| events.take().unwrap_or_default());
+    }
+
+    /// Removes the events of the finished entries.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        let finished = self.unfinished.as_mut().map(|it| std::mem::take(&mut it.events_before));
+        let Some(events) = &mut self.store.events.0 else { return Vec::new() };
+        match finished {
+            Some(count) => events.drain(..count.min(events.len())).collect(),
+            None => std::mem::take(events),
+        }
     }
 
     /// Whether an entry is applied in part.

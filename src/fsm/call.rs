@@ -14,6 +14,7 @@ use super::store::Store;
 use crate::collection::CHUNK_BYTES;
 use crate::format::Format;
 use crate::request::call::{Budget, Context, Memory, Slot};
+use crate::request::event::Events;
 use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Key, Reply, Value, max_answer_bytes,
 };
@@ -30,13 +31,14 @@ struct Opened {
     call: Call,
     slots: Vec<Slot>,
     context: Context,
+    events: Events,
 }
 
 impl Opened {
     fn run(&mut self, view: Option<&View>, budget: &mut Budget) -> Option<Value> {
         let key = |name: &[u8]| Key { db: self.call.db(), name: name.to_vec().into() };
         let others = |name: &[u8]| view?.find_live(&key(name)).map(Item::object);
-        self.call.run(&mut self.slots, &others, self.context, budget)
+        self.call.run(&mut self.slots, &others, self.context, budget, &mut self.events)
     }
 }
 
@@ -84,7 +86,7 @@ impl View<'_> {
     /// Opens clones of the keys of a call that only reads.
     fn open(&self, call: &Call, chance: [u64; 2]) -> Opened {
         let slots = call.slots(|key| self.find_live(key).map(Item::object));
-        Opened { call: call.clone(), slots, context: self.context(chance) }
+        Opened { call: call.clone(), slots, context: self.context(chance), events: Events(None) }
     }
 
     /// Answers a batch of reads on this thread. A write is an error, because it needs the log.
@@ -158,6 +160,7 @@ impl Execution<'_> {
                 _ => {}
             }
         }
+        opened.events.0.into_iter().flatten().for_each(|event| self.store.events.emit(|| event));
         Some(self.count_answer(answer))
     }
 
@@ -170,7 +173,13 @@ impl Execution<'_> {
                 contents ^= hash;
                 Some(object)
             });
-            Opened { call: call.clone(), slots, context: self.view().context([contents, 0]) }
+            let events = Events(self.store.events.0.is_some().then(Vec::new));
+            Opened {
+                call: call.clone(),
+                slots,
+                context: self.view().context([contents, 0]),
+                events,
+            }
         } else {
             self.view().open(call, [self.index, self.progress.budget.rows as u64])
         };

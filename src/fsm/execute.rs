@@ -17,6 +17,7 @@ pub use super::view::View;
 use crate::encoding::parse_i64;
 use crate::format::Format;
 use crate::request::call::Budget;
+use crate::request::event::Event;
 use crate::request::{
     Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Key, Many, Only,
     Reply, TOO_LARGE_TO_SEND, Test, Verb, max_answer_bytes,
@@ -368,6 +369,7 @@ impl<'a> Execution<'a> {
                 }
             }
         }
+        self.store.events.emit(|| Event::Flushed(db));
         Some(Answer::Done)
     }
 }

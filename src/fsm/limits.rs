@@ -158,7 +158,7 @@ impl Limits {
             return Ok(many.content_bytes());
         }
         if let Command::Call(call) = command {
-            call.keys().iter().try_for_each(|(key, _)| self.check_key(key).map(|_| ()))?;
+            call.named_keys().iter().try_for_each(|(key, _)| self.check_key(key).map(|_| ()))?;
             return call.words().from(0).map(|word| self.check_value(word)).sum();
         }
         if command.nests_many() {

@@ -7,7 +7,7 @@
 //! ```text
 //! head     | cluster format u8 | from format 2 on: has a secret u8, and if so the secret u128 |
 //!          | applied u64 | log_time_ms u64 | contents hash u64 |
-//!          | 16 x (keys u64, memory_bytes u64, hash u64) | sessions |
+//!          | 16 x (keys u64, memory_bytes u64, hash u64), from format 3 on 17 x | sessions |
 //!          | from format 2 on, unless it is 0: the byte 2, wall offset i64 |
 //!          | from format 2 on, if there are any: the byte 3, memory settings |
 //!          | from format 2 on, if it was set: the byte 4, election timeout in ms u32 |
@@ -50,7 +50,8 @@ use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::{DATABASES, ElectionTimeout, SecurityChange};
+use crate::request::key::HIDDEN;
+use crate::request::{ElectionTimeout, SecurityChange};
 
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;
@@ -59,6 +60,11 @@ const HAS_OFFSET: u8 = 2;
 const HAS_MEMORY_SETTINGS: u8 = 3;
 /// Announces the election timeout in the same way.
 const HAS_ELECTION_TIMEOUT: u8 = 4;
+
+/// The number of databases in a head.
+fn databases_in(format: Format) -> usize {
+    usize::from(HIDDEN) + usize::from(format >= Format::V3)
+}
 
 /// Describes a snapshot, and holds everything except the items.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +81,7 @@ pub struct SnapshotHead {
     election_timeout: Option<ElectionTimeout>,
     /// [`Fsm::contents_hash`] at that index.
     pub contents_hash: u64,
-    totals: [Totals; DATABASES as usize],
+    totals: [Totals; HIDDEN as usize + 1],
     sessions: Sessions,
     users: Arc<Users>,
 }
@@ -83,7 +89,7 @@ pub struct SnapshotHead {
 impl SnapshotHead {
     /// The number of keys, including expired keys that were not removed yet.
     pub fn keys(&self) -> u64 {
-        self.totals.iter().fold(0, |sum, totals| sum.saturating_add(totals.keys))
+        self.totals[..HIDDEN.into()].iter().fold(0, |sum, totals| sum.saturating_add(totals.keys))
     }
 
     /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
@@ -152,7 +158,7 @@ impl SnapshotHead {
         buffer.put_u64_le(self.applied);
         buffer.put_u64_le(self.log_time_ms);
         buffer.put_u64_le(self.contents_hash);
-        for totals in &self.totals {
+        for totals in &self.totals[..databases_in(self.format)] {
             buffer.put_u64_le(totals.keys);
             buffer.put_u64_le(totals.memory_bytes);
             buffer.put_u64_le(totals.hash);
@@ -179,8 +185,8 @@ impl SnapshotHead {
         let format = Format::decode(&mut reader)?;
         let secret = if format >= Format::V2 { Secret::decode(&mut reader)? } else { None };
         let (applied, log_time_ms, contents_hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
-        let mut totals = [Totals::default(); DATABASES as usize];
-        for totals in &mut totals {
+        let mut totals = [Totals::default(); HIDDEN as usize + 1];
+        for totals in &mut totals[..databases_in(format)] {
             let (keys, memory_bytes, hash) = (reader.u64()?, reader.u64()?, reader.u64()?);
             *totals = Totals { keys, memory_bytes, hash };
         }
@@ -259,7 +265,7 @@ impl Fsm {
     pub fn begin_snapshot(&mut self) -> SnapshotHead {
         assert!(!self.is_applying(), "a snapshot begins between two entries");
         self.store.begin_walk(self.applied, self.limits.snapshot_retained_bytes);
-        let mut totals = [Totals::default(); DATABASES as usize];
+        let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);
         }

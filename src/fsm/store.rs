@@ -1,4 +1,4 @@
-//! The sixteen databases and their totals.
+//! The sixteen databases, the hidden one, and their totals.
 //!
 //! A [`Database`] has a hash table ([`Slots`]), an index of deadlines and three totals: the number
 //! of keys, their memory and their hash. Each write updates the totals, so reading them is cheap.
@@ -24,6 +24,7 @@ use super::key_hash::KeyHash;
 use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
 use crate::format::Format;
+use crate::request::event::{Event, Events};
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
@@ -50,6 +51,15 @@ impl Totals {
         self.keys += 1;
         self.memory_bytes += item.memory_bytes();
         self.hash = self.hash.wrapping_add(hash);
+    }
+
+    /// Adds a database. The hidden one counts only for the hash.
+    pub(super) fn include(&mut self, db: usize, other: Self) {
+        if db < DATABASES.into() {
+            self.keys = self.keys.saturating_add(other.keys);
+            self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+        }
+        self.hash = self.hash.wrapping_add(other.hash);
     }
 
     fn subtract(&mut self, item: Item, hash: u64) {
@@ -143,6 +153,11 @@ pub struct Store {
     pub(super) walk: Option<Walk>,
     /// The totals of a snapshot that is being loaded, if this empty store stands in for it.
     pub(super) unloaded: Totals,
+    pub(super) events: Events,
+}
+
+fn changed(db: u8, name: &[u8]) -> Event {
+    Event::Changed(Key { db, name: Bytes::copy_from_slice(name) })
 }
 
 impl Store {
@@ -153,7 +168,7 @@ impl Store {
 
     /// Changes the hash functions, unless there are keys, which could no longer be found.
     pub fn set_hasher(&mut self, hasher: Hasher) {
-        if self.totals().keys == 0 {
+        if self.totals() == Totals::default() {
             (self.hasher, self.databases) = (hasher, Default::default());
         }
     }
@@ -195,6 +210,7 @@ impl Store {
             None => database.slots.insert(key_hash, new_item),
         };
         database.register(db, key_hash, found);
+        self.events.emit(|| changed(db, new_item.name));
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -208,6 +224,7 @@ impl Store {
             walk.retain(db, name);
         }
         database.slots.remove(found);
+        self.events.emit(|| changed(db, name));
         true
     }
 
@@ -220,6 +237,7 @@ impl Store {
         database.unregister(key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
         database.register(key.db, key_hash, found);
+        self.events.emit(|| changed(key.db, &key.name));
     }
 
     /// Takes a step towards an empty database. Returns the memory that this has freed, or `None`
@@ -233,7 +251,10 @@ impl Store {
         if totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES {
             if let Some(item) = self.database(db)?.slots.choose(0, 0) {
                 let (name, bytes) = (item.name().to_vec(), item.memory_bytes());
+                // One event stands for all keys.
+                let events = std::mem::take(&mut self.events);
                 self.remove(db, &name);
+                self.events = events;
                 return Some(bytes as usize);
             }
         } else if let Some(database) = self.databases[usize::from(db)].take() {
@@ -378,10 +399,8 @@ impl Store {
     /// The totals of all databases together.
     pub fn totals(&self) -> Totals {
         let mut sum = self.unloaded;
-        for database in self.databases.iter().flatten() {
-            sum.keys += database.totals.keys;
-            sum.memory_bytes += database.totals.memory_bytes;
-            sum.hash = sum.hash.wrapping_add(database.totals.hash);
+        for (db, database) in self.databases.iter().enumerate() {
+            database.iter().for_each(|database| sum.include(db, database.totals));
         }
         sum
     }

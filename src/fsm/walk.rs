@@ -27,7 +27,7 @@ use super::snapshot::encode_item;
 use super::store::{Database, Store};
 use crate::collection::{Row, Rows};
 use crate::mutants::{self, Mutant};
-use crate::request::DATABASES;
+use crate::request::key::HIDDEN;
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -288,7 +288,7 @@ impl Store {
                 self.garbage.push(database);
             }
         }
-        while live.0 < DATABASES {
+        while live.0 <= HIDDEN {
             let (db, cursor) = live;
             let keys = self.database_mut(*db).and_then(|database| visit(*db, database, cursor));
             if keys.is_some() {

@@ -74,6 +74,10 @@ pub struct Core {
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
+    /// Whether the router wants events.
+    pub listens: bool,
+    /// Whether a snapshot has replaced the state since the router last took them.
+    pub has_gap: bool,
     /// Why this node doesn't serve clients, if so.
     pub fault: Option<String>,
     /// The effects of this turn, as far as they are known, without replies and messages.
@@ -100,6 +104,8 @@ impl Core {
             counts: Counts::default(),
             keys: KeyHolders::default(),
             leads: false,
+            listens: false,
+            has_gap: false,
             fault: None,
             out: Effects::default(),
             outputs: VecDeque::new(),

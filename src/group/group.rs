@@ -27,6 +27,7 @@ use crate::format::Format;
 use crate::fsm::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Message, NodeId, Raft, Ready, Role, Time};
+use crate::request::event::Event;
 use crate::request::{ErrorKind, MemoryChange, Reply};
 
 /// After FLUSHALL or FLUSHDB, a turn frees the memory of this many deleted keys.
@@ -289,9 +290,11 @@ impl Group {
         if let Some(meta) = &turn.ready.restore {
             snapshots.restore(core, meta.last);
             streams.on_restored(core);
+            core.has_gap = true;
             agreement.on_state_replaced(core);
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
+        core.fsm.listen(core.listens);
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now, reclaim);
@@ -316,6 +319,20 @@ impl Group {
         }
         agreement.advance(core, now.time);
         self.abandon_untrusted_snapshot();
+    }
+
+    /// Says whether the next entries have to record their events.
+    pub(crate) fn listen(&mut self, listens: bool) {
+        self.core.listens = listens;
+    }
+
+    /// Removes the events of the finished entries.
+    pub(crate) fn take_events(&mut self) -> Vec<Event> {
+        let mut events = self.core.fsm.take_events();
+        if std::mem::take(&mut self.core.has_gap) {
+            events.insert(0, Event::Gap);
+        }
+        events
     }
 
     /// The last step: returns the effects, to which the router adds replies and messages.

@@ -55,7 +55,8 @@ pub(crate) use words::Words;
 
 use super::answer::Encoding;
 use super::declaration::{Access, Declaration};
-use super::key::{DATABASES, Key};
+use super::event::Events;
+use super::key::{DATABASES, HIDDEN, Key};
 use super::syntax::{CommandError, wrong_arity};
 use super::value::Value;
 use crate::collection::{Kind, MEMBERS, Rows};
@@ -66,8 +67,12 @@ use definition::Code;
 /// The maximum number of keys of a call. A part of the log's format.
 const MAX_KEYS: usize = 10_000;
 
-/// Returns the commands of all types.
+/// Returns the commands that clients can call.
 pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
+    all().filter(|it| !it.is_internal())
+}
+
+fn all() -> impl Iterator<Item = &'static Definition> {
     [
         bitmap::COMMANDS,
         dump::COMMANDS,
@@ -87,7 +92,7 @@ pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
 /// Finds the command or the subcommand that these words call.
 fn find(words: &Words) -> Option<&'static Definition> {
     static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
-        LazyLock::new(|| definitions().map(|it| (it.declaration.name.as_bytes(), it)).collect());
+        LazyLock::new(|| all().map(|it| (it.declaration.name.as_bytes(), it)).collect());
     let name = words.keyword(0);
     let command = BY_NAME.get(&name[..]).filter(|_| !name.contains(&b'|'));
     command.or_else(|| BY_NAME.get(&[&name[..], &words.keyword(1)].join(&b'|')[..])).copied()
@@ -111,7 +116,8 @@ struct Parts {
 impl Call {
     /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
     pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
-        Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))
+        let call = Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))?;
+        if call.definition().is_internal() { Err("ERR unknown command".into()) } else { Ok(call) }
     }
 
     pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
@@ -123,10 +129,15 @@ impl Call {
             return Err("ERR DB index is out of range".into());
         }
         let keys = declaration.keys_of(words.len(), |i| &words[i]).take(MAX_KEYS + 1);
-        let keys: SmallVec<_> =
+        let mut keys: SmallVec<_> =
             keys.map(|(i, it)| (Key { db, name: words.bytes(i) }, it)).collect();
         if keys.len() > MAX_KEYS {
             return Err(format!("ERR this command takes at most {MAX_KEYS} keys").into());
+        }
+        for &name in definition.hidden {
+            let reads = matches!(definition.code, Code::Query(_));
+            let access = if reads { Access::READ } else { Access::MODIFY };
+            keys.push((Key { db: HIDDEN, name: name.into() }, access));
         }
         Ok(Self(Arc::new(Parts { definition, db, resp3, words, keys })))
     }
@@ -148,7 +159,22 @@ impl Call {
 
     /// Whether the call can change data.
     pub fn is_write(&self) -> bool {
-        matches!(self.0.definition.code, Code::Change(_))
+        !matches!(self.0.definition.code, Code::Query(_))
+    }
+
+    /// Whether the call needs Lua.
+    pub fn is_script(&self) -> bool {
+        matches!(self.0.definition.code, Code::Script(()))
+    }
+
+    /// Whether the reply has the shape of RESP3.
+    pub(crate) fn resp3(&self) -> bool {
+        self.0.resp3
+    }
+
+    /// The keys that the words name.
+    pub(crate) fn named_keys(&self) -> &[(Key, Access)] {
+        if self.0.definition.hidden.is_empty() { self.keys() } else { &[] }
     }
 
     pub(crate) fn definition(&self) -> &'static Definition {
@@ -187,14 +213,16 @@ impl Call {
         others: OtherKeys,
         context: Context,
         budget: &mut Budget,
+        events: &mut Events,
     ) -> Option<Value> {
         let words = self.words();
         let others = self.reads_other_keys().then_some(others);
-        let mut data = Data::new(slots, others, context, *budget, self.0.resp3);
+        let mut data = Data::new(slots, others, context, *budget, self.0.resp3, events);
         let spent = data.spend(words.len()).and_then(|()| data.spend_bytes(words.size_bytes()));
         let result = spent.and_then(|()| match self.0.definition.code {
             Code::Query(query) => query(words, &data),
             Code::Change(change) => change(words, &mut data),
+            Code::Script(()) => Err("ERR only the leader runs scripts".into()),
         });
         let reply = result.map_or_else(|error| Value::Error(error.0.into_owned()), Value::packed);
         data.finish(reply, budget)

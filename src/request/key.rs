@@ -5,6 +5,9 @@ use bytes::Bytes;
 /// The number of databases. They are numbered from 0 to 15.
 pub const DATABASES: u8 = 16;
 
+/// The database of scripts, functions, subscriptions and settings. Clients can't name its keys.
+pub const HIDDEN: u8 = DATABASES;
+
 /// The name of a key, with its database.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {

@@ -21,6 +21,7 @@
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
 //! | [`many`] | one command on up to a million keys |
 //! | [`call`], [`value`] | the commands of the value types, their replies, and **how to add one** |
+//! | [`event`] | what applied entries have done, for waiters and subscribers |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
@@ -41,6 +42,7 @@ mod condition;
 pub mod decimal;
 pub mod declaration;
 mod error;
+pub mod event;
 pub mod eviction;
 pub mod expected;
 pub mod glob;

@@ -105,7 +105,9 @@ impl Router {
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
+        self.group.listen(false);
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
+        self.pass_on_events();
         self.expire(now.time);
         self.relay_reads(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
@@ -127,6 +129,11 @@ impl Router {
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         effects.wake_at = times.into_iter().flatten().chain(pathfinder.wake_at()).min();
         effects
+    }
+
+    /// Tells the listeners what the entries of this turn have done.
+    fn pass_on_events(&mut self) {
+        self.group.take_events();
     }
 
     /// Replies to a read that has arrived, if it need not wait for a turn. No earlier request of

@@ -14,7 +14,7 @@ use crate::fsm::item::{Item, NAME_BITS, NEVER, NewItem};
 use crate::fsm::store::Totals;
 use crate::fsm::{Fsm, Limits, MAX_TIME_MS};
 use crate::mutants::{self, Mutant};
-use crate::request::DATABASES;
+use crate::request::key::HIDDEN;
 
 /// Why a snapshot was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,11 +66,8 @@ impl Restore {
     /// settings, the totals and the hash of the whole state, but must execute no command.
     pub fn stand_in(&self) -> Fsm {
         let mut fsm = Self::of(self.head.clone(), self.fsm.limits.clone()).fsm;
-        let sum = &mut fsm.store.unloaded;
-        for totals in &self.head.totals {
-            sum.keys = sum.keys.saturating_add(totals.keys);
-            sum.memory_bytes = sum.memory_bytes.saturating_add(totals.memory_bytes);
-            sum.hash = sum.hash.wrapping_add(totals.hash);
+        for (db, &totals) in self.head.totals.iter().enumerate() {
+            fsm.store.unloaded.include(db, totals);
         }
         fsm
     }
@@ -131,7 +128,7 @@ impl Restore {
 pub struct Check {
     restore: Restore,
     decoder: Decoder,
-    found: [Totals; DATABASES as usize],
+    found: [Totals; HIDDEN as usize + 1],
 }
 
 impl Check {
@@ -185,7 +182,7 @@ impl Decoder {
             let (name, value) = (reader.take(length % (1 << NAME_BITS))?, reader.bytes()?);
             let item =
                 NewItem { name: &name, value: &value, deadline_ms, version, form, tree: None };
-            if db >= DATABASES {
+            if db > HIDDEN {
                 return Err(Malformed("there is no such database").into());
             } else if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {
                 return Err(Malformed("a deadline is too large").into());

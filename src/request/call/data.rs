@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::collection::{Kind, Rows, joined};
 use crate::encoding::digest;
+use crate::request::event::{Event, Events};
 use crate::request::key::{Key, to_log_ms, to_wall_ms};
 use crate::request::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::request::value::Value;
@@ -109,6 +110,7 @@ pub struct Data<'a> {
     /// Takes an edit of a key that the declaration doesn't name, so that this mistake stops no node.
     undeclared: Option<Object>,
     has_edited: bool,
+    events: &'a mut Events,
     /// The log time. Deadlines of keys and fields are the only log times in the data.
     pub now_ms: u64,
     offset_ms: i64,
@@ -127,6 +129,7 @@ impl<'a> Data<'a> {
         Context { now_ms, offset_ms, seed }: Context,
         mut budget: Budget,
         resp3: bool,
+        events: &'a mut Events,
     ) -> Self {
         if others.is_some() {
             (budget.rows, budget.short_rows) = (budget.rows.min(budget.in_place_rows), usize::MAX);
@@ -137,6 +140,7 @@ impl<'a> Data<'a> {
             others,
             undeclared,
             has_edited,
+            events,
             now_ms,
             offset_ms,
             chance,
@@ -214,6 +218,12 @@ impl<'a> Data<'a> {
 
     pub fn to_log_ms(&self, unix_ms: u64) -> u64 {
         to_log_ms(unix_ms, self.offset_ms)
+    }
+
+    /// Records an event. Like an edit, it can't be undone.
+    pub fn emit(&mut self, event: impl FnOnce() -> Event) {
+        self.has_edited = true;
+        self.events.emit(event);
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {

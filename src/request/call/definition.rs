@@ -10,7 +10,7 @@ macro_rules! commands {
     (group $group:literal $(
         #[doc = $summary:literal]
         $name:literal $arity:literal $memory:ident [$($category:ident)*]
-        [$($access:ident $(.$method:ident $arguments:tt)+),+]
+        [$($access:ident $(.$method:ident $arguments:tt)+),*]
         => $code:ident($function:expr) $(, $field:ident: $value:expr)*;
     )+) => {
         pub(super) static COMMANDS: &[super::Definition] = &[$(super::Definition {
@@ -21,7 +21,7 @@ macro_rules! commands {
                     name: $name,
                     arity: $arity,
                     categories: &[$($crate::request::Category::$category),*],
-                    keys: &[$($crate::request::Access::$access$(.$method$arguments)+),+],
+                    keys: &[$($crate::request::Access::$access$(.$method$arguments)+),*],
                     summary: $summary.trim_ascii_start(),
                 },
                 super::Memory::$memory,
@@ -39,6 +39,8 @@ pub enum Code {
     Query(fn(&Words, &Data) -> Outcome),
     /// It goes through the log.
     Change(fn(&Words, &mut Data) -> Outcome),
+    /// The leader runs it in `lua`, and only its effects enter the log.
+    Script(()),
 }
 
 /// The memory that a command needs.
@@ -61,6 +63,8 @@ pub struct Definition {
     pub group: &'static str,
     pub memory: Memory,
     pub code: Code,
+    /// The keys of the hidden database on which it works. It then has no other keys.
+    pub hidden: &'static [&'static str],
     /// The bytes that the first key may have afterwards, if that can be more than the words have.
     pub size: fn(&Words) -> u64,
     /// Whether a call uses [`Data::other`].
@@ -76,10 +80,16 @@ impl Definition {
             group: "",
             memory,
             code,
+            hidden: &[],
             size: |_| 0,
             reads_other_keys: |_| false,
             has_absolute_deadline: |_| false,
         }
+    }
+
+    /// Whether only nodes call it. It then needs no right.
+    pub fn is_internal(&self) -> bool {
+        self.declaration.name.starts_with('_')
     }
 }
 

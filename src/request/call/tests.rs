@@ -27,7 +27,13 @@ impl Keys {
         let mut slots = call.slots(|key| self.find(&key.name));
         let mut run = |short_rows| {
             let budget = &mut Budget { short_rows, ..Budget::ENTRY };
-            call.run(&mut slots, &|name| self.find(name), self.context, budget)
+            call.run(
+                &mut slots,
+                &|name| self.find(name),
+                self.context,
+                budget,
+                &mut Events::default(),
+            )
         };
         let short_rows = call.words().len() + (self.context.seed >> 32) as usize % 5;
         let reply = run(short_rows).or_else(|| run(usize::MAX)).unwrap();

@@ -1,0 +1,44 @@
+//! What a script needs of the node on which it runs.
+
+use crate::request::Value;
+use crate::request::call::Words;
+
+/// The error with which a script ends without any effect. The script can't catch it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stop(pub String);
+
+/// The rules for a command of a script.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Mode {
+    /// Whether the reply has the shape of RESP3. Maps, sets and doubles occur in either shape.
+    pub resp3: bool,
+    pub may_write: bool,
+    pub oom: Oom,
+}
+
+/// What happens to a command that needs memory when there is none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Oom {
+    /// It is refused, unless the script has written already.
+    Refuse,
+    /// It runs, because the script has the flag `allow-oom`.
+    Allow,
+}
+
+/// The node. Each method may suspend the script's stack. Replies may be packed.
+pub trait Host {
+    /// Runs a command with the rights of the script's caller.
+    fn call(&self, words: Words, mode: Mode) -> Result<Value, Stop>;
+
+    /// Runs an internal call, which needs no right.
+    fn own(&self, words: Words) -> Result<Value, Stop>;
+
+    /// Returns 1 if the caller may run a command and 0 if not, or an error if there is no such one.
+    fn may_run(&self, words: Words) -> Result<Value, Stop>;
+
+    /// Whether memory was full when the script began.
+    fn is_full(&self) -> bool;
+
+    /// Reads the clock, and lets the node take a turn if one is due.
+    fn tick(&self) -> Result<(), Stop>;
+}
