@@ -297,6 +297,10 @@ mutants! {
     ReadsWhileLoading,
     /// A node keeps uncommitted entries that its full disk can't store, so its votes wait too.
     OversizedEntryKept,
+    /// A script doesn't see the writes that are in the log but not applied.
+    ScriptMissesPendingWrites,
+    /// The next script sees the writes of one that has ended without effect.
+    DiscardedScriptIsSeen,
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 

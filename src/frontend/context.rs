@@ -17,6 +17,7 @@ use super::limits::ClientLimits;
 use super::metrics::{Metrics, NodeState};
 use super::shared::{Shared, now_ms, now_s};
 use crate::acl::{Denial, Login, Users};
+use crate::format::Format;
 use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{
     Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, Judgement, LoginScope,
@@ -171,6 +172,10 @@ impl fmt::Display for Context<'_> {
 }
 
 impl NodeContext for Context<'_> {
+    fn format(&self) -> Format {
+        self.host.counts().format
+    }
+
     fn node_info(&self) -> NodeInfo {
         let (common, counts) = (&*self.common, self.host.counts());
         NodeInfo {

@@ -17,11 +17,14 @@ use super::execute::{COMMAND_COST_BYTES, Execution, Progress};
 use super::hasher::Hasher;
 use super::sessions::SessionDecision;
 use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
+use crate::encoding::Reader;
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
+use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
 use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
+    TOO_LARGE_TO_SEND,
 };
 
 /// An entry that is applied in part.
@@ -59,18 +62,24 @@ impl Fsm {
                 self.run(index, batch, None, max_bytes)?
             }
             Action::Run { batch, session } => {
-                self.unfinished = may_pause(batch).then(|| Unfinished {
-                    hash_before: self.contents_hash(),
-                    keys_before: self.keys(),
-                    memory_bytes_before: self.memory_bytes(),
-                    events_before: self.store.events.count(),
-                    progress: Progress::default(),
-                    record_as: None,
-                });
+                self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
                 self.advance_log_time(proposal.stamp_ms);
                 match session {
                     None => self.run(index, batch, None, max_bytes)?,
                     Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
+                }
+            }
+            Action::Scripted { batch, reply } => {
+                self.last_work_bytes = 0;
+                if !self.is_applying() {
+                    self.unfinished = Some(self.begin_entry(Progress::of_script()));
+                    self.advance_log_time(proposal.stamp_ms);
+                }
+                match self.run(index, batch, None, max_bytes)? {
+                    Reply::GuardFailed => Reply::GuardFailed,
+                    _ => decode_reply(&mut Reader::new(reply.clone())).unwrap_or_else(|_| {
+                        Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned())
+                    }),
                 }
             }
             Action::Secure { change, .. } => {
@@ -105,6 +114,17 @@ impl Fsm {
         };
         (self.applied, self.unfinished) = (index, None);
         Some(reply)
+    }
+
+    fn begin_entry(&self, progress: Progress) -> Unfinished {
+        Unfinished {
+            hash_before: self.contents_hash(),
+            keys_before: self.keys(),
+            memory_bytes_before: self.memory_bytes(),
+            events_before: self.store.events.count(),
+            progress,
+            record_as: None,
+        }
     }
 
     /// Starts or stops to record events.

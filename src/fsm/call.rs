@@ -77,6 +77,17 @@ pub(super) enum LongCall {
     Finished(Box<Job>),
 }
 
+impl LongCall {
+    /// Takes the job if no worker has got it yet.
+    pub(super) fn take_job(&mut self) -> Option<Box<Job>> {
+        match std::mem::replace(self, Self::Running) {
+            Self::Waiting(job) => return Some(job),
+            other => *self = other,
+        }
+        None
+    }
+}
+
 impl View<'_> {
     fn context(&self, chance: [u64; 2]) -> Context {
         let seed = hash::words([chance[0], chance[1], self.now_ms, 0]);
@@ -198,12 +209,7 @@ impl Execution<'_> {
 impl Fsm {
     /// Takes the job for which the entry that is applied in part has begun to wait.
     pub fn take_job(&mut self) -> Option<Box<Job>> {
-        let state = self.unfinished.as_mut()?.progress.long_call.as_mut()?;
-        match std::mem::replace(state, LongCall::Running) {
-            LongCall::Waiting(job) => return Some(job),
-            other => *state = other,
-        }
-        None
+        self.unfinished.as_mut()?.progress.long_call.as_mut()?.take_job()
     }
 
     /// Whether an entry can't go on before [`Fsm::finish_job`].

@@ -16,6 +16,7 @@
 //!             7 update memory  settings, as in `memory.rs` (format 2)
 //!             8 configure      optional maxmemory u64, optional policy u8 (format 2)
 //!             9 configure      as 8, then the election timeout in ms u32 (format 2)
+//!            16 script         batch, length u32, reply … (format 3)
 //! ```
 //!
 //! The proposal of a forwarded write follows its [`Origin`].
@@ -72,6 +73,13 @@ pub enum Action {
     UpdateMemory(MemorySettings),
     /// Changes the settings of the cluster, for CONFIG SET.
     Configure(SettingsChange),
+    /// Executes what a batch with scripts has changed in the leader's preview.
+    Scripted {
+        /// The guards of that batch, and the commands that had an effect.
+        batch: Batch,
+        /// The encoded reply, unless a guard fails.
+        reply: Bytes,
+    },
 }
 
 impl Action {
@@ -79,6 +87,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
+            Self::Scripted { batch, reply } => batch.size_bytes() + reply.len(),
             _ => 0,
         }
     }
@@ -89,7 +98,7 @@ impl Action {
         match self {
             Self::Tick | Self::Secure { .. } | Self::SetWallOffset(_) => 0,
             Self::UpdateMemory(_) | Self::Configure(_) => 0,
-            Self::Run { batch, .. } => growth_bytes(batch),
+            Self::Run { batch, .. } | Self::Scripted { batch, .. } => growth_bytes(batch),
             Self::OpenSession(_) => SESSION_BYTES,
         }
     }
@@ -186,6 +195,11 @@ impl Proposal {
                 encode_stamp(buffer, *stamp);
                 encode_batch(buffer, batch);
             }
+            Action::Scripted { batch, reply } => {
+                buffer.put_u8(16);
+                encode_batch(buffer, batch);
+                reply.encode(buffer);
+            }
             Action::OpenSession(0) => buffer.put_u8(3),
             Action::OpenSession(user) => (5u8, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
@@ -235,6 +249,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             memory: Wire::decode(reader)?,
             election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
         }),
+        16 => Action::Scripted { batch: decode_batch(reader)?, reply: reader.bytes()? },
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })

@@ -12,6 +12,7 @@ use super::answer_size::answers_fit;
 use super::call::LongCall;
 use super::item::{NEVER, NewItem};
 use super::limits::ENTRY_WORK_BYTES;
+use super::preview::Beneath;
 use super::store::Store;
 pub use super::view::View;
 use crate::encoding::parse_i64;
@@ -39,6 +40,17 @@ pub struct Progress {
     /// What the calls of the entry may still use.
     pub(super) budget: Budget,
     pub(super) long_call: Option<LongCall>,
+    /// Whether the commands are those of a script. They have succeeded in the leader's preview, so
+    /// no limit may stop them now.
+    is_previewed: bool,
+}
+
+impl Progress {
+    /// The beginning of a script's entry, whose answers are all dropped.
+    pub(super) fn of_script() -> Self {
+        let (budget, answered_bytes) = (Budget::UNLIMITED, usize::MAX);
+        Self { budget, answered_bytes, is_previewed: true, ..Self::default() }
+    }
 }
 
 /// The store during one log entry, as writes see it.
@@ -61,6 +73,8 @@ pub struct Execution<'a> {
     pub short_rows: usize,
     /// The cluster format, which limits the size of the answers.
     pub format: Format,
+    /// In a preview, the store that has all other keys.
+    pub(super) beneath: Option<Beneath<'a>>,
 }
 
 impl<'a> Execution<'a> {
@@ -77,12 +91,13 @@ impl<'a> Execution<'a> {
             max_work_bytes: usize::MAX,
             short_rows: usize::MAX,
             format: Format::V1,
+            beneath: None,
         }
     }
 
     /// Counts bytes of values that are copied or changed, or fails if the entry has too many.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), Failure> {
-        if bytes > ENTRY_WORK_BYTES - self.progress.spent_bytes {
+        if !self.progress.is_previewed && bytes > ENTRY_WORK_BYTES - self.progress.spent_bytes {
             return Err(Failure::TooMuch);
         }
         self.progress.spent_bytes += bytes;
@@ -99,7 +114,7 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn view(&self) -> View<'_> {
-        View::new(self.store, self.now_ms, self.offset_ms)
+        View { beneath: self.beneath, ..View::new(self.store, self.now_ms, self.offset_ms) }
     }
 
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
@@ -113,12 +128,13 @@ impl<'a> Execution<'a> {
             if !self.view().guards_hold(&batch.guards) {
                 return Some(Reply::GuardFailed);
             }
-            if self.format >= Format::V2 && !answers_fit(batch, &self.view(), limit_bytes) {
+            let is_limited = self.format >= Format::V2 && !self.progress.is_previewed;
+            if is_limited && !answers_fit(batch, &self.view(), limit_bytes) {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
         }
         let answers = self.execute_all(&batch.commands, false)?;
-        Some(match self.has_room_for_answers() {
+        Some(match self.has_room_for_answers() || self.progress.is_previewed {
             true => Reply::Answers(answers),
             false if is_one_list() => Reply::too_large_to_answer(limit_bytes),
             false => Reply::Error(ErrorKind::Unknown, TOO_LARGE_TO_SEND.to_owned()),

@@ -154,9 +154,11 @@ impl Heap {
         if length >= LARGE_BYTES || new_item.tree.is_some() {
             // The item is written directly into its allocation. Converting a `Vec` would copy it
             // again.
-            let mut allocation: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
-            new_item
-                .write(Arc::get_mut(&mut allocation).expect("the allocation is not shared yet"));
+            let allocation = new_item.record.cloned().unwrap_or_else(|| {
+                let mut new: Arc<[u8]> = std::iter::repeat_n(0, length).collect();
+                new_item.write(Arc::get_mut(&mut new).expect("the allocation is not shared yet"));
+                new
+            });
             let number = self.free_numbers.pop().unwrap_or(self.large.len());
             if number == self.large.len() {
                 self.large.push(None);

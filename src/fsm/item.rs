@@ -87,6 +87,8 @@ pub struct NewItem<'a> {
     pub form: Form,
     /// The rows, if the form is that of a tree.
     pub tree: Option<&'a Rows>,
+    /// A large record with these contents, which a new key can share.
+    pub record: Option<&'a Arc<[u8]>>,
 }
 
 impl NewItem<'_> {
@@ -189,6 +191,14 @@ impl<'a> Item<'a> {
     pub fn string_len(self) -> usize {
         let length = || self.tree.map_or(self.value().len(), joined_len);
         if self.kind() == Kind::String { length() } else { 0 }
+    }
+
+    /// The same item for another store.
+    pub(super) fn shared(self) -> NewItem<'a> {
+        let (name, value, form) = (self.name(), self.value(), self.form());
+        let (deadline_ms, version) = (self.deadline_ms(), self.version());
+        let record = self.allocation().filter(|_| !form.is_tree());
+        NewItem { name, value, deadline_ms, version, form, tree: self.tree, record }
     }
 
     /// A copy of what the key holds, which shares a tree or a large string.

@@ -52,6 +52,7 @@
 //! | [`apply`] | applying an entry, at once or in parts |
 //! | `view`, [`execute`], [`edit`] | reads, writes, and the writes that change a string in place |
 //! | [`call`], `objects` | runs the commands of the value types, long ones as jobs; opens and stores their keys |
+//! | [`preview`] | the keys at the end of the leader's log, on which scripts run |
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
@@ -86,6 +87,7 @@ mod objects;
 pub mod operation;
 pub mod origin;
 mod prefetched;
+pub mod preview;
 pub mod reply;
 pub mod sessions;
 pub mod slots;

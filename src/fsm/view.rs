@@ -6,6 +6,7 @@ use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::form::Form;
 use super::item::{Item, NEVER};
 use super::limits::SCANNED_KEYS;
+use super::preview::Beneath;
 use super::store::Store;
 use crate::collection::{Kind, joined};
 use crate::encoding::digest;
@@ -28,12 +29,14 @@ pub struct View<'a> {
     pub offset_ms: i64,
     /// The size of the large bitmaps that were read. Other large strings are shared, not copied.
     pub(super) joined_bytes: Cell<usize>,
+    /// In a preview, the store that has all other keys.
+    pub(super) beneath: Option<Beneath<'a>>,
 }
 
 impl<'a> View<'a> {
     /// A view that has read nothing yet.
     pub fn new(store: &'a Store, now_ms: u64, offset_ms: i64) -> Self {
-        Self { store, now_ms, offset_ms, joined_bytes: Cell::new(0) }
+        Self { store, now_ms, offset_ms, joined_bytes: Cell::new(0), beneath: None }
     }
 
     /// Finds a key that has not expired.
@@ -41,7 +44,28 @@ impl<'a> View<'a> {
         if mutants::on(Mutant::ExpiredKeyServed) {
             return self.store.find(key);
         }
-        self.store.find(key).filter(|item| item.is_live(self.now_ms))
+        let store = match self.beneath {
+            Some((real, previewed)) if !previewed.contains_key(key) => real,
+            _ => self.store,
+        };
+        store.find(key).filter(|item| item.is_live(self.now_ms))
+    }
+
+    /// Returns the test for the items that a command lists or counts.
+    pub(super) fn filter_of(&self, command: &Command) -> impl FnMut(Item) -> bool {
+        let (pattern, kind) = match command {
+            Command::Scan { pattern, .. } => (pattern, None),
+            Command::ScanKind { pattern, kind, .. } => (pattern, Some(*kind)),
+            _ => (&None, None),
+        };
+        let mut pattern = pattern.as_deref().map(Pattern::new);
+        let needs_end = matches!(command, Command::CountExpiring { .. });
+        move |item| {
+            item.is_live(self.now_ms)
+                && kind.is_none_or(|kind| kind == item.kind())
+                && !(needs_end && item.end_ms() == NEVER)
+                && pattern.as_mut().is_none_or(|it| it.matches(item.name()))
+        }
     }
 
     /// The version of a key, or 0 if it is absent.
@@ -85,17 +109,10 @@ impl<'a> View<'a> {
                     Some(deadline_ms) => Ttl::Ms(to_wall_ms(deadline_ms, self.offset_ms)),
                 })
             }
-            Command::Scan { db, cursor, count, pattern }
-            | Command::ScanKind { db, cursor, count, pattern, .. } => {
-                let mut pattern = pattern.as_deref().map(Pattern::new);
-                let is_wanted = |item: Item| {
-                    let fits = |pattern: &mut Pattern| pattern.matches(item.name());
-                    let is_other =
-                        matches!(command, Command::ScanKind { kind, .. } if *kind != item.kind());
-                    item.is_live(self.now_ms) && !is_other && pattern.as_mut().is_none_or(fits)
-                };
+            Command::Scan { db, cursor, count, .. }
+            | Command::ScanKind { db, cursor, count, .. } => {
                 let count = (*count).min(SCANNED_KEYS);
-                let (cursor, names) = self.store.scan(*db, *cursor, count, is_wanted);
+                let (cursor, names) = self.store.scan(*db, *cursor, count, self.filter_of(command));
                 Answer::Names { cursor, names }
             }
             // Reads never fail, so `When` and `Chain` do the same here.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::integrity::evidence::{Evidence, Run};
 use super::time::clock_note::ClockNote;
 use crate::format::Program;
+use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
 use crate::request::MemoryLimit;
 use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
@@ -64,6 +65,8 @@ pub struct Config {
     pub boot: u128,
     /// A wall clock that shows less than this is wrong, because the program didn't exist yet.
     pub built_ms: u64,
+    /// Runs scripts; see `protocol::resp::interpreter`. Without one, they are refused.
+    pub interpreter: Option<Interpreter>,
 }
 
 impl Config {
@@ -80,6 +83,7 @@ impl Config {
             evidence: Evidence::default(),
             boot: 0,
             built_ms: 0,
+            interpreter: None,
             request_timeout: Duration::from_secs(3),
             lost_after: Duration::from_secs(60),
             snapshot_log_bytes: 64 << 20,

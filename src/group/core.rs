@@ -74,6 +74,8 @@ pub struct Core {
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
+    /// Whether a script has the end of the log, so that no other command may be proposed.
+    pub is_script_running: bool,
     /// Whether the router wants events.
     pub listens: bool,
     /// Whether a snapshot has replaced the state since the router last took them.
@@ -104,6 +106,7 @@ impl Core {
             counts: Counts::default(),
             keys: KeyHolders::default(),
             leads: false,
+            is_script_running: false,
             listens: false,
             has_gap: false,
             fault: None,
@@ -190,16 +193,27 @@ impl Core {
     }
 
     /// Like [`Core::propose`], with the origin of a forwarded write.
-    ///
-    /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
-    /// command would keep its client's whole input buffer in memory.
     pub fn propose_from(
         &mut self,
         now: Now,
         origin: Option<Origin>,
         action: Action,
     ) -> Result<(EntryId, usize), ProposeError> {
-        let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
+        if self.is_script_running {
+            return Err(ProposeError::LogFull);
+        }
+        self.append(origin, Proposal { stamp_ms: self.log_time_ms(now), action })
+    }
+
+    /// Proposes an entry that has its stamp already, as that of a script has.
+    ///
+    /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
+    /// command would keep its client's whole input buffer in memory.
+    pub fn append(
+        &mut self,
+        origin: Option<Origin>,
+        proposal: Proposal,
+    ) -> Result<(EntryId, usize), ProposeError> {
         let encode = || self.command_arena.write(|buffer| proposal.encode_after(origin, buffer));
         let command = self.draft.finish(origin, &proposal).unwrap_or_else(encode);
         let entry_bytes = command.len();

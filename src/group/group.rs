@@ -17,6 +17,7 @@ use super::members::{removal, upgrade};
 use super::messages::PeerMessage;
 use super::requests::apply::Applier;
 use super::requests::pending::Reclaim;
+use super::requests::scripts::Scripts;
 use super::requests::streams::Streams;
 use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
@@ -37,6 +38,7 @@ const RECLAIM_KEYS_PER_TURN: usize = 256;
 pub struct Group {
     pub(super) core: Core,
     pub(super) streams: Streams,
+    pub(super) scripts: Scripts,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
@@ -79,6 +81,7 @@ impl Group {
             disk_check: DiskCheck::new(&mut core),
             core,
             streams: Streams::default(),
+            scripts: Scripts::default(),
             tasks: Tasks::default(),
             replacements: Replacements::default(),
             snapshots,
@@ -147,12 +150,13 @@ impl Group {
             Input::Snapshot(report) => {
                 self.snapshots.on_report(core, &mut self.agreement, now, report)
             }
-            Input::Worked(work) => {
-                if let Some((ticket, reply)) = self.streams.long_calls.on_done(&mut core.fsm, work)
-                {
-                    core.reply(ticket, reply);
+            Input::Worked(work) => match work.into_script_job() {
+                Ok(job) => self.scripts.on_worked(job),
+                Err(work) => {
+                    let done = self.streams.long_calls.on_done(&mut core.fsm, work);
+                    done.into_iter().for_each(|(ticket, reply)| core.reply(ticket, reply));
                 }
-            }
+            },
             Input::MemoryLimit(limit) => {
                 let bytes = Some(limit.bytes).filter(|&it| it != core.config.memory.bytes);
                 self.memory
@@ -280,7 +284,8 @@ impl Group {
         self.wall_clocks.advance(core, now);
         self.memory.advance(core, now);
         ticks::tick(core, &self.streams.reads, now);
-        let has_more_work = admission::evict(core, now);
+        let has_more_work = !core.is_script_running && admission::evict(core, now);
+        self.scripts.on_decided();
         Turn { ready: core.raft.ready(now.time), has_more_work }
     }
 
@@ -340,6 +345,7 @@ impl Group {
         let core = &mut self.core;
         let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
         let has_more_work = core.draft.end_turn() || has_more_work;
+        let has_more_work = self.scripts.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
         core.out.work.extend(self.streams.long_calls.end_turn());
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());

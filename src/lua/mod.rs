@@ -1,6 +1,7 @@
 //! The interpreter for scripts and functions.
 
 mod host;
+pub mod stack;
 
 use std::rc::Rc;
 

@@ -9,10 +9,9 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::node_context::NodeContext;
-use super::resp::{RespCodec, find_declaration};
+use super::resp::{RespCodec, find_declaration, value_of};
 use super::{Codec, Decoded, Limits};
 use crate::acl::Calls;
-use crate::request::value::Token;
 use crate::request::{
     Answer, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request, SessionStamp,
     Value,
@@ -168,13 +167,11 @@ impl Caller {
 }
 
 /// Reads a reply that this node has written in RESP3.
-fn reply_of(mut resp: &[u8]) -> Reply {
+fn reply_of(resp: &[u8]) -> Reply {
     let one = |value| Reply::Answers(vec![Answer::Value(value)]);
-    let mut tokens = std::iter::from_fn(|| take_token(&mut resp)).peekable();
-    let Some(&Token::Error(text)) = tokens.peek() else {
-        let mut packed = Vec::new();
-        tokens.for_each(|token| token.encode(&mut packed));
-        return one(Value::Packed(packed.into()));
+    let text = match value_of(resp) {
+        Value::Error(text) => text,
+        value => return one(value),
     };
     // These errors are no result of the command, so they say nothing about an earlier attempt.
     let (kind, reason) = match text.split_once(' ') {
@@ -182,27 +179,7 @@ fn reply_of(mut resp: &[u8]) -> Reply {
         Some(("NOPERM", reason)) => (ErrorKind::NoPermission, reason),
         Some(("UNKNOWN", reason)) => (ErrorKind::Unknown, reason),
         Some(("CLUSTERDOWN" | "LOADING" | "MASTERDOWN", reason)) => (ErrorKind::NoLeader, reason),
-        _ => return one(Value::Error(text.to_owned())),
+        _ => return one(Value::Error(text)),
     };
     Reply::Error(kind, reason.to_owned())
-}
-
-fn take_token<'a>(resp: &mut &'a [u8]) -> Option<Token<'a>> {
-    let line = resp.split_off(..=resp.iter().position(|&byte| byte == b'\n')?)?;
-    let (kind, text) = line.strip_suffix(b"\r\n")?.split_first()?;
-    let text = str::from_utf8(text).ok()?;
-    Some(match (kind, text.parse::<usize>()) {
-        (b'+', _) => Token::Status(text),
-        (b'-', _) => Token::Error(text),
-        (b':', _) => Token::Integer(text.parse().ok()?),
-        (b',', _) => Token::Double(text),
-        (b'$', Ok(length)) => Token::Bytes(resp.split_off(..length + 2)?.get(..length)?),
-        (b'=', Ok(length)) => {
-            Token::Bytes(resp.split_off(..length + 2)?.get("txt:".len()..length)?)
-        }
-        (b'*', Ok(count)) => Token::List(count),
-        (b'~', Ok(count)) => Token::Set(count),
-        (b'%', Ok(pairs)) => Token::Map(pairs),
-        _ => Token::Null,
-    })
 }

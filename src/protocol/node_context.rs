@@ -221,6 +221,11 @@ pub trait NodeContext {
         NodeInfo::default()
     }
 
+    /// The cluster format at the last entry that the node has applied.
+    fn format(&self) -> Format {
+        self.node_info().format
+    }
+
     /// The counts about all clients of the node.
     fn client_counts(&mut self) -> ClientCounts {
         ClientCounts::default()

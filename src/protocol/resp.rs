@@ -22,6 +22,7 @@
 //! | `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
+//! | `in_script` | runs the commands that a script calls |
 //! | `transaction` | queues commands, and writes the reply to `EXEC` |
 //!
 //! A new command on keys is a [call](crate::request::call), which `table` finds by itself.
@@ -37,6 +38,7 @@ mod config;
 mod connection;
 mod eval;
 mod format;
+mod in_script;
 mod info;
 mod keys;
 mod lcs;
@@ -67,11 +69,13 @@ use crate::acl::Calls;
 use crate::request::syntax::CommandError;
 use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
+pub use in_script::interpreter;
 use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};
 pub use session::REDIS_VERSION;
 use session::Session;
 use write::Writer;
+pub(super) use write::value_of;
 
 /// An idle connection keeps the memory for at most this many pending replies.
 const MAX_IDLE_CAPACITY: usize = 64;

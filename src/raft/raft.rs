@@ -345,6 +345,11 @@ impl Raft {
         self.core.peek_committed()
     }
 
+    /// The entries after an index that is not before the last applied one.
+    pub fn entries_after(&self, index: Index) -> impl Iterator<Item = &Entry> {
+        self.core.log.iter_from(index.next())
+    }
+
     /// Whether [`Raft::next_committed`] has an entry to return.
     pub fn has_committed(&self) -> bool {
         self.fault.is_none() && self.core.has_committed()

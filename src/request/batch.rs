@@ -78,6 +78,11 @@ impl Batch {
         }
     }
 
+    /// Whether a command needs Lua.
+    pub(crate) fn has_script(&self) -> bool {
+        self.commands.iter().any(|it| matches!(it, Command::Call(call) if call.is_script()))
+    }
+
     /// Whether the batch has to go through the log. Guards alone don't make it a write.
     pub fn is_write(&self) -> bool {
         self.commands.iter().any(Command::is_write)

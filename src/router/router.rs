@@ -342,7 +342,7 @@ impl Router {
         let open_path = path.filter(|&path| forwarding.may_follow(ticket.connection, path));
         let leader = open_path.map(|path| path.leader);
         match group.route(&pending, forwarding.has(ticket.connection), leader) {
-            Route::Local if group.prepare_entry(&pending.request) => clients.queue.push(pending),
+            Route::Local if group.prepare_entry(now, &pending) => clients.queue.push(pending),
             Route::Local => group.submit(now, pending, clients.received.origin_of(ticket)),
             // The connection's pending reads are forwarded ahead of the request, to keep the order.
             // Otherwise each write would have to wait until the reads before it are served here,
@@ -378,7 +378,8 @@ impl Router {
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
         let count_before = self.clients.queue.len();
-        if count_before == 0 || path.is_none() || self.group.raft().is_transferring() {
+        let is_paused = self.group.raft().is_transferring() || self.group.is_turn_full();
+        if count_before == 0 || path.is_none() || is_paused {
             return false;
         }
         let queued = self.clients.queue.take(|_| true);

@@ -30,6 +30,7 @@ mod relays;
 mod released;
 mod removals;
 mod replacements;
+mod scripts;
 mod slow_links;
 mod snapshots;
 mod turns;

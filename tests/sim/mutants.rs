@@ -113,6 +113,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::DamagedItemsWritten, "replicas", "damaged_item"),
     (Mutant::ReadsWhileLoading, "replicas", "while_it_loads"),
     (Mutant::OversizedEntryKept, "replicas", "one_large_write"),
+    (Mutant::ScriptMissesPendingWrites, "replicas", "scripts"),
+    (Mutant::DiscardedScriptIsSeen, "replicas", "scripts"),
     (Mutant::RebuildWithoutMajority, "replicas", "rebuilds"),
     (Mutant::RepairBesideFault, "replicas", "rebuilds"),
     (Mutant::RepairByName, "end_to_end", "a_replaced_machine"),

@@ -180,8 +180,14 @@ impl Decoder {
             let length = reader.u32()? as usize;
             let form = Form((length >> NAME_BITS) as u8);
             let (name, value) = (reader.take(length % (1 << NAME_BITS))?, reader.bytes()?);
-            let item =
-                NewItem { name: &name, value: &value, deadline_ms, version, form, tree: None };
+            let item = NewItem {
+                name: &name,
+                value: &value,
+                deadline_ms,
+                version,
+                form,
+                ..NewItem::default()
+            };
             if db > HIDDEN {
                 return Err(Malformed("there is no such database").into());
             } else if deadline_ms > MAX_TIME_MS && deadline_ms != NEVER {

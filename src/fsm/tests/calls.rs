@@ -10,7 +10,7 @@ use crate::request::call::tests::show;
 use crate::request::{Call, Value, call};
 use crate::templates;
 
-fn node() -> Node {
+pub fn node() -> Node {
     let mut node = Node::new();
     node.fsm.apply_format(1, Format::V3, Some(Secret(7)));
     node
@@ -30,7 +30,7 @@ fn many(pattern: &str, count: usize) -> String {
     (0..count).map(|i| pattern.replace('#', &i.to_string())).collect::<Vec<_>>().join(" ")
 }
 
-fn any_command(rng: &mut SmallRng) -> Option<Command> {
+pub fn any_command(rng: &mut SmallRng) -> Option<Command> {
     let keys: Vec<_> = templates::keys().map(Key::new).collect();
     let [from, to] = [(); 2].map(|()| keys.choose(rng).unwrap().clone());
     Some(match rng.random_range(0..200) {

@@ -11,6 +11,7 @@ mod memory;
 mod operations;
 mod oracle;
 mod parts;
+mod preview;
 mod random;
 mod retries;
 mod scan;

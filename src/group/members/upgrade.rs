@@ -155,6 +155,9 @@ pub fn upgrade(core: &mut Core, now: Time, check: bool, progress: &mut UpgradePr
     if let Some(step) = await_members(core) {
         return step;
     }
+    if core.is_script_running {
+        return Step::Wait;
+    }
     match core.raft.propose_format(to) {
         Ok(entry) => {
             progress.awaited = Some((entry.index, now + STORE_TIMEOUT));

@@ -125,7 +125,7 @@ impl Applier {
             _ => max_bytes,
         };
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
-        if let Action::Run { batch, .. } = &proposal.action
+        if let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
             && matches!(reply, None | Some(Reply::Answers(_)))
         {
             note_use(core, now.time, &batch.commands, first);

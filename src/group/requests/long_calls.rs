@@ -25,12 +25,22 @@ enum Owner {
     /// The entry that is applied in part, with a number that tells its job from earlier ones.
     Entry(u64),
     Query(Ticket),
+    Script,
 }
 
 impl Work {
-    /// Whether applying the log waits for this job.
+    pub(super) fn of_script(job: Box<Job>) -> Self {
+        Self { owner: Owner::Script, job }
+    }
+
+    /// Returns the job if it is that of a script.
+    pub(in crate::group) fn into_script_job(self) -> Result<Box<Job>, Self> {
+        if matches!(self.owner, Owner::Script) { Ok(self.job) } else { Err(self) }
+    }
+
+    /// Whether writes wait for this job.
     pub fn is_entry(&self) -> bool {
-        matches!(self.owner, Owner::Entry(_))
+        !matches!(self.owner, Owner::Query(_))
     }
 
     /// Does the work. This can take seconds.
@@ -115,7 +125,7 @@ impl LongCalls {
             }
             Owner::Entry(number) if number == self.last_entry_job => fsm.finish_job(job),
             // A snapshot has replaced the state to which this job belonged.
-            Owner::Entry(_) => {}
+            Owner::Entry(_) | Owner::Script => {}
         }
         None
     }

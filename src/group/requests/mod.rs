@@ -10,6 +10,7 @@ pub(super) mod lease_reads;
 pub(super) mod long_calls;
 pub(crate) mod pending;
 pub(super) mod reads;
+pub(super) mod scripts;
 pub(super) mod streams;
 pub(super) mod submit;
 pub(super) mod writes;

@@ -1,6 +1,6 @@
 //! What the router can do with a request: have it checked, ask for its route, and submit it.
 
-use super::pending::{PendingRequest, Route, Ticket, is_retryable, reads_of};
+use super::pending::{PendingRequest, Route, Ticket, is_one_entry, is_retryable, reads_of};
 use super::reads::Read;
 use super::streams::Streams;
 use super::writes::PendingWrite;
@@ -172,14 +172,28 @@ impl Group {
 
     /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether that takes
     /// more turns, in each of which this has to be called.
-    pub(crate) fn prepare_entry(&mut self, request: &Request) -> bool {
-        let Request::Run { batch, .. } = request else { return false };
+    pub(crate) fn prepare_entry(&mut self, now: Now, pending: &PendingRequest) -> bool {
+        if self.scripts.blocks(pending.ticket) {
+            return is_one_entry(&pending.request);
+        }
+        let Request::Run { batch, .. } = &pending.request else { return false };
+        if batch.has_script() {
+            return !self.scripts.advance(&mut self.core, now, pending, batch);
+        }
         batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
+    }
+
+    /// Whether the queued requests have to wait for the next turn, because scripts took this one.
+    pub(crate) fn is_turn_full(&self) -> bool {
+        self.scripts.is_turn_full()
     }
 
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     /// The entry of a write names its `origin`.
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {
+        if self.scripts.finished.is_some() {
+            return self.submit_script(now, &pending, origin);
+        }
         let PendingRequest { ticket, deadline, .. } = pending;
         let propose =
             |group: &mut Self, action| group.propose_write(now, ticket, origin, action, deadline);
@@ -246,6 +260,29 @@ impl Group {
             Request::Configure(change) => propose(self, Action::Configure(change)),
             _ => self.tasks.start(&self.core, now.time, pending),
         }
+    }
+
+    /// Appends the entry of the batch with scripts that has just finished. No key is evicted for
+    /// it now, because a script may have read that key.
+    fn submit_script(&mut self, now: Now, pending: &PendingRequest, origin: Option<Origin>) {
+        let Self { core, scripts, streams, wall_clocks, .. } = self;
+        let (&PendingRequest { ticket, deadline, .. }, mut has_guards) = (pending, false);
+        let finished = scripts.finished.take().expect("the caller has checked it");
+        let proposed = finished.and_then(|(proposal, growth)| {
+            if let Action::Scripted { batch, .. } = &proposal.action {
+                has_guards = !batch.guards.is_empty();
+                let checked = wall_clocks.check_deadlines(core, now, batch, None);
+                checked.map_err(|reason| Reply::Error(ErrorKind::Refused, reason))?;
+            }
+            let appended = core.append(origin, proposal).map_err(explain);
+            let (entry, entry_bytes) =
+                appended.map_err(|(kind, why)| Reply::Error(kind, why.into()))?;
+            streams.open(ticket).last_write = entry;
+            core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
+            Ok(entry)
+        });
+        let entry = proposed.map_err(|reply| core.reply(ticket, reply)).ok();
+        scripts.end(core, entry, has_guards);
     }
 
     /// Appends a write to the log. The client gets its reply when the entry is applied.

@@ -1,50 +1,56 @@
-//! EVAL, EVALSHA and SCRIPT, for the scripts that the node knows.
+//! The commands about scripts in a cluster below format 3, which has no Lua and no functions.
 
-use super::call::{Call, Plan, PlanResult, commands};
-use super::scripts::{LoadedTexts, unknown_script};
+use super::call::{Call, Plan, PlanResult};
+use super::scripts::LoadedTexts;
+use crate::format::Format;
 use crate::request::Command;
 
-commands! {
-    group "scripting"
-    /// Executes a known script, given its text.
-    "eval" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => |call| eval(call, false);
-    /// Executes a known script that only reads, given its text.
-    "eval_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => |call| eval(call, false);
-    /// Executes a known script, given its digest.
-    "evalsha" -3 SCRIPT [Scripting] [MODIFY.counted(2, 1)] => |call| eval(call, true);
-    /// Executes a known script that only reads, given its digest.
-    "evalsha_ro" -3 READ_SCRIPT [Scripting] [READ.counted(2, 1)] => |call| eval(call, true);
-    /// Says which digests are known.
-    "script|exists" -3 ABOUT_SCRIPTS [Scripting] => |call| {
-        call.check_word_limit()?;
-        call.reply(|out| {
-            out.array(call.count() - 2);
-            for i in 2..call.count() {
-                out.integer(i64::from(call.session.scripts.find(call.get(i)).is_some()));
-            }
-        })
+/// Plans a command about scripts, unless it has to become a call.
+pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {
+    let is_sync = |call: &Call| {
+        call.count() == 2 || call.count() == 3 && (call.is(2, "SYNC") || call.is(2, "ASYNC"))
     };
-    /// Forgets the scripts that this connection has loaded.
-    "script|flush" -2 ABOUT_SCRIPTS [Scripting] => |call| {
-        if call.count() > 3 || (call.count() == 3 && !call.is(2, "SYNC") && !call.is(2, "ASYNC")) {
-            return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
-        }
+    if call.name == "script|flush" && is_sync(call) {
         call.session.scripts = LoadedTexts::default();
-        call.ok()
-    };
-    /// Makes the digest of a known script available to this connection.
-    "script|load" 3 LOAD_SCRIPT [Scripting] => |call| {
-        let text = call.session.scripts.load(call.words.get(2)).ok_or_else(unknown_script)?;
-        call.reply(|out| out.bulk(text.digest.as_bytes()))
-    };
+    }
+    // Only this connection knows a text that it has loaded before the upgrade.
+    let by_digest = call.name.starts_with("evalsha");
+    if call.node.format() >= Format::V3 && !(by_digest && call.session.scripts.has(call.get(1))) {
+        return None;
+    }
+    Some(match call.name {
+        _ if by_digest => known_by_digest(call),
+        "eval" | "eval_ro" => {
+            let digest = call.session.scripts.load(call.words.get(1))?.digest.clone();
+            eval(call, digest.as_bytes())
+        }
+        "script|load" => {
+            let text = call.session.scripts.load(call.words.get(2))?;
+            call.reply(|out| out.bulk(&text.digest))
+        }
+        "script|exists" => call.check_word_limit().and_then(|()| {
+            call.reply(|out| {
+                out.array(call.count() - 2);
+                for i in 2..call.count() {
+                    out.integer(i64::from(call.session.scripts.find(call.get(i)).is_some()));
+                }
+            })
+        }),
+        "script|flush" | "function|flush" if is_sync(call) => call.ok(),
+        "function|list" => call.reply(|out| out.array(0)),
+        _ => return None,
+    })
 }
 
 pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-/// Executes the script whose text or digest is word 1.
-fn eval(call: &mut Call<'_>, by_digest: bool) -> PlanResult {
-    let script = call.words.get(1);
-    if by_digest && script.len() != 40 {
+/// Executes the known script whose digest is word 1.
+pub(super) fn known_by_digest(call: &mut Call<'_>) -> PlanResult {
+    eval(call, call.get(1))
+}
+
+fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
+    if digest.len() != 40 {
         return Err(NO_SCRIPT.into());
     }
     let keys = match usize::try_from(call.integer(2)?) {
@@ -52,10 +58,7 @@ fn eval(call: &mut Call<'_>, by_digest: bool) -> PlanResult {
         Ok(_) => return Err("ERR Number of keys can't be greater than number of args".into()),
         Err(_) => return Err("ERR Number of keys can't be negative".into()),
     };
-    let text = match by_digest {
-        true => call.session.scripts.find(script).ok_or(NO_SCRIPT)?,
-        false => call.session.scripts.load(script).ok_or_else(unknown_script)?,
-    };
+    let text = call.session.scripts.find(digest).ok_or(NO_SCRIPT)?;
     let values = (3 + keys..call.count()).map(|i| call.bytes(i)).collect();
     let (commands, format) =
         text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;

@@ -251,7 +251,7 @@ fn scan(call: &mut Call<'_>) -> PlanResult {
     let count = count.min(MAX_SCAN_COUNT) as u32;
     let db = call.session.settings.db;
     let (scan, type_matches) = match kind {
-        Some(Some(kind)) if call.node.node_info().format >= format::Format::V3 => {
+        Some(Some(kind)) if call.node.format() >= format::Format::V3 => {
             (Command::ScanKind { db, cursor, count, pattern, kind }, true)
         }
         // An earlier format has only strings.

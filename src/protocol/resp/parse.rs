@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::encoding::parse_i64;
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
-use crate::request::{FORMAT_1_PARTS, Many, Packer, Verb};
+use crate::request::{FORMAT_1_PARTS, Many, Packer, Verb, call};
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -53,6 +53,16 @@ pub(super) struct Words {
 }
 
 impl Words {
+    /// The words that a script has passed.
+    pub(super) fn of(words: &call::Words) -> Self {
+        let (mut bytes, mut ranges) = (Vec::with_capacity(words.size_bytes()), Vec::new());
+        for word in words.from(0) {
+            ranges.push(bytes.len()..bytes.len() + word.len());
+            bytes.extend_from_slice(word);
+        }
+        Self { bytes: bytes.into(), ranges, packed: None }
+    }
+
     /// The arguments as one command for database 0, if the parser has packed them.
     pub(super) fn packed(&self) -> Option<&Many> {
         self.packed.as_deref()

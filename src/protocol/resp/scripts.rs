@@ -1,4 +1,4 @@
-//! Executes known scripts without a Lua interpreter.
+//! Executes known scripts without Lua: below format 3, and for a digest whose text is not stored.
 //!
 //! The node recognizes the scripts of common lock and rate limiter libraries, and executes commands
 //! with the same effect as one atomic batch. It finds a script by the SHA-1 of its text, or by its
@@ -61,6 +61,11 @@ impl LoadedTexts {
         LIBRARY_TEXTS.iter().chain(&self.0).find(has_digest).cloned()
     }
 
+    /// Whether the connection has loaded a text that no library sends.
+    pub(super) fn has(&self, digest: &[u8]) -> bool {
+        self.0.iter().any(|text| digest.eq_ignore_ascii_case(text.digest.as_bytes()))
+    }
+
     /// Recognizes the text of a known script. From then on, the connection finds it by its digest.
     pub(super) fn load(&mut self, text: &[u8]) -> Option<Arc<Text>> {
         if text.len() > MAX_TEXT_BYTES {
@@ -103,13 +108,4 @@ impl Text {
         }));
         Ok((commands, format))
     }
-}
-
-pub(super) fn unknown_script() -> CommandError {
-    let mut libraries: Vec<_> = SCRIPTS.iter().map(|script| script.library).collect();
-    libraries.sort_unstable();
-    libraries.dedup();
-    let known = libraries.join(", ");
-    format!("ERR unknown script: this node only executes the lock and limiter scripts of {known}")
-        .into()
 }

@@ -11,19 +11,6 @@ use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{Answer, Request, Status};
 
 commands! {
-    group "scripting"
-    /// Has no effect, because there are no functions.
-    "function|flush" -2 LOCAL [Write Scripting] => |call| {
-        match call.count() {
-            2 => call.ok(),
-            3 if call.is(2, "ASYNC") || call.is(2, "SYNC") => call.ok(),
-            3 => Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into()),
-            _ => Err(call.invalid_subcommand()),
-        }
-    };
-    /// Returns an empty list, because there are no functions.
-    "function|list" -2 LOCAL [Scripting] => |call| call.reply(|out| out.array(0));
-
     group "server"
     /// Has no effect, because the journal is compacted by itself.
     "bgrewriteaof" 1 LOCAL [Admin] =>

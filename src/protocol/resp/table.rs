@@ -56,7 +56,7 @@ commands! {
 
 /// All commands in the order of their names, each with its subcommands.
 pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
-    let on_keys = [strings::COMMANDS, keys::COMMANDS, eval::COMMANDS].concat();
+    let on_keys = [strings::COMMANDS, keys::COMMANDS].concat();
     let on_node = [server::COMMANDS, info::COMMANDS, config::COMMANDS, slow::COMMANDS].concat();
     let mut all = [&on_keys, &on_node, connection::COMMANDS, clients::COMMANDS, COMMANDS].concat();
     all.extend(acl::COMMANDS);
@@ -68,13 +68,24 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
 });
 
 fn of_call(&calls::Definition { declaration, group, memory, .. }: &calls::Definition) -> Spec {
-    let run = |call: &mut Call<'_>| {
-        let words = calls::Words::of((0..call.count()).map(|i| call.get(i)));
-        let call = calls::Call::new(call.session.settings.db, call.session.resp3, words)?;
-        execute(Command::Call(call), Format::Bulk)
-    };
     let flags = if memory == Memory::PLAIN { flags::PLAIN } else { flags::GROWS };
-    Spec { declaration, flags, group, run, subcommands: &[] }
+    let spec = Spec { declaration, flags, group, run: plan_call, subcommands: &[] };
+    if group != "scripting" {
+        return spec;
+    }
+    let flags = match declaration.name {
+        "eval" | "evalsha" | "fcall" => flags::SCRIPT,
+        "eval_ro" | "evalsha_ro" | "fcall_ro" => flags::READ_SCRIPT,
+        "script|load" => flags::LOAD_SCRIPT,
+        _ => flags::ABOUT_SCRIPTS,
+    };
+    Spec { flags, run: |call| eval::without_lua(call).unwrap_or_else(|| plan_call(call)), ..spec }
+}
+
+fn plan_call(call: &mut Call<'_>) -> PlanResult {
+    let words = calls::Words::of((0..call.count()).map(|i| call.get(i)));
+    let call = calls::Call::new(call.session.settings.db, call.session.resp3, words)?;
+    execute(Command::Call(call), Format::Bulk)
 }
 
 /// Whether the words of a command stay together in one command of the state machine.

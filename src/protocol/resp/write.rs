@@ -155,6 +155,37 @@ impl Writer<'_> {
     }
 }
 
+/// Reads a reply that this node has written in RESP3. It is packed, unless it is an error.
+pub fn value_of(mut resp: &[u8]) -> Value {
+    let mut tokens = std::iter::from_fn(|| take_token(&mut resp)).peekable();
+    if let Some(&Token::Error(text)) = tokens.peek() {
+        return Value::Error(text.to_owned());
+    }
+    let mut packed = Vec::new();
+    tokens.for_each(|token| token.encode(&mut packed));
+    Value::Packed(packed.into())
+}
+
+fn take_token<'a>(resp: &mut &'a [u8]) -> Option<Token<'a>> {
+    let line = resp.split_off(..=resp.iter().position(|&byte| byte == b'\n')?)?;
+    let (kind, text) = line.strip_suffix(b"\r\n")?.split_first()?;
+    let text = str::from_utf8(text).ok()?;
+    Some(match (kind, text.parse::<usize>()) {
+        (b'+', _) => Token::Status(text),
+        (b'-', _) => Token::Error(text),
+        (b':', _) => Token::Integer(text.parse().ok()?),
+        (b',', _) => Token::Double(text),
+        (b'$', Ok(length)) => Token::Bytes(resp.split_off(..length + 2)?.get(..length)?),
+        (b'=', Ok(length)) => {
+            Token::Bytes(resp.split_off(..length + 2)?.get("txt:".len()..length)?)
+        }
+        (b'*', Ok(count)) => Token::List(count),
+        (b'~', Ok(count)) => Token::Set(count),
+        (b'%', Ok(pairs)) => Token::Map(pairs),
+        _ => Token::Null,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

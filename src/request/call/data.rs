@@ -94,6 +94,9 @@ impl Budget {
     };
     /// The budget of a batch that only reads.
     pub const QUERY: Self = Self { rows: 64_000_000, reply_bytes: 120 << 20, ..Self::ENTRY };
+    /// The budget of a script's entry.
+    pub const UNLIMITED: Self =
+        Self { rows: 1 << 48, in_place_rows: 1 << 48, reply_bytes: 1 << 48, ..Self::ENTRY };
 }
 
 impl Default for Budget {

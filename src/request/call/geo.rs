@@ -307,7 +307,8 @@ mod tests {
             Call::parse(0, &["GEORADIUS_RO", "g", "179.9", "10", "150", "km", "ASC"]).unwrap();
         let mut slots = call.slots(|key| keys.find(&key.name));
         let budget = &mut Budget { rows: 40, ..Budget::QUERY };
-        let reply = call.run(&mut slots, &|_| None, keys.context, budget).unwrap();
+        let reply =
+            call.run(&mut slots, &|_| None, keys.context, budget, &mut Default::default()).unwrap();
         assert_eq!(show(&reply), "[179 -179]");
     }
 }

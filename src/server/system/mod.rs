@@ -7,3 +7,12 @@ pub mod listen;
 pub mod logging;
 pub mod memory;
 pub mod os;
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+/// The time since the first call.
+pub(super) fn uptime() -> Duration {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
+}

@@ -1,0 +1,103 @@
+//! Compares the preview of a lagging state machine with one that applies each entry at once.
+
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+use super::calls::{any_command, node};
+use super::*;
+use crate::fsm::preview::{Delay, Preview};
+
+/// Applies a part of the next entry.
+fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {
+    let proposal = Proposal::decode(log[fsm.applied() as usize - 1].encode()).unwrap();
+    fsm.apply_part(fsm.applied() + 1, &proposal, rng.random_range(1..20_000));
+    if let Some(mut job) = fsm.take_job() {
+        job.run();
+        fsm.finish_job(job);
+    }
+}
+
+/// Leaves out what a script can't see or may not rely on.
+fn visible(command: &Command, answer: Answer) -> Answer {
+    match answer {
+        _ if command.name().contains("rand") => Answer::Done,
+        Answer::Item(Some(item)) => Answer::Item(Some(Item { version: 0, ..item })),
+        Answer::Collection(_) => Answer::Done,
+        Answer::Names { cursor, mut names } => {
+            names.sort();
+            Answer::Names { cursor, names }
+        }
+        answer => answer,
+    }
+}
+
+#[test]
+fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied() {
+    let mut ahead = 0;
+    for seed in 0..std::env::var("SEEDS").map_or(12, |it| it.parse().unwrap()) {
+        let (rng, mut plain, mut leader) = (&mut SmallRng::seed_from_u64(seed), node(), node().fsm);
+        let (mut preview, mut log) = (Preview::default(), Vec::<Proposal>::new());
+        for stamp_ms in 1_700_000_000_000..1_700_000_000_600 {
+            while leader.applied() < plain.fsm.applied() && rng.random_bool(0.4) {
+                apply_some(&mut leader, &log, rng);
+            }
+            let draw = |_| match rng.random_range(0..100) {
+                0 => Some(Command::Count { db: 0 }),
+                1 => Some(Command::Scan {
+                    db: 0,
+                    cursor: 0,
+                    count: 9999,
+                    pattern: Some("*s*".into()),
+                }),
+                _ => any_command(rng),
+            };
+            let commands: Vec<_> = (0..3).filter_map(draw).collect();
+            let action = Action::Run { batch: Batch::all(commands.clone()), session: None };
+            if rng.random_bool(0.5) {
+                plain.apply(stamp_ms, action.clone());
+                log.push(Proposal { stamp_ms, action });
+                continue;
+            }
+            preview.release(&leader);
+            let mut budget_bytes = rng.random_range(0..200_000);
+            for proposal in &log[preview.seen() as usize - 1..] {
+                preview.follow(&leader, Some(&proposal.encode()), &mut budget_bytes);
+            }
+            while preview.begin(&leader, stamp_ms).is_none() {
+                apply_some(&mut leader, &log, rng);
+                preview.release(&leader);
+            }
+            let run = |command: &Command| loop {
+                let batch = Batch::of(command.clone());
+                match preview.run(&leader, &batch, rng.random_range(1..5000)) {
+                    Ok(reply) => break visible(command, one(reply)),
+                    Err(Delay::Wait) => apply_some(&mut leader, &log, rng),
+                    Err(Delay::Pause) => {}
+                    Err(Delay::Job(mut job)) => {
+                        job.run();
+                        preview.finish_job(job);
+                    }
+                }
+            };
+            let previewed: Vec<_> = commands.iter().map(run).collect();
+            if rng.random_bool(0.1) {
+                preview.end(None, false);
+                continue;
+            }
+            ahead += usize::from(leader.applied() < plain.fsm.applied());
+            let Reply::Answers(answers) = plain.apply(stamp_ms, action) else { panic!() };
+            let answers = commands.iter().zip(answers).map(|(command, it)| visible(command, it));
+            assert_eq!(previewed, Vec::from_iter(answers), "seed {seed}: {commands:?}");
+            let batch = Batch::all(std::mem::take(&mut preview.changes.commands));
+            log.push(Proposal {
+                stamp_ms,
+                action: Action::Scripted { batch, reply: Bytes::new() },
+            });
+            preview.end(Some(plain.fsm.applied()), true);
+        }
+        while leader.applied() < plain.fsm.applied() {
+            apply_some(&mut leader, &log, rng);
+        }
+        assert_eq!(leader.contents_hash(), plain.fsm.contents_hash(), "seed {seed}");
+    }
+    assert!(ahead > 100, "only {ahead} scripts ran behind unapplied entries");
+}

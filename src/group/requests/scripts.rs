@@ -1,0 +1,323 @@
+//! Runs a batch with scripts at the end of the leader's log, and makes an entry of its effects.
+//!
+//! The batch runs on the [preview](crate::fsm::preview), at one stamp. No command is proposed from its
+//! beginning until its entry, so the entry is applied to exactly the state that the scripts saw. A
+//! batch that only reads gets an entry too, because it may have seen uncommitted writes.
+//!
+//! While a batch takes several turns, its request and all other writes wait in the router's queue. If
+//! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
+
+use std::time::Duration;
+
+use super::long_calls::Work;
+use super::pending::{PendingRequest, Ticket};
+use crate::acl::Calls;
+use crate::fsm::command::growth_bytes;
+use crate::fsm::preview::{Delay, Preview};
+use crate::fsm::{Action, Growth, Job, Proposal, to_wall_ms};
+use crate::group::capacity::admission::reserve_space;
+use crate::group::core::Core;
+use crate::group::time::log_clock::Now;
+use crate::lua::Stop;
+use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
+use crate::raft::{EntryId, Index, Payload, Term, Time};
+use crate::request::bytes::encode_reply;
+use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, Value};
+
+/// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
+const NANOS_PER_BYTE: u64 = 8;
+
+/// A script that has begun may take the data set this far beyond its limit.
+const MAX_EXCESS_BYTES: u64 = 64 << 20;
+
+/// The proposal of a batch with its growth, or the reply to a batch that had no effect.
+pub type Finished = Result<(Proposal, Growth), Reply>;
+
+/// The batch that has the end of the log.
+struct Running {
+    ticket: Ticket,
+    is_full: bool,
+    began_at: Time,
+    /// The time that it has had the thread.
+    spent: Duration,
+    stamp_ms: u64,
+    /// `None` unless the batch is on the stack.
+    need: Option<Need>,
+}
+
+/// The scripts of a leader.
+#[derive(Default)]
+pub struct Scripts {
+    stack: Option<Stack>,
+    preview: Preview,
+    /// The term whose entries the preview has.
+    term: Term,
+    running: Option<Running>,
+    /// The result of the batch that is about to be submitted.
+    pub finished: Option<Finished>,
+    /// The job that waits for the worker, and whether the worker has one, perhaps of an ended batch.
+    job: Option<Box<Job>>,
+    is_worker_busy: bool,
+    /// Whether the running batch was continued in this turn.
+    was_continued: bool,
+    /// Whether a batch could go on, but has to wait for the next turn.
+    wants_turn: bool,
+    /// Whether no batch begins until the node has had the chance to propose its own entries. This
+    /// also keeps new requests from overtaking the queued ones.
+    is_held: bool,
+}
+
+impl Scripts {
+    /// Whether a write has to wait, because another request has the end of the log.
+    pub fn blocks(&self, ticket: Ticket) -> bool {
+        self.running.as_ref().is_some_and(|running| running.ticket != ticket)
+    }
+
+    /// Whether scripts have used up their time in this turn.
+    pub fn is_turn_full(&self) -> bool {
+        self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
+    }
+
+    /// Notes that the node has proposed its own entries, unless a batch is running.
+    pub fn on_decided(&mut self) {
+        if self.running.is_none() {
+            (self.is_held, self.wants_turn) = (false, self.is_turn_full());
+        }
+    }
+
+    /// Begins or continues a batch. Returns whether it is `finished`.
+    pub fn advance(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> bool {
+        self.follow_term(core);
+        if self.running.is_none() && (self.is_held || self.is_turn_full()) {
+            self.wants_turn = true;
+            return false;
+        }
+        let admitted =
+            if self.running.is_some() { Ok(()) } else { self.admit(core, now, pending, batch) };
+        self.was_continued = true;
+        self.finished = match admitted {
+            Err(refusal) => Some(Err(refusal)),
+            Ok(()) => {
+                self.run(core, now, pending, batch).map_err(|it| refusal(batch, it)).transpose()
+            }
+        };
+        self.finished.is_some()
+    }
+
+    fn admit(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Result<(), Reply> {
+        pending.claim.check(core.users(), &pending.request)?;
+        let invalid = |reason: &str| Err(Reply::Error(ErrorKind::Invalid, reason.to_owned()));
+        if matches!(pending.request, Request::Run { session: Some(_), .. }) {
+            return invalid("a script can't be a write of a session");
+        } else if batch.commands.len() > 1 && pending.claim.calls == Calls::Implied {
+            // The preview doesn't know the versions that the other commands would test and return.
+            return invalid("a script has to be alone in its batch");
+        } else if batch.work() > MAX_PARTS {
+            return invalid("too many keys for a transaction with a script");
+        }
+        let bytes = growth_bytes(batch);
+        let growth = Growth { likely_bytes: bytes.max(1), max_bytes: bytes.max(1) };
+        let is_full = match reserve_space(core, now, growth) {
+            Ok(()) => false,
+            Err((ErrorKind::OutOfMemory, _)) if bytes == 0 => true,
+            Err((kind, reason)) => return Err(Reply::Error(kind, reason.to_owned())),
+        };
+        if self.stack.is_none() {
+            let Some(interpreter) = core.config.interpreter else {
+                return invalid("this node runs no scripts");
+            };
+            let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
+            self.stack.insert(stack).slice.left.set(slice_of(core));
+        }
+        let (ticket, began_at, spent) = (pending.ticket, now.time, Duration::ZERO);
+        self.running = Some(Running { ticket, is_full, began_at, spent, stamp_ms: 0, need: None });
+        core.is_script_running = true;
+
+        self.preview.release(&core.fsm);
+        let mut budget_bytes = core.config.applied_bytes_per_turn;
+        for entry in core.raft.entries_after(Index(self.preview.seen())) {
+            let command = if let Payload::Command(it) = &entry.payload { Some(it) } else { None };
+            self.preview.follow(&core.fsm, command, &mut budget_bytes);
+        }
+        Ok(())
+    }
+
+    /// Serves the needs of the stack, until the batch has its proposal or has to wait.
+    fn run(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Result<Option<(Proposal, Growth)>, Stop> {
+        let Self { running: Some(running), stack: Some(stack), preview, .. } = self else {
+            unreachable!("the batch is admitted")
+        };
+        stack.slice.read();
+        loop {
+            let is_done = matches!(running.need, Some(Need::Batch(_)));
+            if !is_done && stack.slice.is_over() {
+                running.spent += slice_of(core);
+                self.wants_turn = true;
+                let limit = core.config.request_timeout / 2;
+                if running.spent.max(now.time.since(running.began_at)) < limit {
+                    return Ok(None);
+                }
+                let limit = limit.as_millis();
+                return Err(Stop(format!(
+                    "ERR the script ran for more than {limit} ms, not applied"
+                )));
+            }
+            let with = match &mut running.need {
+                None => {
+                    preview.release(&core.fsm);
+                    let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
+                        return Ok(None);
+                    };
+                    (running.stamp_ms, running.began_at) = (stamp_ms, now.time);
+                    let setting = Setting {
+                        users: core.users().clone(),
+                        login: pending.claim.login,
+                        unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
+                        is_full: running.is_full,
+                    };
+                    Resume::Begin(batch.commands.clone(), setting)
+                }
+                Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
+                Some(Need::Reply(commands)) => {
+                    check_commands(core, commands)?;
+                    match preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn) {
+                        Ok(reply) => {
+                            check_changes(core, preview)?;
+                            if !commands.is_write() {
+                                core.evictions.note_use(&commands.commands, &core.fsm, now.time);
+                            }
+                            Resume::With(Ok(reply))
+                        }
+                        Err(Delay::Pause) => continue,
+                        Err(Delay::Wait) => return Ok(None),
+                        Err(Delay::Job(job)) => {
+                            self.job = Some(job);
+                            return Ok(None);
+                        }
+                    }
+                }
+                Some(Need::Batch(result)) => {
+                    let answers = std::mem::replace(result, Ok(Vec::new()))?;
+                    return proposal_of(preview, batch, running.stamp_ms, answers).map(Some);
+                }
+            };
+            running.need = Some(stack.resume(with));
+        }
+    }
+
+    /// Ends the running batch, with its entry if it has one, and frees the end of the log.
+    pub fn end(&mut self, core: &mut Core, entry: Option<EntryId>, has_guards: bool) {
+        let Some((running, stack)) = self.running.take().zip(self.stack.as_mut()) else { return };
+        if matches!(running.need, Some(Need::Turn | Need::Reply(_))) {
+            stack.stop();
+        }
+        self.preview.end(entry.map(|entry| entry.index.0), !has_guards);
+        (self.job, core.is_script_running) = (None, false);
+    }
+
+    fn follow_term(&mut self, core: &mut Core) {
+        if std::mem::replace(&mut self.term, core.raft.term()) != self.term {
+            self.end(core, None, false);
+            self.preview.reset();
+        }
+    }
+
+    /// Takes back a job. If another one waits, this one belongs to a batch that has ended.
+    pub fn on_worked(&mut self, job: Box<Job>) {
+        self.is_worker_busy = false;
+        if self.job.is_none() {
+            self.preview.finish_job(job);
+        }
+    }
+
+    /// Ends a turn, and returns whether the next one has to follow at once.
+    pub fn end_turn(&mut self, core: &mut Core, reclaimed_keys: usize) -> bool {
+        let Some(stack) = &self.stack else { return false };
+        self.wants_turn |= stack.slice.left.replace(slice_of(core)).is_zero();
+        self.follow_term(core);
+        if !std::mem::take(&mut self.was_continued) && self.running.is_some() {
+            self.end(core, None, false);
+            self.wants_turn = true;
+        }
+        if let Some(job) = self.job.take_if(|_| !self.is_worker_busy) {
+            self.is_worker_busy = true;
+            core.out.work.push(Work::of_script(job));
+        }
+        self.is_held = self.wants_turn || self.running.is_some();
+        self.preview.release(&core.fsm);
+        self.preview.reclaim(reclaimed_keys) | std::mem::take(&mut self.wants_turn)
+    }
+}
+
+fn slice_of(core: &Core) -> Duration {
+    let nanos = (core.config.applied_bytes_per_turn as u64).saturating_mul(NANOS_PER_BYTE);
+    Duration::from_nanos(nanos).max(Duration::from_micros(5))
+}
+
+fn check_commands(core: &Core, batch: &Batch) -> Result<(), Stop> {
+    if batch.commands.iter().any(|it| matches!(it, Command::Clear { .. })) {
+        return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
+    }
+    core.fsm.check(batch).map_err(|reason| Stop(format!("ERR {reason}, script not applied")))
+}
+
+fn check_changes(core: &Core, Preview { changes, .. }: &Preview) -> Result<(), Stop> {
+    let excess_bytes = (changes.growth_bytes.max(0) as u64).saturating_sub(MAX_EXCESS_BYTES);
+    if changes.parts.max(changes.keys.len()) > MAX_PARTS {
+        Err(Stop(format!("ERR the script has more than {MAX_PARTS} writes, not applied")))
+    } else if changes.bytes > MAX_ENTRY_BYTES {
+        Err(too_large())
+    } else if !core.fsm.fits(
+        excess_bytes,
+        core.writes.growth().likely_bytes,
+        core.config.memory.bytes,
+    ) {
+        Err(Stop("OOM the script's writes exceed 'maxmemory', not applied".into()))
+    } else {
+        Ok(())
+    }
+}
+
+fn proposal_of(
+    Preview { changes, .. }: &mut Preview,
+    original: &Batch,
+    stamp_ms: u64,
+    answers: Vec<Answer>,
+) -> Result<(Proposal, Growth), Stop> {
+    let mut reply = Vec::new();
+    encode_reply(&mut reply, &Reply::Answers(answers));
+    let commands = std::mem::take(&mut changes.commands);
+    let batch = Batch { guards: original.guards.clone(), commands };
+    if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
+        return Err(too_large());
+    }
+    let bytes = changes.growth_bytes.max(0) as u64;
+    let action = Action::Scripted { batch, reply: reply.into() };
+    Ok((Proposal { stamp_ms, action }, Growth { likely_bytes: bytes, max_bytes: bytes }))
+}
+
+/// The reply to a batch that was stopped. A transaction fails as a whole.
+fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
+    match batch.commands.len() {
+        1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
+        _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
+    }
+}

@@ -1,0 +1,195 @@
+//! Runs a batch with scripts on a stack of its own, so that it can pause while the node takes turns.
+//!
+//! The stack lives as long as its Lua state. It suspends for each command, and when its time in this
+//! turn is over. It is never dropped while Lua has frames on it.
+
+use std::cell::Cell;
+use std::ptr::NonNull;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use corosensei::stack::DefaultStack;
+use corosensei::{Coroutine, Yielder};
+
+use super::Engine;
+use super::host::Stop;
+use crate::acl::{Calls, Claim, Denial, Login, Users};
+use crate::request::{Answer, Batch, Call, Command, Declaration, Reply, Value};
+
+const STACK_BYTES: usize = 8 << 20;
+
+/// The maximum size of the commands and the answers in the entry of a batch.
+pub const MAX_ENTRY_BYTES: usize = 31 << 20;
+
+/// What a node needs from the layers above it to run scripts.
+#[derive(Debug, Clone, Copy)]
+pub struct Interpreter {
+    /// Runs a script with the table of all commands.
+    pub(crate) run: fn(&mut Engine, &Call, &Rc<Run>) -> Result<Value, Stop>,
+    /// A monotonic clock. Without one, each reading counts as a microsecond.
+    pub(crate) clock: Option<fn() -> Duration>,
+}
+
+/// The facts that stay the same while a batch runs.
+pub struct Setting {
+    pub users: Arc<Users>,
+    pub login: Login,
+    /// The stamp of the batch, by the wall clock.
+    pub unix_ms: u64,
+    /// Whether memory was full at the beginning.
+    pub is_full: bool,
+}
+
+/// The value with which the stack goes on.
+pub enum Resume {
+    Begin(Vec<Command>, Setting),
+    /// The result of a [`Need`]. After a pause, the reply means nothing.
+    With(Result<Reply, Stop>),
+}
+
+/// The reason why the stack is suspended.
+pub enum Need {
+    /// The next turn, because the time of this one is over.
+    Turn,
+    /// The reply to these commands.
+    Reply(Batch),
+    /// The next batch, because the last one has this result.
+    Batch(Result<Vec<Answer>, Stop>),
+}
+
+/// The time that scripts have left in this turn.
+#[derive(Debug, Default)]
+pub struct Slice {
+    clock: Option<fn() -> Duration>,
+    read_at: Cell<Duration>,
+    /// The time as of the last reading.
+    pub left: Cell<Duration>,
+}
+
+impl Slice {
+    /// Returns the time since the last reading.
+    pub fn read(&self) -> Duration {
+        let now = self.clock.map_or(self.read_at.get() + Duration::from_micros(1), |read| read());
+        now.saturating_sub(self.read_at.replace(now))
+    }
+
+    /// Charges the time since the last reading, and returns whether none is left.
+    pub fn is_over(&self) -> bool {
+        self.left.update(|left| left.saturating_sub(self.read()));
+        self.left.get().is_zero()
+    }
+}
+
+/// The node, as the code on the stack sees it during one batch.
+pub struct Run {
+    yielder: NonNull<Yielder<Resume, Need>>,
+    slice: Rc<Slice>,
+    pub setting: Setting,
+}
+
+impl Run {
+    fn suspend(&self, need: Need) -> Result<Reply, Stop> {
+        // SAFETY: A run is owned only by the stack's function and by its engine, which is a local
+        // of that function. The yielder is valid until the function returns.
+        match unsafe { self.yielder.as_ref() }.suspend(need) {
+            Resume::With(result) => result,
+            Resume::Begin(..) => unreachable!("a batch begins after the last one has ended"),
+        }
+    }
+
+    /// Executes commands on the preview.
+    pub fn execute(&self, batch: Batch) -> Result<Reply, Stop> {
+        self.suspend(Need::Reply(batch))
+    }
+
+    /// Checks the caller's rights to a command, and to the batch that was made of it.
+    pub fn check(&self, command: &'static Declaration, batch: &Batch) -> Result<(), Denial> {
+        let claim = Claim { login: self.setting.login, calls: Calls::One(command) };
+        claim.check_batch(&self.setting.users, batch)
+    }
+
+    /// Pauses if the time of this turn is over.
+    pub fn tick(&self) -> Result<(), Stop> {
+        if self.slice.is_over() { self.suspend(Need::Turn).map(drop) } else { Ok(()) }
+    }
+}
+
+/// A stack with a Lua state.
+pub struct Stack {
+    coroutine: Coroutine<Resume, Need, ()>,
+    pub slice: Rc<Slice>,
+}
+
+impl Stack {
+    pub fn new(interpreter: Interpreter) -> Result<Self, Stop> {
+        let memory = DefaultStack::new(STACK_BYTES)
+            .map_err(|error| Stop(format!("ERR no memory for the stack of scripts: {error}")))?;
+        let slice = Rc::new(Slice { clock: interpreter.clock, ..Slice::default() });
+        let shared = slice.clone();
+        let coroutine = Coroutine::with_stack(memory, move |yielder: &Yielder<_, _>, mut next| {
+            let mut engine = Engine::default();
+            while let Resume::Begin(commands, setting) = next {
+                let run = Rc::new(Run { yielder: yielder.into(), slice: shared.clone(), setting });
+                next =
+                    yielder.suspend(Need::Batch(answer(interpreter, &mut engine, commands, &run)));
+            }
+        });
+        Ok(Self { coroutine, slice })
+    }
+
+    /// Goes on until the next need.
+    pub fn resume(&mut self, with: Resume) -> Need {
+        self.coroutine.resume(with).as_yield().expect("only a dropped stack ends")
+    }
+
+    /// Ends a batch that has begun.
+    pub fn stop(&mut self) {
+        while !matches!(self.resume(stopped()), Need::Batch(_)) {}
+    }
+}
+
+impl Drop for Stack {
+    fn drop(&mut self) {
+        while !self.coroutine.done() {
+            self.coroutine.resume(stopped());
+        }
+    }
+}
+
+fn stopped() -> Resume {
+    Resume::With(Err(Stop(String::new())))
+}
+
+/// The error for a batch whose entry would be too large.
+pub fn too_large() -> Stop {
+    let limit = MAX_ENTRY_BYTES >> 20;
+    Stop(format!("ERR the script's writes and reply exceed {limit} MiB, not applied"))
+}
+
+fn answer(
+    interpreter: Interpreter,
+    engine: &mut Engine,
+    commands: Vec<Command>,
+    run: &Rc<Run>,
+) -> Result<Vec<Answer>, Stop> {
+    let (mut answers, mut bytes) = (Vec::new(), 0);
+    for command in commands {
+        let answer = match command {
+            Command::Call(call) if call.is_script() => {
+                Answer::Value((interpreter.run)(engine, &call, run)?.packed())
+            }
+            command => match run.execute(Batch::of(command))? {
+                Reply::Answers(mut one) => one.swap_remove(0),
+                _ => return Err(too_large()),
+            },
+        };
+        bytes += answer.size_bytes();
+        if bytes > MAX_ENTRY_BYTES {
+            return Err(too_large());
+        }
+        answers.push(answer);
+        run.tick()?;
+    }
+    Ok(answers)
+}

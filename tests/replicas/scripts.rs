@@ -1,0 +1,135 @@
+//! Scripts at the end of the leader's log: what they see, what waits for them, and what is left of
+//! one that doesn't finish.
+
+use raftcache::format::Format;
+use raftcache::request::{
+    Answer, Batch, Call, Command, Consistency, Guard, Key, Reply, Request, Value,
+};
+
+use crate::cluster::Cluster;
+
+const COUNT: &str =
+    "local n = (redis.call('GET', 'n') or 0) + 1 redis.call('SET', 'n', n) return n";
+
+/// Takes many turns between its read and its write.
+const SLOW_COUNT: &str = "local n = (redis.call('GET', 'n') or 0) + 1 for i = 1, 1e6 do end \
+                          redis.call('SET', 'n', n) return n";
+
+fn script(text: &str) -> Command {
+    Command::Call(Call::parse(0, &["EVAL", text, "0"]).unwrap())
+}
+
+fn eval(text: &str) -> Request {
+    Request::run(script(text))
+}
+
+fn add(by: i64) -> Request {
+    Request::run(Command::Increment { key: Key::new("n"), by })
+}
+
+fn shown(reply: Reply) -> String {
+    let Reply::Answers(mut answers) = reply else { return format!("{reply:?}") };
+    match answers.remove(0) {
+        Answer::Integer(number) => number.to_string(),
+        Answer::Value(value) => match value.unpacked().unwrap() {
+            Value::Integer(number) => number.to_string(),
+            value => String::from_utf8_lossy(value.text().unwrap()).into_owned(),
+        },
+        answer => panic!("{answer:?}"),
+    }
+}
+
+fn cluster() -> Cluster {
+    let mut cluster =
+        Cluster::with(3, |it| (it.format, it.applied_bytes_per_turn) = (Format::NEWEST, 10_000));
+    cluster.run_ms(200);
+    cluster
+}
+
+/// Sends the requests at once, each on a connection of its own, and returns their replies.
+fn together<const N: usize>(cluster: &mut Cluster, requests: [Request; N]) -> [String; N] {
+    let (leader, mut connections) = (cluster.leader().unwrap(), 1..);
+    let sent = requests.map(|request| cluster.send(leader, connections.next().unwrap(), request));
+    sent.map(|asked| shown(cluster.wait_for(asked)))
+}
+
+#[test]
+fn scripts_see_the_writes_before_them_and_share_their_sync() {
+    let mut cluster = cluster();
+    let [leader, one, another] = cluster.roles();
+    let requests = [add(10), eval(COUNT), add(10), eval(COUNT)];
+    assert_eq!(together(&mut cluster, requests.clone()), ["10", "11", "21", "22"]);
+    cluster.cut(leader, one);
+    cluster.cut(leader, another);
+    let before = cluster.raft(leader).last().index.0;
+    let sent = requests.map(|request| cluster.send(leader, 1, request));
+    let read = cluster.send(leader, 2, eval("return redis.call('GET', 'n')"));
+    cluster.run_ms(50);
+    assert_eq!(cluster.raft(leader).last().index.0, before + 5);
+    assert_eq!((cluster.reply(sent[1]), cluster.reply(read)), (None, None));
+}
+
+#[test]
+fn no_write_comes_between_the_read_and_the_write_of_a_slow_script() {
+    let requests = [eval(SLOW_COUNT), add(10), eval(SLOW_COUNT)];
+    assert_eq!(together(&mut cluster(), requests), ["1", "11", "12"]);
+}
+
+#[test]
+fn a_script_beyond_a_limit_has_no_effect_but_one_with_an_error_keeps_its_writes() {
+    let mut cluster = cluster();
+    let term = cluster.raft(cluster.follower()).term();
+    for (rest, error) in [
+        ("while true do end", "not applied"),
+        ("redis.pcall('FLUSHALL')", "not applied"),
+        ("local s = ('x'):rep(8e6) for i = 1, 5 do redis.pcall('SET', i, s) end", "31 MiB"),
+    ] {
+        let failing = eval(&format!("redis.call('INCRBY', 'n', 100) {rest}"));
+        let reset = eval("redis.call('SET', 'n', 0) return 0");
+        let [_, failed, next] = together(&mut cluster, [reset, failing, eval(COUNT)]);
+        assert!(failed.contains(error), "{failed}");
+        assert_eq!(next, "1", "{rest}");
+    }
+    let failing = eval("redis.call('INCR', 'n') redis.call('LPOP', 'n') redis.call('INCR', 'n')");
+    let [failed, next] = together(&mut cluster, [failing, add(0)]);
+    assert!(failed.starts_with("WRONGTYPE") && next == "2", "{failed} {next}");
+    assert_eq!(cluster.raft(cluster.follower()).term(), term);
+}
+
+#[test]
+fn the_next_script_does_not_see_one_whose_guard_fails() {
+    let guards = vec![Guard { key: Key::new("watched"), version: 7 }];
+    let batch = Batch { guards, commands: vec![script(COUNT)] };
+    let guarded = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+    assert_eq!(together(&mut cluster(), [guarded, eval(COUNT)]), ["GuardFailed", "1"]);
+}
+
+#[test]
+fn a_script_waits_for_its_long_commands_and_lists_its_own_keys() {
+    let text = "for i = 1, 500 do redis.call('SADD', 's', i) end \
+                redis.call('SUNIONSTORE', 't', 's', 's') redis.call('DEL', 's', 'n') \
+                return #redis.call('SMEMBERS', 't') .. table.concat(redis.call('KEYS', '*')) \
+                    .. redis.call('DBSIZE') .. redis.call('RANDOMKEY')";
+    assert_eq!(together(&mut cluster(), [add(1), eval(text)]), ["1", "500t1t"]);
+}
+
+#[test]
+fn a_forwarded_script_takes_effect_once_whenever_the_leader_dies() {
+    for (text, millis) in (0..8).flat_map(|millis| [(COUNT, millis), (SLOW_COUNT, millis)]) {
+        let mut cluster = cluster();
+        let [leader, follower, _] = cluster.roles();
+        let asked = cluster.send(follower, 1, eval(text));
+        cluster.run_ms(millis);
+        cluster.kill(leader);
+        assert_eq!(shown(cluster.wait_for(asked)), "1", "after {millis} ms");
+        assert_eq!(shown(cluster.call(follower, 1, eval(COUNT))), "2", "after {millis} ms");
+    }
+}
+
+/// A client that has loaded the script with which redis-py releases a lock before the upgrade.
+#[test]
+fn a_known_digest_works_without_its_text() {
+    let words = ["EVALSHA", "c3f8721cbb97f72bc19e972846bd7aaf91901658", "1", "n", "5"];
+    let release = Request::run(Command::Call(Call::parse(0, &words).unwrap()));
+    assert_eq!(together(&mut cluster(), [add(5), release, add(0)]), ["5", "1", "0"]);
+}
