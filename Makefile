@@ -22,8 +22,9 @@ SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_
 COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
-# The simulator and the mutants share one build. Unless a mutant is chosen, no rule is broken.
-SIM       = $(CARGO) test --locked --profile sim --features mutants --test sim
+# The tests that need speed share one build. Unless a mutant is chosen, no rule is broken.
+OPTIMIZED = $(CARGO) test --locked --profile sim --features mutants
+SIM       = $(OPTIMIZED) --test sim
 # The commit of the release that this version has to run beside, and where its build is kept.
 RELEASE   = a436f22
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
@@ -99,6 +100,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000
 	$(MAKE) mutants
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
+	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
 	$(MAKE) upgrades RELEASE=d5b30b7
 	$(MAKE) clients PROFILE=test
 	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
@@ -122,7 +124,7 @@ bench-build:
 
 bench: bench-build ## compare with redis, valkey, memcached and etcd if installed; QUICK=1 for a short try, ONLY=growth or ONLY=stability for long ones
 	@CACHED='$(TARGET)/release/cached' CACHECLI='$(TARGET)/release/cachecli' QUICK='$(QUICK)' ONLY='$(ONLY)' \
-		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' \
+		RELEASED='$(RELEASED)' RESULTS='$(TARGET)/bench-results' NODE_PACKAGES='$(TARGET)/clients/node' \
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 

@@ -5,9 +5,15 @@ set -euo pipefail
 
 # Valkey stays optional, because Debian 12 has no package of it.
 if [[ ${CI:-} == true ]]; then
-    for tool in redis-server redis-benchmark memcached etcd protoc; do
+    for tool in redis-server redis-benchmark memcached etcd protoc npm; do
         command -v "$tool" >/dev/null || { echo "$tool is not installed, and CI=true" >&2; exit 1; }
     done
+fi
+
+# BullMQ is among the packages of `make clients`. Without it, its row is skipped.
+clients=$(dirname "$0")/../../tests/compatibility/third_party/node
+if command -v npm >/dev/null && ! cmp -s "$clients/package-lock.json" "$NODE_PACKAGES/installed"; then
+    bash "$clients/install.sh" "$NODE_PACKAGES" "$clients/package-lock.json" >&2 || [[ ${CI:-} != true ]]
 fi
 
 WORK=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")

@@ -12,7 +12,7 @@ use crate::servers::redis::VALKEY;
 use crate::table::number;
 use crate::{Outcome, Settings};
 
-const CLIENTS: u64 = 50;
+pub const CLIENTS: u64 = 50;
 
 /// The beginning of a command that fills a key, and its words for each element. Without such
 /// words, each element takes a command.
@@ -49,7 +49,7 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
 }
 
 /// Starts a cluster of this size in an empty directory, and Valkey if it is wanted and installed.
-fn start(settings: &Settings, nodes: usize, has_peer: bool) -> Outcome<Vec<Server>> {
+pub fn start(settings: &Settings, nodes: usize, has_peer: bool) -> Outcome<Vec<Server>> {
     let dir = settings.dir.join("collections");
     let _ = std::fs::remove_dir_all(&dir);
     let mut servers = vec![Cluster::start(&settings.programs, &dir, nodes, &[])?.server];
@@ -137,7 +137,7 @@ fn measure_size(settings: &Settings, rows: &mut Vec<Row>) -> Outcome<()> {
     Ok(())
 }
 
-fn numbered(pattern: &str, number: u64) -> String {
+pub fn numbered(pattern: &str, number: u64) -> String {
     pattern.replace('#', &format!("{number:08}"))
 }
 
@@ -159,7 +159,7 @@ fn fill(server: &Server, (command, element): Filling, numbers: Range<u64>) -> Ou
 
 /// Lets each client send one command after the other, with scattered numbers below `size`. Returns
 /// the requests per second, and the processor time of each in µs. An error or a nil ends the run.
-fn load(
+pub fn load(
     settings: &Settings,
     server: &Server,
     command: &str,

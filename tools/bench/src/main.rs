@@ -11,6 +11,7 @@
 //! ```text
 //! CACHED, CACHECLI   the two programs of raftcache
 //! RELEASED           the directory with those of the last release; optional
+//! NODE_PACKAGES      the directory in which BullMQ is installed; optional
 //! WORK               an empty directory on the disk to measure
 //! RESULTS            the directory for the table, the JSON file and the chart
 //! QUICK              if set, the run is too short for figures and only shows that it works
@@ -19,6 +20,7 @@
 //!                    elections in an hour of slow syncs and pauses
 //! ```
 
+mod applications;
 mod chart;
 mod collections;
 mod durability;
@@ -66,6 +68,8 @@ pub struct Settings {
     pub programs: Programs,
     /// The programs of the last release, if they have been built.
     pub released: Option<Programs>,
+    /// The directory in which BullMQ is installed, if it is.
+    pub node_packages: Option<PathBuf>,
     /// The directory for the data of all servers.
     pub dir: PathBuf,
     pub results: PathBuf,
@@ -101,7 +105,9 @@ impl Settings {
             cachecli: dir.join("cachecli"),
             launcher: Vec::new(),
         });
+        let node_packages = env::var_os("NODE_PACKAGES").map(PathBuf::from);
         Ok(Self {
+            node_packages: node_packages.filter(|dir| dir.join("node_modules/bullmq").exists()),
             released: released.filter(|programs| programs.cached.exists()),
             programs: Programs {
                 cached: variable("CACHED")?.into(),
@@ -168,6 +174,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         rows.extend(many_keys::measure(settings)?);
     }
     rows.extend(collections::measure(settings)?);
+    rows.extend(applications::measure(settings)?);
     rows.extend(large_delete::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);

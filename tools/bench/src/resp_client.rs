@@ -76,6 +76,16 @@ impl Connection {
         Ok(self.0.get_mut().write_all(&requests)?)
     }
 
+    /// Checks that these bytes come next, which is faster than parsing them.
+    pub fn receive_exactly(&mut self, expected: &[u8]) -> Outcome<()> {
+        let mut found = vec![0; expected.len()];
+        self.0.read_exact(&mut found)?;
+        if found != expected {
+            return Err(format!("unexpected reply: {}", found.escape_ascii()).into());
+        }
+        Ok(())
+    }
+
     /// Returns the next reply, as [`Connection::call`] does.
     pub fn receive(&mut self) -> Outcome<String> {
         let mut line = String::new();
