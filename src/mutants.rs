@@ -315,6 +315,14 @@ mutants! {
     LateNeverAnswered,
     /// A request is forwarded to the leader twice, and executed twice.
     ForwardedTwice,
+    /// The messages of one turn reach their subscribers in reverse order.
+    MessagesReversed,
+    /// A subscriber gets a message twice.
+    MessageDeliveredTwice,
+    /// Subscribers stay connected although their node has skipped entries.
+    SilentGap,
+    /// The subscriptions of a process that has ended are never deleted.
+    DeadRunSubscribes,
     /// A node that doesn't lead forwards a forwarded request again.
     ForwardedOn,
     /// A forwarded request is executed in a later term than it was sent in.

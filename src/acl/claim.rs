@@ -66,8 +66,7 @@ impl Claim {
         if users.is_initial() || matches!(self.calls, Calls::Exempt) {
             return Ok(());
         }
-        let user = users.user_of(self.login)?;
-        if user.is_unrestricted() { Ok(()) } else { check(user) }
+        check(users.user_of(self.login)?)
     }
 }
 
@@ -191,7 +190,9 @@ impl User {
     }
 
     fn may_write(&self) -> bool {
-        self.has_writable_keys() && self.commands().any(|it| it.is_in(Category::Write))
+        let writes = |it: &Declaration| self.has_writable_keys() && it.is_in(Category::Write);
+        let publishes = |it: &Declaration| self.has_channels() && it.name.ends_with("publish");
+        self.commands().any(|it| writes(it) || publishes(it))
     }
 
     /// Checks the rights to a request.
@@ -221,6 +222,14 @@ impl User {
     }
 
     fn check_batch(&self, calls: &Calls, batch: &Batch) -> Result<(), Denial> {
+        for step in batch.commands.iter().flat_map(Command::steps) {
+            if let Command::Call(call) = step {
+                self.check_channels(call.declaration(), call.words().from(1))?;
+            }
+        }
+        if self.is_unrestricted() {
+            return Ok(());
+        }
         let mut rest = &batch.commands[..];
         let calls = match calls {
             Calls::One(command) => &[(*command, u32::MAX)][..],

@@ -30,6 +30,9 @@ pub enum Denial {
     /// The user with this name may not use this key in this way.
     #[error("User {0} has no permissions to access the '{key}' key", key = .1.escape_debug())]
     Key(String, String),
+    /// The user with this name may not use this channel or pattern.
+    #[error("User {0} has no permissions to access the '{it}' channel", it = .1.escape_debug())]
+    Channel(String, String),
 }
 
 impl Denial {
@@ -39,7 +42,7 @@ impl Denial {
             Self::NoLogin => ErrorKind::NoAuth,
             Self::WrongPassword => ErrorKind::WrongPassword,
             Self::Loading => ErrorKind::NoLeader,
-            Self::Command(..) | Self::Key(..) => ErrorKind::NoPermission,
+            Self::Command(..) | Self::Key(..) | Self::Channel(..) => ErrorKind::NoPermission,
         }
     }
 }
@@ -158,6 +161,10 @@ impl User {
         self.keys.iter().any(|(access, _)| access.write)
     }
 
+    pub(super) fn has_channels(&self) -> bool {
+        !self.channels.is_empty()
+    }
+
     /// The commands that rules permit by name.
     pub(super) fn named_commands(&self) -> impl Iterator<Item = &str> {
         self.exceptions.iter().filter_map(|exception| match exception {
@@ -166,7 +173,7 @@ impl User {
         })
     }
 
-    /// Whether the user may run every command on every key.
+    /// Whether the user may run every command on every key. Channels may still be forbidden.
     pub fn is_unrestricted(&self) -> bool {
         self.permits_all && self.exceptions.is_empty() && self.has_all_keys()
     }
@@ -203,9 +210,37 @@ impl User {
         if self.has_all_keys() || self.keys.iter().any(permits) {
             return Ok(());
         }
-        let shown = String::from_utf8_lossy(&name[..name.len().min(SHOWN_KEY_BYTES)]);
-        Err(Denial::Key(self.name.clone(), shown.into_owned()))
+        Err(Denial::Key(self.name.clone(), shown(name)))
     }
+
+    /// Checks the right to a channel or a pattern. As in Redis, a rule has to name a pattern exactly.
+    pub fn check_channel(&self, name: &[u8], is_pattern: bool) -> Result<(), Denial> {
+        let permits = |rule: &Bytes| {
+            if is_pattern { rule == "*" || rule == name } else { matches(rule, name) }
+        };
+        let denial = || Denial::Channel(self.name.clone(), shown(name));
+        self.channels.iter().any(permits).then_some(()).ok_or_else(denial)
+    }
+
+    /// Checks the rights to the channels among the arguments of a command.
+    pub fn check_channels<'a>(
+        &self,
+        command: &Declaration,
+        arguments: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), Denial> {
+        let count = match command.name {
+            "publish" | "spublish" => 1,
+            "subscribe" | "psubscribe" | "ssubscribe" => usize::MAX,
+            _ => 0,
+        };
+        arguments
+            .take(count)
+            .try_for_each(|it| self.check_channel(it, command.name == "psubscribe"))
+    }
+}
+
+fn shown(name: &[u8]) -> String {
+    String::from_utf8_lossy(&name[..name.len().min(SHOWN_KEY_BYTES)]).into_owned()
 }
 
 /// Most patterns are a prefix and a star. For these, the length of the name doesn't matter.

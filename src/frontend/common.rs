@@ -6,6 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+
 use super::client::Client;
 use super::gate::Logins;
 use super::limits::ClientLimits;
@@ -15,6 +17,7 @@ use crate::group::{Counts, Input};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
+use crate::request::event::Push;
 use crate::request::{Answer, Reply};
 use crate::tls::Tls;
 
@@ -36,6 +39,8 @@ pub struct Common {
     pub paused: Option<u64>,
     /// Connections for which something has happened since the last round.
     pub woken: Vec<u64>,
+    /// Messages of other connections, which the next round delivers.
+    pub pushes: Vec<Push>,
     /// The clients.
     pub clients: ByConnection<Client>,
     /// Clients that wait for something that may take long, such as WAIT or the end of a pause.
@@ -98,8 +103,17 @@ impl Common {
 
     /// Removes a client from all lists.
     pub fn remove_client(&mut self, id: u64) {
-        self.clients.remove(&id);
+        // This causes a turn, so that PUBLISH soon stops counting the client.
+        if self.clients.remove(&id).is_some_and(|client| client.description.is_subscriber()) {
+            self.woken.push(id);
+        }
         self.blocked.remove(&id);
+    }
+
+    /// Makes the next round send a client an encoded message.
+    pub fn push(&mut self, id: u64, message: Bytes) {
+        self.pushes.push(Push { to: [id].into(), resp2: message.clone(), resp3: message });
+        self.woken.push(id);
     }
 
     /// Makes the next round close the connection of a client.

@@ -32,6 +32,9 @@ const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
 /// much again, if it looks for a reply only after it has sent a file that is too large.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
 
+/// Bytes of unsent pushed messages at which a connection is closed.
+const MAX_PUSHED_BYTES: usize = 32 << 20;
+
 /// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
 /// includes a TLS handshake. A client that sends nothing has no such limit.
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,6 +82,8 @@ pub struct Connection {
     pub has_ended: bool,
     /// Whether the connection is in the queue of those that have more to do.
     pub is_deferred: bool,
+    /// Whether a pushed message has put the connection into the next round already.
+    pub is_woken_by_push: bool,
     /// The time of the connection's entry in the list of timers.
     pub timer: Option<Instant>,
     /// This connection's share of the bytes that are counted for all connections.
@@ -119,6 +124,7 @@ impl Connection {
             pipeline: Pipeline::default(),
             has_ended: false,
             is_deferred: false,
+            is_woken_by_push: false,
             timer: None,
             buffered_bytes: 0,
             is_input_over: false,
@@ -144,6 +150,7 @@ impl Connection {
     /// The first half of a round: continues with what had to wait, then reads and decodes.
     pub fn begin_round(&mut self, cx: &mut Context) -> io::Result<()> {
         self.pipeline.is_closing |= cx.common.is_stopping;
+        self.is_woken_by_push = false;
         // If the process was paused, the awaited bytes may have arrived without a report.
         self.ready.is_readable |= self.timer.is_some_and(|at| at <= cx.now);
         if let Some(tls) = &mut self.tls {
@@ -361,9 +368,13 @@ impl Connection {
                 "closing the connection of {cx}: it has more than {limit} bytes of unread replies; \
                  it should send fewer requests"
             );
-            cx.common.info.evicted_clients += 1;
-            self.has_ended = true;
+        } else if self.pipeline.pushed_bytes() > MAX_PUSHED_BYTES {
+            log::warn!("closing the connection of {cx}: it reads its messages too slowly");
+        } else {
+            return;
         }
+        cx.common.info.evicted_clients += 1;
+        self.has_ended = true;
     }
 
     /// The time at which the connection is closed unless it makes progress.
@@ -382,7 +393,10 @@ impl Connection {
             || self.tls.as_ref().is_some_and(|tls| tls.is_handshaking());
         let has_unsent = self.has_unsent();
         let is_abandoned = self.ready.has_hung_up && pipeline.is_stalled();
-        let is_idle = !limits.idle_timeout.is_zero() && pipeline.is_idle() && !has_unsent;
+        let is_idle = !limits.idle_timeout.is_zero()
+            && pipeline.is_idle()
+            && !has_unsent
+            && !cx.common.clients[&cx.id].description.is_subscriber();
         // While the connection waits for a new budget, the client isn't to blame.
         let is_served = cx.has_budget() || !self.has_work(cx);
         let mut deadline = self.lingering.map(|(until, _)| until);

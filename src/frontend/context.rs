@@ -196,6 +196,7 @@ impl NodeContext for Context<'_> {
                 output_limit_bytes: common.limits.output_limit_bytes,
             },
             evicted: counts.evicted.saturating_sub(common.counts_at_reset.evicted),
+            subscribers: counts.subscribers,
             expired: counts.expired.saturating_sub(common.counts_at_reset.expired),
         }
     }

@@ -116,6 +116,7 @@ impl Gate {
     #[inline]
     pub fn admits_at_once(&self, logins: &mut Logins, judgement: Judgement) -> bool {
         let admits = self.unrestricted_by == Some(logins.users.hash())
+            && judgement != Judgement::Message
             && !needs_current_users(&logins.users, judgement);
         logins.anonymous_requests += u64::from(admits && self.is_anonymous);
         admits
@@ -154,22 +155,20 @@ impl Judge<'_> {
     pub fn authorize(&mut self, judgement: Judgement, check: Check<'_>) -> Verdict {
         let (users, login) = (&self.logins.users, self.gate.login);
         let user = users.user_of(login);
+        let is_repeated = matches!(judgement, Judgement::Repeated | Judgement::Message);
         self.gate.is_anonymous = user.as_ref().is_ok_and(|user| !login.is_proved_for(user));
         let is_unrestricted = user.as_ref().is_ok_and(|user| user.is_unrestricted());
         self.gate.unrestricted_by =
             (is_unrestricted && !users.is_provisional()).then(|| users.hash());
         let mut verdict = user.and_then(check);
         // Only a request of `default` can wait for the real users, because no other id is known.
-        if users.is_provisional()
-            && judgement == Judgement::Repeated
-            && (verdict.is_err() || login.user != 0)
-        {
+        if users.is_provisional() && is_repeated && (verdict.is_err() || login.user != 0) {
             return self.catch_up().map(|_| Err(Denial::Loading));
         }
         if verdict.is_err() || needs_current_users(users, judgement) {
             let is_sure = ready!(self.catch_up());
             // The user may have got the right meanwhile. The state that answers will know.
-            if !is_sure && judgement == Judgement::Repeated && verdict != Err(Denial::NoLogin) {
+            if !is_sure && is_repeated && verdict != Err(Denial::NoLogin) {
                 verdict = Ok(());
             }
         }

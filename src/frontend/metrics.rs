@@ -252,7 +252,7 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
 }
 
 fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
-    let node_info = &node.info;
+    let (node_info, subscribers) = (&node.info, node.counts.subscribers);
     let info = vec![
         ("name", status.name.clone()),
         ("version", VERSION.to_owned()),
@@ -282,6 +282,10 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         ),
         ("connections", "Connected clients", node.clients.clients),
         ("connections_limit", "Maximum number of connected clients", node_info.clients_limit),
+        ("pubsub_clients", "Clients with a subscription", subscribers.clients),
+        ("pubsub_channels", "Channels of these clients", subscribers.channels),
+        ("pubsub_patterns", "Patterns of these clients", subscribers.patterns),
+        ("pubsub_shard_channels", "Shard channels of these clients", subscribers.shard_channels),
         ("uptime_seconds", "Time since the process started", node_info.uptime_s),
         (
             "warnings",
@@ -324,6 +328,7 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
             counts.expired,
         ),
         ("evicted_keys", "Keys that this node has evicted as the leader", counts.evicted),
+        ("pubsub_deliveries", "Messages passed to subscribers", counts.subscribers.deliveries),
         ("snapshots_written", "Snapshots that this node has written", counts.snapshots_written),
         (
             "snapshots_installed",

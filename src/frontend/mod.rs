@@ -80,7 +80,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use parking_lot::MutexGuard;
 use siphasher::sip128::SipHasher13;
 
@@ -96,6 +95,7 @@ use crate::acl::Users;
 use crate::group::{Input, Ticket};
 use crate::protocol::http::HttpSettings;
 use crate::request::Reply;
+use crate::request::event::Push;
 use crate::tls::Tls;
 use client::Client;
 use common::Common;
@@ -113,9 +113,9 @@ const ACCEPTS_PER_ROUND: usize = 128;
 pub enum Output {
     /// The replies of a turn.
     Replies(Vec<(Ticket, Reply)>),
-    /// An encoded message for the connection with this number. It follows the replies to all
-    /// requests that are decoded by now. A connection that is closed or closing ignores it.
-    Push(u64, Bytes),
+    /// Encoded messages. They follow the replies to all requests that are decoded by now, except
+    /// for one that blocks or unsubscribes. A connection that is closed or closing ignores them.
+    Push(Push),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
     /// The users have changed.
@@ -258,15 +258,12 @@ impl<S: Sockets> Frontend<S> {
     ) -> Instant {
         let (shared, position) = (&*self.shared, self.position);
         let mut common = shared.members[position].common.lock();
-        for output in outputs {
+        for output in
+            std::mem::take(&mut common.pushes).into_iter().map(Output::Push).chain(outputs)
+        {
             match output {
                 Output::Replies(it) => self.connections.set_replies(it, &mut common, shared),
-                Output::Push(id, message) => {
-                    if let Some(connection) = self.connections.open.get_mut(&id) {
-                        connection.pipeline.push(&message);
-                        common.woken.push(id);
-                    }
-                }
+                Output::Push(push) => self.connections.push(&push, &mut common),
                 Output::Users(users) => self.connections.set_users(users, &mut common),
                 Output::Kill(id) => common.kill(id),
                 Output::Close => {

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::protocol::node_context::Pause;
+use crate::request::call::pubsub::changes_of;
 use crate::request::{Command, Request};
 
 /// Maximum length of a pause.
@@ -22,11 +23,12 @@ impl ClientPause {
         });
     }
 
-    /// The time until which a request has to wait, if it has to. Requests about nodes don't wait,
-    /// and neither do those that only count keys, because INFO makes them.
+    /// The time until which a request has to wait, if it has to. Requests about nodes or
+    /// subscriptions don't wait, and neither do those that only count keys, because INFO makes them.
     pub fn holds_until(&self, request: &Request, now: Instant) -> Option<Instant> {
         let (end, allows_reads) = self.0.filter(|&(end, _)| now < end)?;
         let is_held = match request {
+            _ if changes_of(request).is_some() => false,
             Request::Run { batch, .. } if batch.commands.iter().all(counts_keys) => false,
             Request::Run { batch, .. } => !allows_reads || batch.is_write(),
             request => matches!(request, Request::OpenSession),

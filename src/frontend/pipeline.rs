@@ -24,6 +24,7 @@ use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
+use crate::request::event::Push;
 use crate::request::{Command, Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
@@ -68,8 +69,6 @@ pub struct Pipeline {
     /// The search of the first plain lines, until it is clear which protocol they belong to.
     lines: Option<LineScanner>,
     replies: ReplyQueue,
-    /// Pushed messages that wait until all replies are encoded. No request is decoded meanwhile.
-    pushed: Vec<u8>,
     delayed: Option<Delayed>,
     /// The request whose verdict is pending, unless the codec keeps it.
     held: Option<Box<Request>>,
@@ -309,13 +308,18 @@ impl Pipeline {
         }
     }
 
-    /// Sends an encoded message behind the replies to all decoded requests.
-    pub fn push(&mut self, message: &[u8]) {
-        match self.replies.count() {
-            _ if self.is_closing => {}
-            0 => self.output.extend_from_slice(message),
-            _ => self.pushed.extend_from_slice(message),
+    /// Sends messages behind the replies to all decoded requests, but not behind a blocked one.
+    pub fn push(&mut self, push: &Push, is_blocked: impl FnOnce() -> bool) {
+        let Some(form) = self.codec.as_ref().and_then(|it| it.1.push_form()) else { return };
+        let message = if form.resp3 { &push.resp3 } else { &push.resp2 };
+        if !self.is_closing && !message.is_empty() {
+            self.replies.push(message.clone(), || form.is_before_last || is_blocked());
         }
+    }
+
+    /// Bytes of pushed messages for which the output has had no room yet.
+    pub fn pushed_bytes(&self) -> usize {
+        self.replies.pushed_bytes
     }
 
     /// Executes the delayed request or releases the delayed reply, if it is due. If it isn't,
@@ -401,12 +405,12 @@ impl Pipeline {
             Some(Request::AwaitDurable { .. }) if self.is_closing => {}
             // Each step waits in the queue again. KEYS may need thousands, and other clients
             // and nodes would have to wait for all of them.
-            Some(request) => self.submit(request, &mut ReadPermit::Denied, cx),
-            None if self.replies.count() > 0 => {}
+            Some(request) => {
+                self.replies.postpone_pushed();
+                self.submit(request, &mut ReadPermit::Denied, cx);
+            }
+            None if self.replies.count() > 0 || self.replies.is_ready() => {}
             None => {
-                if !self.pushed.is_empty() {
-                    self.output.extend_from_slice(&std::mem::take(&mut self.pushed));
-                }
                 if let Some(error) = self.farewell.take() {
                     codec.farewell(&error, &mut self.output);
                 }
@@ -438,7 +442,6 @@ impl Pipeline {
     /// Whether another request may be decoded.
     pub fn has_room(&self, limits: &ClientLimits) -> bool {
         !self.is_closing
-            && self.pushed.is_empty()
             && self.replies.count() < limits.pipeline_requests
             && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
             && self.replies.expected_bytes < limits.output_pause_bytes
@@ -464,7 +467,7 @@ impl Pipeline {
 
     /// Bytes of replies and pushed messages that aren't written to the socket yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.output.len() + self.replies.bytes + self.pushed.len()
+        self.output.len() + self.replies.bytes + self.replies.pushed_bytes
     }
 
     /// Bytes of all requests and replies that the pipeline holds.

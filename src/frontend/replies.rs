@@ -49,6 +49,11 @@ pub struct Slot {
 #[derive(Default)]
 pub struct ReplyQueue {
     slots: VecDeque<Slot>,
+    /// Pushed messages, each with the number of the first request whose reply follows it. Their
+    /// receivers share them until each has room for a copy.
+    pushed: VecDeque<(u64, Bytes)>,
+    /// Bytes of these messages.
+    pub pushed_bytes: usize,
     /// The number of the request in the first slot.
     first_number: u64,
     /// Number of slots without a reply.
@@ -120,13 +125,35 @@ impl ReplyQueue {
         }
     }
 
-    /// Whether the first slot has its reply.
-    pub fn is_ready(&self) -> bool {
-        self.slots.front().is_some_and(|slot| slot.reply.is_some())
+    /// Adds a message behind all replies, or before the last if that is missing and may be passed.
+    pub fn push(&mut self, message: Bytes, may_pass: impl FnOnce() -> bool) {
+        let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
+        self.pushed_bytes += message.len();
+        let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
+        self.pushed.push_back((before, message));
     }
 
-    /// Removes the first slot, if it has its reply.
+    /// Makes the messages wait for one more slot, in which the last request goes on.
+    pub fn postpone_pushed(&mut self) {
+        self.pushed.iter_mut().for_each(|(before, _)| *before += 1);
+    }
+
+    /// Whether a message or a reply can be sent next.
+    pub fn is_ready(&self) -> bool {
+        self.slots.front().is_some_and(|slot| slot.reply.is_some())
+            || self.pushed.front().is_some_and(|it| it.0 <= self.first_number)
+    }
+
+    /// Removes the next message, or the first slot if it has its reply.
     pub fn pop(&mut self) -> Option<Slot> {
+        if let Some((_, message)) = self.pushed.pop_front_if(|it| it.0 <= self.first_number) {
+            self.pushed_bytes -= message.len();
+            if self.pushed.is_empty() {
+                self.pushed.shrink_to(KEPT_SLOTS);
+            }
+            let reply = Some(SlotReply::Encoded(message));
+            return Some(Slot { reply, values: 0, bytes: 0, requested_at: None });
+        }
         let slot = self.slots.pop_front_if(|slot| slot.reply.is_some())?;
         self.first_number += 1;
         self.bytes -= slot.bytes;

@@ -14,6 +14,7 @@ use crate::acl::Users;
 use crate::group::{Input, Ticket};
 use crate::protocol::Protocol;
 use crate::request::Reply;
+use crate::request::event::Push;
 
 /// Maximum number of sockets that are closed in one round.
 pub const CLOSES_PER_ROUND: usize = 128;
@@ -52,8 +53,8 @@ impl Connections {
         earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
     }
 
-    /// Ends the logins that are no longer valid. Closes the connections of deleted users after their
-    /// last replies, as Redis does.
+    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and of
+    /// subscribers that have lost a right, after their last replies, as Redis does.
     pub fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
         for (id, client) in &mut common.clients {
             client.gate.set_users(common.logins.users(), &users);
@@ -64,12 +65,30 @@ impl Connections {
             {
                 connection.pipeline.is_closing = true;
             }
+            if let Some(connection) = self.open.get_mut(id)
+                && let Some((_, codec)) = &connection.pipeline.codec
+                && !codec.may_listen(users.user_of(client.gate.login).ok())
+            {
+                connection.pipeline.is_closing = true;
+                client.is_killed |= common.blocked.contains(id);
+                common.woken.push(*id);
+            }
             // The time for a login begins if the cluster was open until now.
             if users.user_of(client.gate.login).is_err() {
                 common.woken.push(*id);
             }
         }
         common.logins.set_users(users);
+    }
+
+    pub fn push(&mut self, push: &Push, common: &mut Common) {
+        for id in push.to.iter() {
+            let Some(connection) = self.open.get_mut(id) else { continue };
+            connection.pipeline.push(push, || common.blocked.contains(id));
+            if !std::mem::replace(&mut connection.is_woken_by_push, true) {
+                common.woken.push(*id);
+            }
+        }
     }
 
     pub fn set_replies(

@@ -202,7 +202,7 @@ impl<'a> Item<'a> {
     }
 
     /// A copy of what the key holds, which shares a tree or a large string.
-    pub(super) fn object(self) -> Object {
+    pub(crate) fn object(self) -> Object {
         let content = match self.form() {
             Form::PLAIN => Content::String(self.value_bytes()),
             form if form.is_tree() => {

@@ -20,6 +20,7 @@ use crate::format::{Format, Program};
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
+use crate::request::event::SubscriberCounts;
 use crate::request::{ErrorKind, Reply};
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
@@ -54,6 +55,8 @@ pub struct Counts {
     pub last_snapshot_took: Duration,
     /// When a client last finished a backup from it, in milliseconds since 1970; 0 if none has.
     pub last_backup_ms: u64,
+    /// The counts about its subscribers.
+    pub subscribers: SubscriberCounts,
 }
 
 /// The shared state. Each part of the group keeps its own state besides, and borrows this.

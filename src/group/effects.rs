@@ -12,6 +12,7 @@ use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
+use crate::request::event::Push;
 use crate::request::{MemoryLimit, Reply, Request};
 
 /// An event that a replica has to handle.
@@ -139,6 +140,10 @@ impl CanWait {
 /// back as inputs.
 #[derive(Debug, Default)]
 pub struct Effects {
+    /// Messages for clients. A connection has to be given them before the replies of this turn.
+    pub pushes: Vec<Push>,
+    /// The connections of clients that have to be closed.
+    pub closed: Vec<u64>,
     /// Replies to clients.
     pub replies: Vec<(Ticket, Reply)>,
     /// Messages to other nodes. Those to the same node are sent in this order. If one can't be

@@ -16,6 +16,7 @@ use crate::acl::Users;
 use crate::format::Format;
 use crate::fsm::{Fsm, to_wall_ms};
 use crate::raft::{EntryId, NodeId, Raft, Role, Time};
+use crate::request::call::pubsub;
 use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
@@ -71,6 +72,32 @@ impl Group {
     /// The members that don't respond to this node. There are none unless it leads.
     pub(crate) fn silent_members(&self, now: Time) -> Vec<NodeId> {
         self.core.silent_members(now)
+    }
+
+    /// Whether this node is in touch with a leader, and no entry of its log waits to be applied.
+    pub(crate) fn follows_log(&self) -> bool {
+        let raft = &self.core.raft;
+        let keeps_up = self.core.applied == raft.last() || self.core.fsm.is_applying();
+        let can_store = (raft.has_room() || self.core.leads) && !raft.is_loading();
+        keeps_up && can_store && self.serves() && raft.leader().is_some()
+    }
+
+    /// A run with subscriptions that is no member's present one, or is silent for the request
+    /// timeout. Only a leader finds any.
+    pub(crate) fn ended_subscriber_run(&self, now: Time) -> Option<u64> {
+        let (core, raft) = (&self.core, &self.core.raft);
+        if !core.leads || core.fsm.is_applying() {
+            return None;
+        }
+        let runs = pubsub::runs(|key| Some(core.fsm.find(key)?.object()));
+        runs.into_iter().find_map(|(node, run)| {
+            let node = NodeId(node);
+            let has_ended = node == raft.id()
+                || !raft.membership().contains(node)
+                || self.runs.of(node).is_some_and(|present| present.0 != run)
+                || raft.silence_of(node, now) >= core.config.request_timeout;
+            (has_ended && run != core.config.run.0).then_some(run)
+        })
     }
 
     /// Keeps a default memory limit from growing any further, because the node has caught up.

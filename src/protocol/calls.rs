@@ -30,7 +30,9 @@ pub fn declaration_of(words: &[Bytes]) -> Option<&'static Declaration> {
 pub fn needs_resp(command: &Declaration) -> bool {
     const NAMES: [&str; 8] =
         ["auth", "client|reply", "hello", "quit", "readonly", "readwrite", "reset", "select"];
-    command.is_in(Category::Transaction) || NAMES.contains(&command.name)
+    command.is_in(Category::Transaction)
+        || command.name.ends_with("subscribe")
+        || NAMES.contains(&command.name)
 }
 
 /// The most that a command does. This decides whether a client may send it again.

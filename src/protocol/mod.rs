@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::acl::Calls;
+use crate::acl::{Calls, User};
 use crate::encoding::Malformed;
 use crate::request::{Expected, Reply, Request};
 use node_context::{NoNode, NodeContext};
@@ -131,6 +131,15 @@ pub enum Decoded {
     NoReply,
 }
 
+/// The way in which a connection takes a pushed message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PushForm {
+    /// Whether the message is in RESP3.
+    pub resp3: bool,
+    /// Whether it comes before the reply to the last request, which ends subscriptions.
+    pub is_before_last: bool,
+}
+
 /// The server's side of one connection.
 pub trait Codec {
     /// Takes one request off the front of `input`, or returns `None` if it is incomplete or its
@@ -184,6 +193,16 @@ pub trait Codec {
     /// Whether the reply to the last request has to be encoded before the next one is decoded.
     fn awaits_reply(&self) -> bool {
         false
+    }
+
+    /// How the connection takes a pushed message now; `None` if its protocol has none.
+    fn push_form(&self) -> Option<PushForm> {
+        None
+    }
+
+    /// Whether a user may receive all that the connection is pushed. `None` is an ended login.
+    fn may_listen(&self, _user: Option<&User>) -> bool {
+        true
     }
 
     /// The oldest request without a reply, encoded for the slow log. Empty if this codec doesn't

@@ -14,6 +14,7 @@ use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
+use crate::request::event::SubscriberCounts;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::{Availability, Health, MemoryLimit, Status};
 
@@ -48,6 +49,8 @@ pub struct NodeInfo {
     pub evicted: u64,
     /// Number of expired keys that were removed.
     pub expired: u64,
+    /// The counts about the subscribers of this node.
+    pub subscribers: SubscriberCounts,
 }
 
 /// The counts about clients, most of them for INFO.
@@ -185,6 +188,15 @@ pub struct ClientDescription {
     pub queued_bytes: usize,
     /// Number of keys that it watches.
     pub watched: usize,
+    /// The numbers of its channels, patterns and shard channels.
+    pub subscriptions: [usize; 3],
+}
+
+impl ClientDescription {
+    /// Whether the client has any subscription.
+    pub fn is_subscriber(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
 }
 
 /// Whether a request or a login is accepted. If that is pending, the codec keeps the request, and
@@ -199,6 +211,8 @@ pub type Check<'a> = &'a dyn Fn(&User) -> Result<(), Denial>;
 pub enum Judgement {
     /// The group checks the request again.
     Repeated,
+    /// The same for a message, which even a user with all commands and keys may be denied.
+    Message,
     /// This is the only check.
     Final,
     /// This is the only check of a command for administrators.

@@ -18,6 +18,7 @@
 //! | `lcs`, `format` | the state machine's answers as replies |
 //! | `scripts`, `session` | the known scripts; the state of a connection |
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
+//! | `subscriptions` | `SUBSCRIBE` and its relatives |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
 //! | `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
@@ -50,6 +51,7 @@ mod session;
 mod settings;
 mod slow;
 mod strings;
+mod subscriptions;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -64,8 +66,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::node_context::NodeContext;
-use super::{Codec, Decoded, Limits, ProtocolError};
-use crate::acl::Calls;
+use super::{Codec, Decoded, Limits, ProtocolError, PushForm};
+use crate::acl::{Calls, User};
+use crate::request::call::pubsub::TopicKind;
 use crate::request::syntax::CommandError;
 use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
@@ -189,6 +192,7 @@ impl RespCodec {
         let permitted = match found.as_ref().map(|spec| acl::authorize(spec, &mut call)) {
             Ok(Poll::Pending) => return None,
             Ok(Poll::Ready(Err(denial))) => Err(denial.into()),
+            _ if call.session.only_listens() => found.and_then(subscriptions::check_allowed),
             _ => found,
         };
         let plan = match permitted {
@@ -224,7 +228,9 @@ impl RespCodec {
             }
             Plan::Request(step) => step,
         };
+        let wants_reply = wants_reply || matches!(continuation, Continuation::Confirm(_));
         self.awaits_reply = match &continuation {
+            Continuation::Confirm(it) => it.only_removes() || !self.session.only_listens(),
             Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
             Continuation::Write(_) | Continuation::Status(_) => false,
             _ => true,
@@ -336,7 +342,19 @@ impl RespCodec {
             }
             (Continuation::Exec(mut exec), Reply::Status(status)) => {
                 let answers = std::mem::take(&mut exec.answers);
-                transaction::write_exec(*exec, &answers, Some(status), session, node, limits, out);
+                let status = Some(&**status);
+                return transaction::write_exec(
+                    *exec, &answers, status, session, node, limits, out,
+                );
+            }
+            (Continuation::Confirm(it), Reply::Done) => out.bytes.extend_from_slice(&it.reply),
+            // An error would deny the effects of the transaction.
+            (Continuation::Confirm(_), _) if name == "exec" => session.is_closing = true,
+            (Continuation::Confirm(it), _) => {
+                subscriptions::fail(&it.changes, reply, session, out);
+                session.publish_description(node);
+                // The replies to later commands have counted the topics.
+                session.is_closing |= !self.pending.is_empty();
             }
             _ => format::write_error(reply, out),
         }
@@ -411,6 +429,20 @@ impl Codec for RespCodec {
 
     fn awaits_reply(&self) -> bool {
         self.awaits_reply
+    }
+
+    fn push_form(&self) -> Option<PushForm> {
+        let (resp3, is_before_last) = match self.pending.back().map(|it| &it.continuation) {
+            Some(Continuation::Confirm(it)) => (it.resp3, it.only_removes()),
+            _ => (self.session.resp3, false),
+        };
+        Some(PushForm { resp3, is_before_last })
+    }
+
+    fn may_listen(&self, user: Option<&User>) -> bool {
+        self.session.subscriptions.iter().all(|(kind, name)| {
+            user.is_some_and(|user| user.check_channel(name, *kind == TopicKind::Pattern).is_ok())
+        })
     }
 
     fn oldest_request(&self) -> Box<[u8]> {

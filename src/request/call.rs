@@ -34,6 +34,7 @@ mod hash;
 mod hyperloglog;
 mod list;
 mod members;
+pub mod pubsub;
 mod reply;
 mod set;
 mod sort;
@@ -80,6 +81,7 @@ fn all() -> impl Iterator<Item = &'static Definition> {
         hash::COMMANDS,
         hyperloglog::COMMANDS,
         list::COMMANDS,
+        pubsub::COMMANDS,
         set::COMMANDS,
         sort::COMMANDS,
         sorted_set::COMMANDS,

@@ -3,6 +3,9 @@
 //! Events are no part of the replicated state. A node records them only while it has a listener, and
 //! passes them on once their entry is finished.
 
+use std::io::Write;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::key::Key;
@@ -23,8 +26,53 @@ pub enum Event {
         /// Whether the channel is a shard channel.
         is_shard: bool,
     },
-    /// A snapshot has replaced the state, so the events of some entries are missing.
+    /// The subscriptions of a connection have changed.
+    Subscriptions {
+        /// The run that serves the connection.
+        run: u64,
+        /// The number of the change in that run.
+        sequence: u64,
+    },
+    /// The leader has deleted the subscriptions of this run.
+    RunEnded(u64),
+    /// A snapshot has replaced the state, so the events of some entries are missing. The end of the
+    /// node's own run counts as such a gap too.
     Gap,
+    /// The node hasn't been able to follow the log for the request timeout.
+    Stalled,
+}
+
+/// Encoded messages that clients get without a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Push {
+    /// The numbers of the connections.
+    pub to: Arc<[u64]>,
+    /// The bytes for those that speak RESP2, if they get any.
+    pub resp2: Bytes,
+    /// The bytes for those that speak RESP3.
+    pub resp3: Bytes,
+}
+
+/// Appends a string to the bytes of a [`Push`].
+pub(crate) fn put_bulk(buffer: &mut Vec<u8>, bytes: &[u8]) {
+    let _ = write!(buffer, "${}\r\n", bytes.len());
+    buffer.extend_from_slice(bytes);
+    buffer.extend_from_slice(b"\r\n");
+}
+
+/// The counts about the subscribers of one node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SubscriberCounts {
+    /// Number of connections with a subscription.
+    pub clients: u64,
+    /// Number of different channels.
+    pub channels: u64,
+    /// Number of different patterns.
+    pub patterns: u64,
+    /// Number of different shard channels.
+    pub shard_channels: u64,
+    /// Number of messages since the start, each counted once for each receiver.
+    pub deliveries: u64,
 }
 
 /// The recorded events, or `None` without a listener.

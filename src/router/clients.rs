@@ -9,6 +9,7 @@ use super::receipts::Receipts;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
 use crate::raft::{EntryId, NodeId};
+use crate::request::event::Push;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
 /// The requests that wait in the router, and the replies and messages of this turn.
@@ -19,6 +20,9 @@ pub struct Clients {
     pub receipts: Receipts,
     pub peers: Peers,
     pub replies: Vec<(Ticket, Reply)>,
+    pub pushes: Vec<Push>,
+    /// The connections that have to be closed.
+    pub closed: Vec<u64>,
     pub messages: Vec<(NodeId, PeerMessage)>,
 }
 

@@ -73,11 +73,13 @@
 //! | `receipts` | what the leader remembers about forwarded requests, in case a link breaks |
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
+//! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
 //! | `peers` | the addresses of other nodes, and which of them can't be reached |
 
+mod audiences;
 mod clients;
 mod forward;
 mod forward_ids;
@@ -89,6 +91,7 @@ mod queue;
 mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
+mod subscribers;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};
 pub use router::Router;

@@ -12,6 +12,7 @@ use super::forward::Forwarding;
 use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
+use super::subscribers::Subscribers;
 use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
@@ -19,6 +20,7 @@ use crate::group::{
 };
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
+use crate::request::call::pubsub::changes_of;
 use crate::request::{
     Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
 };
@@ -35,6 +37,7 @@ pub struct Router {
     pathfinder: Pathfinder,
     inbox: Vec<Input>,
     monitor: Monitor,
+    subscribers: Subscribers,
 }
 
 impl Router {
@@ -47,6 +50,7 @@ impl Router {
             pathfinder: Pathfinder::default(),
             inbox: Vec::new(),
             monitor: Monitor::default(),
+            subscribers: Subscribers::default(),
         }
     }
 
@@ -57,7 +61,8 @@ impl Router {
 
     /// The counters since the start.
     pub fn counts(&self) -> Counts {
-        self.group.counts(self.forwarding.total)
+        let counts = self.group.counts(self.forwarding.total);
+        Counts { subscribers: self.subscribers.counts(), ..counts }
     }
 
     /// Whether clients should use this node.
@@ -100,14 +105,15 @@ impl Router {
         self.inbox = inbox;
 
         self.follow_leader(now);
+        self.remove_subscriptions(now);
         let mut turn = self.group.decide(now);
         turn.has_more_work |= self.follow_leader(now);
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
-        self.group.listen(false);
+        self.group.listen(self.subscribers.listens());
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
-        self.pass_on_events();
+        self.pass_on_events(now.time);
         self.expire(now.time);
         self.relay_reads(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
@@ -119,6 +125,9 @@ impl Router {
         let Self { group, clients, forwarding, pathfinder, .. } = self;
         clients.take_outputs(group);
         self.monitor.report(group, now.time, &mut clients.messages);
+        self.subscribers.end_turn(group, clients, now.time, &mut effects.wake_at);
+        effects.pushes = std::mem::take(&mut clients.pushes);
+        effects.closed = std::mem::take(&mut clients.closed);
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
@@ -132,8 +141,17 @@ impl Router {
     }
 
     /// Tells the listeners what the entries of this turn have done.
-    fn pass_on_events(&mut self) {
-        self.group.take_events();
+    fn pass_on_events(&mut self, now: Time) {
+        let mut events = self.group.take_events();
+        self.subscribers.find_gaps(&self.group, now, &mut events);
+        self.subscribers.take_events(events);
+    }
+
+    /// Submits the removals of the subscriptions that have ended.
+    fn remove_subscriptions(&mut self, now: Now) {
+        while let Some((ticket, request)) = self.subscribers.next_removal(&self.group, now.time) {
+            self.accept(now, ticket, request, Claim::OF_NODE, Duration::MAX);
+        }
     }
 
     /// Replies to a read that has arrived, if it need not wait for a turn. No earlier request of
@@ -189,6 +207,8 @@ impl Router {
             Input::ConnectionClosed { connection } => {
                 self.clients.queue.take(|pending| pending.ticket.connection == connection);
                 self.forwarding.close(connection);
+                self.subscribers.close(connection);
+                self.remove_subscriptions(now);
                 self.group.step(now, input);
             }
             Input::LinkLost(node) => {
@@ -250,6 +270,11 @@ impl Router {
 
     /// Handles a request from a client of this node.
     fn on_request(&mut self, now: Now, ticket: Ticket, request: Request, claim: Claim) {
+        if let Some(changes) = changes_of(&request) {
+            let own = self.subscribers.change(&self.group, now.time, ticket, changes);
+            let Some((ticket, request)) = own else { return };
+            return self.accept(now, ticket, request, Claim::OF_NODE, Duration::MAX);
+        }
         // Every node answers these itself, even without a leader. During a long entry, `Usage`
         // waits in the queue, which moves only while a leader is known.
         let reply = match request {

@@ -43,6 +43,10 @@ pub struct Node {
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     pub replies: BTreeMap<(NodeId, Ticket), Reply>,
+    /// The bytes that each connection was pushed, in RESP3.
+    pub pushed: BTreeMap<(NodeId, u64), Vec<u8>>,
+    /// The connections of clients that their nodes have closed.
+    pub closed: BTreeSet<(NodeId, u64)>,
     /// Links on which messages are lost, each from one node to another.
     pub cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The answers to probes, by address.
@@ -147,6 +151,8 @@ impl Cluster {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             replies: BTreeMap::new(),
+            pushed: BTreeMap::new(),
+            closed: BTreeSet::new(),
             cut_links: BTreeSet::new(),
             nodes_by_address: BTreeMap::new(),
             network: VecDeque::new(),
@@ -458,6 +464,15 @@ impl Cluster {
     }
 
     fn route(&mut self, id: NodeId, effects: Effects) {
+        for push in effects.pushes {
+            push.to
+                .iter()
+                .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(&push.resp3));
+        }
+        for connection in effects.closed {
+            self.closed.insert((id, connection));
+            self.input(id, Input::ConnectionClosed { connection });
+        }
         for (ticket, reply) in effects.replies {
             let earlier = self.replies.insert((id, ticket), reply);
             assert!(earlier.is_none(), "{ticket:?} got two replies");

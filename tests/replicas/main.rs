@@ -25,6 +25,7 @@ mod memory;
 mod old_program;
 mod order;
 mod pipelines;
+mod pubsub;
 mod rebuilds;
 mod relays;
 mod released;

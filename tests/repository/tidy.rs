@@ -78,7 +78,10 @@ const FOLDERS: [(&str, &str); 5] = [
          capacity/admission requests/streams time/ticks requests/apply group status \
          requests/lease_reads requests/submit",
     ),
-    ("router", "peers path problems monitor queue forward_ids receipts clients forward router"),
+    (
+        "router",
+        "peers path problems monitor queue forward_ids receipts clients audiences subscribers forward router",
+    ),
     (
         "frontend",
         "limits metrics pause worker listener sockets refusal replies gate host client common \
@@ -86,7 +89,7 @@ const FOLDERS: [(&str, &str); 5] = [
     ),
     (
         "protocol/resp",
-        "parse write pending_commands unknown lcs format scripts session call strings keys eval \
+        "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
          connection clients server info settings config slow acl table transaction",
     ),
     ("protocol/resp/scripts", "lua reply known"),

@@ -16,7 +16,7 @@
 //!  damage     damaged files                   trace       the events, as text and as a hash
 //!  versions   old and new programs, upgrades  old_program what old versions can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
-//!  handshakes which processes are connected
+//!  handshakes which processes are connected   subscribers publishers and their messages
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -44,6 +44,7 @@ mod old_program;
 mod operator;
 mod plan;
 mod scenarios;
+mod subscribers;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/templates.rs"]
 mod templates;
@@ -262,6 +263,7 @@ impl World {
         self.after(1, Event::Fault);
         self.after(1, Event::Heal);
         self.after(1, Event::RollOut);
+        self.use_channel();
         let end = self.now + FAULTS_US;
         self.run_until(end, |_| false);
         self.heal_all();
@@ -303,6 +305,7 @@ impl World {
         });
         self.wait_until_healthy();
         self.wait_for("the time that the wall clocks agree on", TIMEOUT_US, Self::has_right_time);
+        self.check_subscribers();
         self.corrupt_a_state();
         self.check();
     }

@@ -27,6 +27,7 @@ use super::old_program::is_too_new;
 use super::operator::Operator;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::scenarios::Scenarios;
+use super::subscribers::Subscribers;
 use super::trace::Trace;
 use super::versions::Rollout;
 
@@ -134,6 +135,8 @@ pub enum Event {
     Fault,
     Heal,
     Operate,
+    /// A client subscribes, leaves or publishes.
+    PubSub,
     /// The operator looks after two machines with the same name.
     SettleNames,
     /// The operator goes on with a mistake about a disk, or corrects it.
@@ -204,6 +207,7 @@ pub struct World {
     pub operator: Operator,
     pub rollout: Rollout,
     pub scenarios: Scenarios,
+    pub subscribers: Subscribers,
     /// The pairs of machines between which messages are lost, as sender and receiver.
     pub blocked: BTreeSet<(usize, usize)>,
     /// The pairs of machines between which even messages that are already on their way are lost.
@@ -259,6 +263,7 @@ impl World {
             operator: Operator::default(),
             rollout: Rollout::default(),
             scenarios: Scenarios::default(),
+            subscribers: Subscribers::default(),
             blocked: BTreeSet::new(),
             severed: BTreeSet::new(),
             heals_from: 0,
@@ -374,6 +379,7 @@ impl World {
             Event::Fault => self.fault(),
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
+            Event::PubSub => self.use_channel(),
             Event::SettleNames => self.settle_names(),
             Event::SettleDisks => self.settle_disks(),
             Event::RollOut => self.roll_out(),
@@ -610,6 +616,7 @@ impl World {
 
     fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects, reply_index: Option<u64>) {
         self.check_formats(number, &effects);
+        self.tell_subscribers(number, &effects);
         let fault = effects.fault.clone();
         let machine = &mut self.machines[number];
         machine.state_fault = match (machine.state_fault, &fault) {

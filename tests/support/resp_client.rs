@@ -76,7 +76,7 @@ impl RespClient {
                 bytes.truncate(count() as usize);
                 Reply::Bulk(kind, bytes)
             }
-            b'*' | b'~' if count() >= 0 => {
+            b'*' | b'~' | b'>' if count() >= 0 => {
                 Reply::Many(kind, (0..count()).map(|_| self.receive()).collect())
             }
             b'%' => Reply::Many(kind, (0..2 * count()).map(|_| self.receive()).collect()),

@@ -1,12 +1,63 @@
 //! Tests of pushed messages, of the order to close a connection, and of settings.
 
-use super::fake::Server;
+use std::time::Duration;
+
+use super::fake::{End, Server};
 use crate::frontend::{ClientLimits, Output};
+use crate::request::Reply;
+use crate::request::event::Push;
 
 const MESSAGE: &str = ">1\r\n+news\r\n";
 
 fn push(connection: u64) -> Output {
-    Output::Push(connection, MESSAGE.into())
+    push_of(connection, MESSAGE.into())
+}
+
+fn push_of(connection: u64, message: bytes::Bytes) -> Output {
+    Output::Push(Push { to: [connection].into(), resp2: message.clone(), resp3: message })
+}
+
+/// Sends a command that changes subscriptions. A message is pushed just before the router's reply.
+fn change(server: &mut Server, client: &End, command: &str) -> String {
+    client.write(format!("{command}\r\n"));
+    server.poll();
+    let replies = server.take_requests().into_iter().map(|it| (it.0, Reply::Done)).collect();
+    server.deliver(push(1));
+    server.deliver(Output::Replies(replies));
+    server.read_all(client)
+}
+
+#[test]
+fn messages_come_after_the_reply_to_subscribe_and_before_that_to_unsubscribe() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    for end in ["UNSUBSCRIBE", "RESET"] {
+        assert!(change(&mut server, &client, "SUBSCRIBE news").ends_with(MESSAGE));
+        assert!(change(&mut server, &client, end).starts_with(MESSAGE));
+    }
+}
+
+#[test]
+fn a_subscriber_may_be_idle_but_has_to_read() {
+    let idle_timeout = Duration::from_secs(1);
+    let mut server = Server::with(ClientLimits { idle_timeout, ..Default::default() });
+    let client = server.connect_resp();
+    change(&mut server, &client, "SUBSCRIBE news");
+    server.wait(9 * idle_timeout);
+    for _ in 0..4 {
+        assert!(!client.is_closed());
+        server.deliver(push_of(1, vec![b'x'; 12 << 20].into()));
+    }
+    server.assert_all_closed();
+}
+
+#[test]
+fn a_pushed_message_passes_a_blocked_command() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    server.ask(&client, "DEBUG SLEEP 9");
+    server.deliver(push(1));
+    assert_eq!(client.read(), MESSAGE);
 }
 
 #[test]
@@ -49,7 +100,7 @@ fn pushed_messages_count_towards_the_limits() {
             server.ask(&client, request);
             for _ in 0..2 {
                 assert!(!client.is_closed());
-                server.deliver(Output::Push(1, vec![b'x'; 3 << 20].into()));
+                server.deliver(push_of(1, vec![b'x'; 3 << 20].into()));
             }
             server.assert_all_closed();
         }

@@ -55,9 +55,12 @@ commands! {
 #[inline]
 pub(super) fn authorize(spec: &Spec, call: &mut Call<'_>) -> Verdict {
     let judgement = match spec.flags {
+        flags::PLAIN if spec.keys.is_empty() && spec.is_in(Category::PubSub) => Judgement::Message,
         flags::PLAIN | flags::GROWS | flags::SCRIPT | flags::READ_SCRIPT => Judgement::Repeated,
         _ if needs_no_login(spec) => return Poll::Ready(Ok(())),
         _ if spec.is_in(Category::Admin) => Judgement::Admin,
+        // The group never sees the channels of a SUBSCRIBE.
+        _ if spec.is_in(Category::PubSub) => Judgement::Final,
         // EXEC has the whole transaction judged.
         _ if spec.name == "multi" || call.session.is_in_transaction() => Judgement::Repeated,
         _ => Judgement::Final,
@@ -73,6 +76,7 @@ pub(super) fn needs_no_login(spec: &Spec) -> bool {
 /// Checks the rights to the call that begins at word `first`.
 fn check(user: &User, spec: &Spec, words: &Words, first: usize) -> Result<(), Denial> {
     user.check_command(spec)?;
+    user.check_channels(spec, (first + 1..words.count()).map(|i| words.get(i)))?;
     let mut keys = spec.keys_of(words.count() - first, |i| words.get(first + i)).peekable();
     // All keys of a packed command need the same access.
     if let (Some(many), Some(&(_, access))) = (words.packed(), keys.peek())
@@ -224,6 +228,7 @@ fn write_denial(entry: &LoggedDenial, now_ms: u64, out: &mut Writer<'_>) {
         Denial::NoLogin | Denial::WrongPassword | Denial::Loading => ("auth", "AUTH"),
         Denial::Command(_, command) => ("command", *command),
         Denial::Key(_, key) => ("key", key.as_str()),
+        Denial::Channel(_, channel) => ("channel", channel.as_str()),
     };
     let context = if entry.client.description.queued.is_some() { "multi" } else { "toplevel" };
     let age_s = now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0;

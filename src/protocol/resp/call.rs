@@ -13,6 +13,7 @@ use crate::acl::Denial;
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
+use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use crate::request::{
     Answer, Batch, Command, Consistency, DATABASES, Declaration, FORMAT_1_PARTS, Key, Many,
@@ -126,6 +127,27 @@ pub(super) enum Continuation {
     Info(Box<WriteInfo>, Option<Box<Status>>),
     /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
     Status(WriteStatus),
+    /// The router changes the connection's subscriptions.
+    Confirm(Box<Confirmation>),
+}
+
+/// A finished reply that waits until the router has changed subscriptions.
+pub(super) struct Confirmation {
+    pub(super) reply: Bytes,
+    pub(super) changes: Changes,
+    /// Whether the client expects messages in RESP3 until then.
+    pub(super) resp3: bool,
+}
+
+impl Confirmation {
+    pub(super) fn step(self) -> Step {
+        (request_for(&self.changes), Continuation::Confirm(Box::new(self)))
+    }
+
+    /// Whether it ends subscriptions, and adds none.
+    pub(super) fn only_removes(&self) -> bool {
+        !self.changes.is_empty() && self.changes.values().all(|is_on| !is_on)
+    }
 }
 
 /// A request, and what to do with its reply.

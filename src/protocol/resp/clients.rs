@@ -41,8 +41,7 @@ commands! {
 fn client_list(call: &mut Call<'_>) -> PlanResult {
     let mut clients = call.node.clients();
     if call.count() == 4 && call.is(2, "TYPE") {
-        let is_normal_type = is_normal_type(call, 3)?;
-        clients.retain(|_| is_normal_type);
+        clients.retain(has_type(call, 3)?);
     } else if call.count() > 3 && call.is(2, "ID") {
         let ids: Result<BTreeSet<i64>, _> = (3..call.count()).map(|i| call.integer(i)).collect();
         let ids = ids.map_err(|_| "ERR Invalid client ID")?;
@@ -60,12 +59,17 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
     let ClientDescription { name, db, resp, queued, queued_bytes, watched, .. } =
         &client.description;
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
-    let (flags, multi) = queued.map_or(("N", -1), |count| ("x", count as i64));
+    let [sub, psub, ssub] = client.description.subscriptions;
+    let flags = [('P', client.description.is_subscriber()), ('x', queued.is_some())];
+    let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let flags = if flags.is_empty() { "N" } else { &flags };
+    let multi = queued.map_or(-1, |count| count as i64);
     let events = if output_bytes > 0 { "rw" } else { "r" };
     let command = if client.command.is_empty() { "NULL" } else { client.command };
     format!(
         "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \
-         idle={idle_s} flags={flags} db={db} sub=0 psub=0 ssub=0 multi={multi} watch={watched} \
+         idle={idle_s} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} \
+         multi={multi} watch={watched} \
          qbuf={input_bytes} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
          oll=0 omem={output_bytes} tot-mem={total_bytes} events={events} cmd={command} \
          user={user} redir=-1 resp={resp} lib-name={} lib-ver={}",
@@ -73,12 +77,12 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
     )
 }
 
-/// Whether word `i` is `normal`, the type of all clients. Returns an error if Redis doesn't know
-/// the type.
-fn is_normal_type(call: &Call<'_>, i: usize) -> Result<bool, CommandError> {
+/// Returns the test for the type of clients that word `i` names.
+fn has_type(call: &Call<'_>, i: usize) -> Result<fn(&ClientInfo) -> bool, CommandError> {
     match &call.get(i).to_ascii_lowercase()[..] {
-        b"normal" => Ok(true),
-        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        b"normal" => Ok(|client| !client.description.is_subscriber()),
+        b"pubsub" => Ok(|client| client.description.is_subscriber()),
+        b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => Err(format!("ERR Unknown client type '{}'", call.text(i)).into()),
     }
 }
@@ -107,10 +111,7 @@ fn client_kill(call: &mut Call<'_>) -> PlanResult {
                 let id = id.ok_or("ERR client-id should be greater than 0")?;
                 clients.retain(|client| client.id.cast_signed() == id);
             }
-            b"TYPE" => {
-                let is_normal_type = is_normal_type(call, i + 1)?;
-                clients.retain(|_| is_normal_type);
-            }
+            b"TYPE" => clients.retain(has_type(call, i + 1)?),
             b"ADDR" => clients.retain(|client| client.address.as_bytes() == value),
             b"LADDR" => clients.retain(|client| client.local_address.as_bytes() == value),
             b"USER" if call.node.users().find(value).is_some() => {

@@ -43,7 +43,7 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
     let is_open = call.node.users().default_user().needs_no_password;
     let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
         node_info.client_settings;
-    let output_limit = format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 0 0 0");
+    let output_limit = format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 33554432 0 0");
     let effective = [
         ("client-output-buffer-limit", output_limit),
         ("databases", DATABASES.to_string()),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::call::{Call, Continuation, Plan, PlanResult, batch_request, commands};
 use super::session::{Exec, REDIS_VERSION, ReplyMode, Transaction};
+use super::subscriptions;
 use crate::acl::Calls;
 use crate::encoding::parse_i64;
 use crate::protocol::node_context::LoginScope;
@@ -66,6 +67,10 @@ commands! {
     "ping" -1 LOCAL [Fast Connection] => |call| {
         match (call.count(), call.node.availability().error()) {
             (3.., _) => Err(wrong_arity("ping")),
+            (count, _) if call.session.only_listens() => {
+                let text = if count == 2 { call.get(1) } else { b"" };
+                call.reply(|out| out.list(&[b"pong", text]))
+            }
             (_, Some(error)) => Err(error.into()),
             (2, _) => call.reply(|out| out.bulk(call.get(1))),
             _ => Ok(Plan::Reply(Bytes::from_static(b"+PONG\r\n"))),
@@ -88,12 +93,13 @@ commands! {
     };
     /// Resets the connection.
     "reset" 1 IMMEDIATE [Fast Connection] => |call| {
+        let plan = subscriptions::end_all(call.session, Bytes::from_static(b"+RESET\r\n"));
         call.session.discard();
         call.node.log_out();
         call.session.resp3 = false;
         call.session.settings = Default::default();
         call.session.reply_mode = ReplyMode::On;
-        Ok(Plan::Reply(Bytes::from_static(b"+RESET\r\n")))
+        Ok(plan)
     };
     /// Selects a database.
     "select" 2 LOCAL [Fast Connection] => |call| {

@@ -127,10 +127,11 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("connected_clients", &counts.clients),
         ("maxclients", &node.clients_limit),
+        ("pubsub_clients", &node.subscribers.clients),
         ("blocked_clients", &counts.blocked_clients),
     ];
     put(text, fields);
-    put_zeros(text, "tracking_clients pubsub_clients");
+    put_zeros(text, "tracking_clients");
 }
 
 fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
@@ -186,9 +187,12 @@ fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
         ("expired_keys", &node.expired),
         ("evicted_keys", &node.evicted),
         ("evicted_clients", &counts.evicted_clients),
+        ("pubsub_channels", &node.subscribers.channels),
+        ("pubsub_patterns", &node.subscribers.patterns),
+        ("pubsubshard_channels", &node.subscribers.shard_channels),
     ];
     put(text, fields);
-    put_zeros(text, "pubsub_channels pubsub_patterns total_forks latest_fork_usec");
+    put_zeros(text, "total_forks latest_fork_usec");
 }
 
 /// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.

@@ -1,5 +1,7 @@
 //! The state of a connection.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rand::{SeedableRng, rngs::SmallRng};
 
@@ -8,6 +10,7 @@ use super::parse::Words;
 use super::scripts::LoadedTexts;
 use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
+use crate::request::call::pubsub::Topic;
 use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
 
 /// The version of Redis that this node reports, and whose replies it gives.
@@ -89,6 +92,9 @@ pub(super) struct Session {
     pub(super) transaction: Option<Transaction>,
     /// The keys that WATCH has read, with their versions.
     pub(super) watched: Vec<Guard>,
+    pub(super) subscriptions: BTreeSet<Topic>,
+    /// The number of subscriptions of each kind.
+    pub(super) subscription_counts: [usize; 3],
     /// The scripts that the client has loaded, in addition to those that every connection knows.
     pub(super) scripts: LoadedTexts,
     /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
@@ -109,6 +115,8 @@ impl Session {
             reply_mode: ReplyMode::On,
             transaction: None,
             watched: Vec::new(),
+            subscriptions: BTreeSet::new(),
+            subscription_counts: [0; 3],
             scripts: LoadedTexts::default(),
             is_closing: false,
             library: Default::default(),
@@ -119,6 +127,11 @@ impl Session {
 
     pub(super) fn is_in_transaction(&self) -> bool {
         self.transaction.is_some()
+    }
+
+    /// Whether the client expects only messages, as a subscriber does in RESP2.
+    pub(super) fn only_listens(&self) -> bool {
+        !self.subscriptions.is_empty() && !self.resp3
     }
 
     /// Whether the client wants the reply to the current command. Has to be called exactly once per
@@ -145,6 +158,7 @@ impl Session {
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
             queued_bytes: self.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
             watched: self.watched.len(),
+            subscriptions: self.subscription_counts,
         });
     }
 

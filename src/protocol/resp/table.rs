@@ -8,6 +8,7 @@ use hashbrown::HashMap;
 use super::call::{Call, PlanResult, Spec, commands, execute, flags};
 use super::format::Format;
 use super::parse::Words;
+use super::subscriptions;
 use super::unknown::unknown_command;
 use super::write::Writer;
 use super::{acl, clients, config, connection, eval, info, keys, server, slow, strings};
@@ -60,6 +61,7 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let on_node = [server::COMMANDS, info::COMMANDS, config::COMMANDS, slow::COMMANDS].concat();
     let mut all = [&on_keys, &on_node, connection::COMMANDS, clients::COMMANDS, COMMANDS].concat();
     all.extend(acl::COMMANDS);
+    all.extend(subscriptions::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
     all.extend(calls::definitions().map(of_call));
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();
@@ -223,6 +225,7 @@ fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
         };
     let flag = |category, name| spec.is_in(category).then_some(name);
     let flags = flag(Category::Write, "write").or(flag(Category::Read, "readonly")).into_iter();
+    let flags = flags.chain(flag(Category::PubSub, "pubsub"));
     let flags = flags.chain(spec.flags.split_whitespace()).chain(flag(Category::Fast, "fast"));
     out.array(10);
     out.bulk(spec.name);

@@ -287,7 +287,6 @@ fn a_command_is_found_whatever_the_previous_one_was() {
 fn a_command_for_a_missing_feature_gets_a_hint() {
     for (words, rest) in [
         (&["BLPOP", "k", "0"][..], "'k' '0' (raftcache has no blocking commands)"),
-        (&["subscribe"], "(raftcache has no pub/sub)"),
         (&["NONSENSE", "k"], "'k' "),
         (&["SWAPDB"], ""),
     ] {

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use super::call::{Call, Continuation, Plan, PlanResult, Spec, flags};
+use super::call::{Call, Confirmation, Continuation, Plan, PlanResult, Spec, Step, flags};
 use super::format::{Format, write_error};
 use super::session::{Exec, Queued, Session};
 use super::write::Writer;
 use super::{acl, config, info, table};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
+use crate::request::call::pubsub::Changes;
 use crate::request::syntax::CommandError;
 use crate::request::{Answer, Batch, MAX_PARTS, SettingsChange, Status};
 
@@ -106,7 +107,7 @@ pub(super) fn cluster_change(
     (all != SettingsChange::default()).then_some(all)
 }
 
-/// Writes the replies of all commands.
+/// Writes the replies of all commands, or returns them in a step that changes subscriptions.
 pub(super) fn write_exec(
     exec: Exec,
     answers: &[Answer],
@@ -115,8 +116,8 @@ pub(super) fn write_exec(
     node: &mut dyn NodeContext,
     limits: &Limits,
     out: &mut Writer<'_>,
-) {
-    let (mut answers, start) = (answers.iter(), out.bytes.len());
+) -> Option<Step> {
+    let (mut answers, start, mut changes) = (answers.iter(), out.bytes.len(), Changes::new());
     out.array(exec.queued.len());
     for queued in &exec.queued {
         match queued {
@@ -140,12 +141,18 @@ pub(super) fn write_exec(
                             }
                         }
                     }
+                    Plan::Request((_, Continuation::Confirm(it))) => {
+                        out.bytes.extend_from_slice(&it.reply);
+                        changes.extend(it.changes);
+                    }
                     _ => unreachable!("the command is about the node"),
                 }
             }
         }
     }
     apply_settings(exec, session, node);
+    let reply = (!changes.is_empty()).then(|| out.bytes.split_off(start).freeze())?;
+    Some(Confirmation { reply, changes, resp3: out.resp3 }.step())
 }
 
 /// Applies the settings of a transaction that has succeeded.

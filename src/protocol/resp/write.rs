@@ -100,6 +100,11 @@ impl Writer<'_> {
         self.head(b'*', length);
     }
 
+    /// Begins a message that is no reply in RESP3. Its elements have to follow.
+    pub(super) fn push(&mut self, length: usize) {
+        self.head(if self.resp3 { b'>' } else { b'*' }, length);
+    }
+
     /// Begins a set. Its elements have to follow.
     pub(super) fn set(&mut self, length: usize) {
         self.head(if self.resp3 { b'~' } else { b'*' }, length);

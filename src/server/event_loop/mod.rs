@@ -376,6 +376,8 @@ impl EventLoop {
         }
         self.peers.founding.end_turn(router.group(), &mut effects.replies);
         self.own_requests.take_replies(&mut effects.replies);
+        self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
+        self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut router);
         Ok(effects)

@@ -215,9 +215,14 @@ impl IoThreads {
                         list.extend((!share.is_empty()).then_some(Output::Replies(share)));
                     }
                 }
-                Output::Push(id, _) | Output::Kill(id) => {
-                    lists[self.shared.front_end_of(id)].push(output);
+                Output::Push(push) => {
+                    for (position, list) in lists.iter_mut().enumerate() {
+                        if push.to.iter().any(|&id| self.shared.front_end_of(id) == position) {
+                            list.push(Output::Push(push.clone()));
+                        }
+                    }
                 }
+                Output::Kill(id) => lists[self.shared.front_end_of(id)].push(output),
                 Output::Users(new) => users = Some(new),
                 Output::Close => closes = true,
             }

@@ -9,4 +9,5 @@ mod large_requests;
 pub mod many_nodes;
 mod memory;
 mod one_node;
+mod pubsub;
 pub mod text_and_http;

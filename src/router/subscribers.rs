@@ -1,0 +1,338 @@
+//! The subscribers of this node.
+//!
+//! A change of subscriptions goes through the log, and takes effect when its event comes back. So
+//! a subscriber gets exactly the messages whose PUBLISH has counted it. All changes of a node travel
+//! in one stream of its own, which keeps their order beyond the end of their connection.
+//!
+//! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
+//! repeated until the log has it. A connection that may have missed a message is closed.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::audiences::Audiences;
+use super::clients::Clients;
+use crate::group::{Group, Ticket};
+use crate::mutants::{self, Mutant};
+use crate::raft::{EntryId, Time};
+use crate::request::call::pubsub::{Changes, Owner, Topic, TopicKind, request_to_end};
+use crate::request::event::{Event, SubscriberCounts};
+use crate::request::{Answer, ErrorKind, Reply, Request, Value};
+
+/// The stream of the requests that change subscriptions.
+const STREAM: u64 = Ticket::OWN + 2;
+
+/// The channels of tracking and of Sentinel. Their subscriptions stay out of the log, so that they
+/// work without a leader.
+const LOCAL_CHANNELS: &str = "__redis__:invalidate __sentinel__:hello +switch-master +sdown -sdown \
+    +odown -odown +slave +sentinel +reboot +reset-master +failover-end +slave-reconf-done \
+    +replica-reconf-done +convert-to-slave";
+
+/// How long UNSUBSCRIBE waits for its event.
+const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The time between two searches for passed deadlines or for ended runs, and before a retry.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of topics in one removal, and of requests at which removals wait.
+const AT_ONCE: usize = 256;
+
+/// The steps of work after which the remaining messages wait for the next turn.
+const STEPS_PER_TURN: usize = 100_000;
+
+/// If the waiting events exceed this size, they are dropped like those of a gap.
+const MAX_BACKLOG_BYTES: usize = 128 << 20;
+
+/// A client's request whose event hasn't come yet.
+#[derive(Debug)]
+struct Pending {
+    ticket: Ticket,
+    changes: Changes,
+    deadline: Time,
+}
+
+/// Subscriptions that have ended here, but may still be in the replicated state.
+#[derive(Debug, Default)]
+struct Removal {
+    connection: u64,
+    sequence: u64,
+    topics: Vec<Topic>,
+}
+
+/// The subscribers, and the changes and messages on their way.
+#[derive(Debug, Default)]
+pub struct Subscribers {
+    /// The topics of each connection that has any, with those that it has only asked for.
+    topics: BTreeMap<u64, BTreeSet<Topic>>,
+    audiences: Audiences,
+    /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
+    sequence: u64,
+    pending: BTreeMap<u64, Pending>,
+    /// The requests without a reply, each with the part that is repeated if it fails.
+    sent: BTreeMap<u64, Removal>,
+    removals: Vec<Removal>,
+    /// The number of the last request that ends a run.
+    run_ending: u64,
+    retry_at: Time,
+    runs_due_at: Time,
+    deadlines_due_at: Time,
+    backlog: VecDeque<Event>,
+    backlog_bytes: usize,
+    /// The last applied entry, and the time since which the node seems unable to get further.
+    stuck: Option<(EntryId, Time)>,
+    replies: Vec<(Ticket, Reply)>,
+    deliveries: u64,
+}
+
+fn is_replicated((kind, name): &Topic) -> bool {
+    *kind != TopicKind::Channel || !LOCAL_CHANNELS.split(' ').any(|local| name == local)
+}
+
+fn adds(changes: &Changes) -> bool {
+    changes.values().any(|&is_on| is_on)
+}
+
+fn size_bytes(event: &Event) -> usize {
+    match event {
+        Event::Message { channel, payload, .. } => {
+            size_of_val(event) + channel.len() + payload.len()
+        }
+        _ => 0,
+    }
+}
+
+impl Subscribers {
+    /// Whether any connection needs events.
+    pub fn listens(&self) -> bool {
+        !self.topics.is_empty()
+    }
+
+    pub fn is_subscriber(&self, connection: u64) -> bool {
+        self.topics.contains_key(&connection)
+    }
+
+    pub fn counts(&self) -> SubscriberCounts {
+        let [channels, patterns, shard_channels] = self.audiences.counts();
+        let (clients, deliveries) = (self.topics.len() as u64, self.deliveries);
+        SubscriberCounts { clients, channels, patterns, shard_channels, deliveries }
+    }
+
+    /// Takes a client's request. Returns the one that has to be submitted in its place.
+    pub fn change(
+        &mut self,
+        group: &Group,
+        now: Time,
+        ticket: Ticket,
+        changes: Changes,
+    ) -> Option<(Ticket, Request)> {
+        let (connection, mut replicated) = (ticket.connection, changes.clone());
+        replicated.retain(|topic, _| is_replicated(topic));
+        let added = changes.iter().filter(|it| *it.1).map(|it| it.0.clone());
+        self.topics.entry(connection).or_default().extend(added);
+        let timeout =
+            if adds(&changes) { group.config().request_timeout } else { UNSUBSCRIBE_TIMEOUT };
+        let pending = Pending { ticket, changes, deadline: now + timeout };
+        if replicated.is_empty() {
+            self.finish(pending, Reply::Done);
+            return None;
+        }
+        let sequence = self.sequence + 1;
+        self.pending.insert(sequence, pending);
+        Some(self.send_changes(group, connection, sequence, replicated))
+    }
+
+    fn send_changes(
+        &mut self,
+        group: &Group,
+        connection: u64,
+        sequence: u64,
+        changes: Changes,
+    ) -> (Ticket, Request) {
+        let (node, run) = (group.raft().id().0, group.config().run.0);
+        let request = Owner { node, run, connection, sequence }.request(&changes);
+        let topics = changes.into_iter().filter(|it| !it.1).map(|it| it.0).collect();
+        (self.next_ticket(Removal { connection, sequence, topics }), request)
+    }
+
+    fn next_ticket(&mut self, repeated: Removal) -> Ticket {
+        self.sequence += 1;
+        self.sent.insert(self.sequence, repeated);
+        Ticket { connection: STREAM, number: self.sequence }
+    }
+
+    /// Makes a request take effect here, and replies. After an error, it adds no subscription.
+    fn finish(&mut self, Pending { ticket, changes, .. }: Pending, reply: Reply) {
+        let connection = ticket.connection;
+        let topics = self.topics.entry(connection).or_default();
+        for (topic, is_on) in changes {
+            if is_on && reply == Reply::Done && topics.contains(&topic) {
+                self.audiences.add(&topic, connection);
+            } else if topics.remove(&topic) {
+                self.audiences.remove(&topic, connection);
+            }
+        }
+        if topics.is_empty() {
+            self.topics.remove(&connection);
+        }
+        self.replies.push((ticket, reply));
+    }
+
+    /// Ends a request whose event will not come, or whose outcome is unknown if there is no error.
+    fn give_up(&mut self, clients: &mut Clients, pending: Pending, error: Option<Reply>) {
+        match error {
+            _ if !adds(&pending.changes) => self.finish(pending, Reply::Done),
+            Some(error) => self.finish(pending, error),
+            None => self.disconnect(clients, pending.ticket.connection),
+        }
+    }
+
+    fn disconnect(&mut self, clients: &mut Clients, connection: u64) {
+        clients.closed.push(connection);
+        self.close(connection);
+    }
+
+    /// Ends all subscriptions of a connection.
+    pub fn close(&mut self, connection: u64) {
+        let Some(topics) = self.topics.remove(&connection) else { return };
+        topics.iter().for_each(|topic| self.audiences.remove(topic, connection));
+        let topics = topics.into_iter().filter(is_replicated).collect();
+        self.queue(Removal { connection, sequence: u64::MAX, topics });
+    }
+
+    fn queue(&mut self, removal: Removal) {
+        let parts = removal.topics.chunks(AT_ONCE);
+        self.removals.extend(parts.map(|part| Removal { topics: part.to_vec(), ..removal }));
+    }
+
+    /// Returns a request that removes subscriptions of this node or, on the leader, of an ended run.
+    pub fn next_removal(&mut self, group: &Group, now: Time) -> Option<(Ticket, Request)> {
+        if now < self.retry_at || !group.is_current() || self.sent.len() >= AT_ONCE {
+            return None;
+        } else if let Some(Removal { connection, sequence, topics }) = self.removals.pop() {
+            let changes = topics.into_iter().map(|topic| (topic, false)).collect();
+            return Some(self.send_changes(group, connection, sequence, changes));
+        } else if now < self.runs_due_at || self.sent.contains_key(&self.run_ending) {
+            return None;
+        }
+        if mutants::on(Mutant::DeadRunSubscribes) {
+            return None;
+        }
+        self.runs_due_at = now + INTERVAL;
+        let request = request_to_end(group.ended_subscriber_run(now)?);
+        self.run_ending = self.sequence + 1;
+        Some((self.next_ticket(Removal::default()), request))
+    }
+
+    /// Adds the events that only the router can notice: the leader has given this run up, or the
+    /// node can't follow the log.
+    pub fn find_gaps(&mut self, group: &Group, now: Time, events: &mut Vec<Event>) {
+        let own = Event::RunEnded(group.config().run.0);
+        events.iter_mut().filter(|event| **event == own).for_each(|event| *event = Event::Gap);
+        self.stuck.take_if(|it| it.0 != group.applied() || group.follows_log());
+        let (_, since) = self.stuck.get_or_insert((group.applied(), now));
+        if now.since(*since) >= group.config().request_timeout {
+            *since = now;
+            events.push(Event::Stalled);
+        }
+    }
+
+    /// Keeps the events that concern subscribers, for the end of the turn.
+    pub fn take_events(&mut self, mut events: Vec<Event>) {
+        use Event::{Gap, Message, Stalled, Subscriptions};
+        events.retain(|it| matches!(it, Message { .. } | Subscriptions { .. } | Gap | Stalled));
+        if mutants::on(Mutant::MessagesReversed) {
+            events.reverse();
+        }
+        if mutants::on(Mutant::MessageDeliveredTwice) {
+            events.extend(events.last().cloned());
+        }
+        if mutants::on(Mutant::SilentGap) {
+            events.retain(|event| *event != Gap);
+        }
+        if self.backlog_bytes > MAX_BACKLOG_BYTES {
+            log::warn!("messages arrive faster than this node can deliver them");
+            (self.backlog, self.backlog_bytes) = ([Gap].into(), 0);
+        }
+        self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
+        self.backlog.extend(events);
+    }
+
+    /// Delivers messages, and ends requests. Moves `wake_at` forward if work is left.
+    pub fn end_turn(
+        &mut self,
+        group: &Group,
+        clients: &mut Clients,
+        now: Time,
+        wake_at: &mut Option<Time>,
+    ) {
+        self.deliver(group, clients);
+        if !self.sent.is_empty() {
+            let own =
+                Vec::from_iter(clients.replies.extract_if(.., |it| it.0.connection == STREAM));
+            own.into_iter().for_each(|(it, reply)| self.on_reply(clients, now, it.number, reply));
+        }
+        if now >= self.deadlines_due_at {
+            self.deadlines_due_at = now + INTERVAL;
+            let late = Vec::from_iter(self.pending.extract_if(.., |_, it| it.deadline <= now));
+            late.into_iter().for_each(|(_, pending)| self.give_up(clients, pending, None));
+        }
+        clients.replies.append(&mut self.replies);
+        if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {
+            let at = if self.backlog.is_empty() { self.deadlines_due_at } else { now };
+            *wake_at = Some(wake_at.map_or(at, |other| other.min(at)));
+        }
+    }
+
+    fn deliver(&mut self, group: &Group, clients: &mut Clients) {
+        let mut steps = 0;
+        while steps < STEPS_PER_TURN && !self.backlog.is_empty() {
+            let mut delivery = self.audiences.begin_delivery();
+            while let Some(event @ Event::Message { channel, payload, is_shard }) =
+                self.backlog.front().filter(|_| steps < STEPS_PER_TURN)
+            {
+                steps += delivery.add(channel, payload, *is_shard);
+                self.backlog_bytes -= size_bytes(event);
+                self.backlog.pop_front();
+            }
+            self.deliveries += delivery.count;
+            clients.pushes.extend(delivery.into_pushes());
+            match self.backlog.pop_front_if(|event| !matches!(event, Event::Message { .. })) {
+                Some(Event::Subscriptions { run, sequence }) if run == group.config().run.0 => {
+                    if let Some(pending) = self.pending.remove(&sequence) {
+                        self.finish(pending, Reply::Done);
+                    }
+                }
+                Some(Event::Gap | Event::Stalled) => self.disconnect_all(group, clients),
+                _ => {}
+            }
+        }
+    }
+
+    fn disconnect_all(&mut self, group: &Group, clients: &mut Clients) {
+        let all = self.topics.iter().filter(|(_, topics)| topics.iter().any(is_replicated));
+        let all: Vec<u64> = all.map(|(&connection, _)| connection).collect();
+        if let (name, count @ 1..) = (&group.config().name, all.len()) {
+            log::warn!("{name} may miss messages, so it closes {count} connections of subscribers");
+        }
+        all.into_iter().for_each(|connection| self.disconnect(clients, connection));
+    }
+
+    fn on_reply(&mut self, clients: &mut Clients, now: Time, number: u64, reply: Reply) {
+        let removal = self.sent.remove(&number).unwrap_or_default();
+        let kind = match &reply {
+            Reply::Error(kind, _) => *kind,
+            Reply::Answers(it) if matches!(it[..], [Answer::Value(Value::Error(_))]) => {
+                ErrorKind::Invalid
+            }
+            _ => return,
+        };
+        self.retry_at = now + INTERVAL;
+        // A cluster whose format refuses the request has no subscriptions.
+        if kind != ErrorKind::Refused {
+            self.queue(removal);
+        }
+        if let Some(pending) = self.pending.remove(&number) {
+            self.give_up(clients, pending, (kind != ErrorKind::Unknown).then_some(reply));
+        }
+    }
+}

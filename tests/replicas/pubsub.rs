@@ -1,0 +1,159 @@
+//! Subscribers while nodes fail, fall behind or lose their majority.
+
+use raftcache::format::Format;
+use raftcache::group::Input;
+use raftcache::raft::NodeId;
+use raftcache::request::call::pubsub::{TopicKind, request_for};
+use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
+
+use crate::cluster::{Cluster, id};
+
+fn start(set: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::with(3, |it| {
+        it.format = Format::NEWEST;
+        set(it);
+    });
+    cluster.run_ms(200);
+    cluster
+}
+
+fn subscription(channel: &'static str, is_on: bool) -> Request {
+    request_for(&[((TopicKind::Channel, channel.into()), is_on)].into())
+}
+
+fn subscribe(cluster: &mut Cluster, node: NodeId, connection: u64) {
+    assert_eq!(cluster.call(node, connection, subscription("news", true)), Reply::Done);
+}
+
+fn message(number: usize) -> Request {
+    let words = ["PUBLISH", "news", &format!("#{number}")];
+    Request::run(Command::Call(Call::parse(0, &words).unwrap()))
+}
+
+#[track_caller]
+fn assert_counted(cluster: &mut Cluster, node: NodeId, subscribers: i64) {
+    let expected = Reply::Answers(vec![Answer::Value(Value::Integer(subscribers))]);
+    assert_eq!(cluster.call(node, 0, message(0)), expected);
+}
+
+fn received(cluster: &Cluster, node: NodeId, connection: u64) -> Vec<usize> {
+    let bytes = cluster.pushed.get(&(node, connection)).map_or(&[][..], Vec::as_slice);
+    let lines = str::from_utf8(bytes).unwrap().lines();
+    lines.filter_map(|line| line.strip_prefix('#')?.parse().ok()).collect()
+}
+
+#[test]
+fn a_failover_loses_no_message_and_the_dead_leaders_subscribers_stop_counting() {
+    let mut cluster = start(|_| ());
+    let all @ [leader, follower, other] = cluster.roles();
+    all.into_iter().for_each(|node| subscribe(&mut cluster, node, 1));
+    assert_counted(&mut cluster, other, 3);
+    for number in 1..40 {
+        cluster.send(other, 0, message(number));
+        cluster.run_ms(1);
+        if number == 20 {
+            cluster.kill(leader);
+        }
+    }
+    cluster.run_ms(8000);
+    assert_eq!(received(&cluster, follower, 1), Vec::from_iter(0..40));
+    assert_counted(&mut cluster, other, 2);
+    assert!(cluster.closed.is_empty());
+}
+
+#[test]
+fn a_restarted_node_delivers_nothing_from_its_log_and_its_old_run_ends() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, _] = cluster.roles();
+    subscribe(&mut cluster, follower, 1);
+    assert_counted(&mut cluster, leader, 1);
+    cluster.restart(follower);
+    cluster.pushed.clear();
+    subscribe(&mut cluster, follower, 1);
+    cluster.run_ms(500);
+    assert!(cluster.pushed.is_empty());
+    assert_counted(&mut cluster, leader, 1);
+}
+
+#[test]
+fn a_snapshot_closes_the_subscribers() {
+    let mut cluster = start(|it| it.snapshot_log_bytes = 500);
+    let [leader, follower, other] = cluster.roles();
+    subscribe(&mut cluster, follower, 1);
+    [leader, other].into_iter().for_each(|node| cluster.cut(node, follower));
+    (0..100).for_each(|_| assert_counted(&mut cluster, leader, 1));
+    cluster.cut_links.clear();
+    cluster
+        .run_until("a snapshot", |it| it.nodes[&follower].router.counts().snapshots_installed > 0);
+    cluster.run_ms(500);
+    assert!(cluster.closed.contains(&(follower, 1)) && cluster.pushed.is_empty());
+    assert_counted(&mut cluster, leader, 0);
+}
+
+#[test]
+fn a_node_that_the_leader_has_given_up_closes_its_subscribers() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, _] = cluster.roles();
+    subscribe(&mut cluster, follower, 1);
+    cluster.paused.insert(follower);
+    cluster.run_ms(6000);
+    assert_counted(&mut cluster, leader, 0);
+    cluster.paused.clear();
+    cluster.run_until("the close", |it| it.closed.contains(&(follower, 1)));
+}
+
+#[test]
+fn a_lone_node_unsubscribes_and_keeps_only_the_subscribers_of_local_channels() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, other] = cluster.roles();
+    [1, 2].into_iter().for_each(|connection| subscribe(&mut cluster, follower, connection));
+    [leader, other].into_iter().for_each(|node| _ = cluster.kill(node));
+    assert_eq!(cluster.call(follower, 2, subscription("news", false)), Reply::Done);
+    assert_eq!(cluster.call(follower, 3, subscription("+switch-master", true)), Reply::Done);
+    cluster.run_ms(12_000);
+    assert_eq!(cluster.closed, [(follower, 1)].into());
+}
+
+#[test]
+fn a_removal_is_repeated_and_spares_a_later_subscription() {
+    let mut cluster = start(|_| ());
+    let [leader, ..] = cluster.roles();
+    (1..=3).for_each(|connection| subscribe(&mut cluster, leader, connection));
+    cluster.nodes.values_mut().for_each(|node| node.set_room(0));
+    cluster.run_ms(200);
+    let refusal = cluster.call(leader, 4, subscription("news", true));
+    assert!(matches!(refusal, Reply::Error(ErrorKind::DiskFull, _)), "{refusal:?}");
+    cluster.input(leader, Input::ConnectionClosed { connection: 1 });
+    for connection in [2, 3] {
+        assert_eq!(cluster.call(leader, connection, subscription("news", false)), Reply::Done);
+    }
+    cluster.nodes.values_mut().for_each(|node| node.set_room(u64::MAX));
+    // Each failure postpones the removals, so this gets ahead of them.
+    cluster
+        .run_until_mut("room", |it| it.call(leader, 3, subscription("news", true)) == Reply::Done);
+    cluster.run_ms(500);
+    assert_counted(&mut cluster, leader, 1);
+    cluster.run_until("the message", |it| !it.pushed.is_empty());
+    assert_eq!(Vec::from_iter(cluster.pushed.into_keys()), [(leader, 3)]);
+}
+
+#[test]
+fn a_large_delivery_takes_several_turns_and_keeps_its_order() {
+    let mut cluster = start(|_| ());
+    let [leader, ..] = cluster.roles();
+    let both = [TopicKind::Channel, TopicKind::Pattern].map(|kind| ((kind, "news".into()), true));
+    (1..=500).for_each(|it| _ = cluster.send(leader, it, request_for(&both.clone().into())));
+    (0..300).for_each(|number| _ = cluster.send(leader, 0, message(number)));
+    cluster.run_until("the first messages", |it| !it.pushed.is_empty());
+    assert!(received(&cluster, leader, 500).len() <= 200);
+    cluster.run_ms(20);
+    assert_eq!(received(&cluster, leader, 500), Vec::from_iter((0..600).map(|it| it / 2)));
+}
+
+#[test]
+fn an_older_format_refuses_subscriptions() {
+    let mut cluster = start(|it| it.format = Format::V2);
+    let refusal = cluster.call(id(1), 1, subscription("news", true));
+    assert!(matches!(refusal, Reply::Error(ErrorKind::Refused, _)), "{refusal:?}");
+    assert_eq!(cluster.nodes[&id(1)].router.counts().subscribers.clients, 0);
+}

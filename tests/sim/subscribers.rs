@@ -1,0 +1,152 @@
+//! Publishers and subscribers of one channel, at all nodes.
+//!
+//! Each message is published together with an increment, whose result is its *place* in the order of
+//! the log. A subscriber has to get consecutive places, from the reply to its SUBSCRIBE until its
+//! connection ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftcache::group::{Effects, Input, Ticket};
+use raftcache::request::call::pubsub::{TopicKind, request_for};
+use raftcache::request::{Answer, Batch, Call, Command, Consistency, Reply, Request, Value};
+use rand::RngExt;
+
+use super::plan::{MS, SECOND};
+use super::world::{Event, World};
+
+/// The connection of the publisher at each node. Those of subscribers have the following numbers.
+const PUBLISHER: u64 = 1 << 24;
+
+#[derive(Debug, Default)]
+struct Subscriber {
+    machine: usize,
+    epoch: u64,
+    is_closed: bool,
+    /// The first message that was published after the reply to SUBSCRIBE.
+    first_owed: Option<u64>,
+    messages: Vec<u64>,
+}
+
+#[derive(Default)]
+pub struct Subscribers {
+    all: BTreeMap<u64, Subscriber>,
+    /// The number of messages so far. Each contains its number.
+    published: u64,
+    /// The place of each confirmed message, and the count that PUBLISH has returned.
+    confirmed: BTreeMap<u64, (i64, i64)>,
+}
+
+impl World {
+    /// Publishes at some node, and sometimes subscribes or disconnects there, while faults happen.
+    pub fn use_channel(&mut self) {
+        if !self.has_faults || !self.plan.has_collections() {
+            return;
+        }
+        let machine = self.rng.random_range(0..self.machines.len());
+        let open = self.open_subscribers().filter(|(_, it)| it.machine == machine);
+        let open: Vec<u64> = open.map(|(&connection, _)| connection).collect();
+        if open.len() < 2 {
+            let connection = PUBLISHER + 1 + self.subscribers.all.len() as u64;
+            let subscriber =
+                Subscriber { machine, epoch: self.machines[machine].epoch, ..Default::default() };
+            self.subscribers.all.insert(connection, subscriber);
+            let kind = [TopicKind::Channel, TopicKind::Pattern][connection as usize % 2];
+            let request = request_for(&[((kind, "news".into()), true)].into());
+            let ticket = Ticket { connection, number: 0 };
+            self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+        } else if self.rng.random_bool(0.1) {
+            self.close_subscriber(open[1]);
+        }
+        (0..self.rng.random_range(1..4)).for_each(|_| self.publish(machine));
+        let pause = self.within((MS, 300 * MS));
+        self.after(pause, Event::PubSub);
+    }
+
+    fn open_subscribers(&self) -> impl Iterator<Item = (&u64, &Subscriber)> {
+        self.subscribers.all.iter().filter(|(_, it)| {
+            let process = self.machines[it.machine].process.as_ref();
+            !it.is_closed && process.is_some_and(|process| process.epoch == it.epoch)
+        })
+    }
+
+    fn close_subscriber(&mut self, connection: u64) {
+        let Some(subscriber) = self.subscribers.all.get_mut(&connection) else { return };
+        subscriber.is_closed = true;
+        let machine = subscriber.machine;
+        self.input(machine, Input::ConnectionClosed { connection });
+    }
+
+    fn publish(&mut self, machine: usize) {
+        self.subscribers.published += 1;
+        let ticket = Ticket { connection: PUBLISHER, number: self.subscribers.published };
+        let call = |words: &[&str]| Command::Call(Call::parse(11, words).unwrap());
+        let publish = call(&["PUBLISH", "news", &format!("#{}", ticket.number)]);
+        let batch = Batch::all(vec![call(&["HINCRBY", "places", "news", "1"]), publish]);
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+        self.input(machine, Input::Request { ticket, request, claim: Default::default() });
+    }
+
+    /// Takes the replies, messages and closed connections of a turn.
+    pub fn tell_subscribers(&mut self, machine: usize, effects: &Effects) {
+        let mut closed = effects.closed.clone();
+        let Subscribers { all, published, confirmed } = &mut self.subscribers;
+        for (ticket, reply) in &effects.replies {
+            match (all.get_mut(&ticket.connection), reply) {
+                (Some(subscriber), Reply::Done) => subscriber.first_owed = Some(*published + 1),
+                (Some(_), _) => closed.push(ticket.connection),
+                (None, Reply::Answers(answers)) if ticket.connection == PUBLISHER => {
+                    let integer = |i: usize| match answers[i] {
+                        Answer::Value(Value::Integer(number)) => number,
+                        _ => panic!("a publisher got {answers:?}"),
+                    };
+                    confirmed.insert(ticket.number, (integer(0), integer(1)));
+                }
+                _ => {}
+            }
+        }
+        for push in &effects.pushes {
+            let lines = str::from_utf8(&push.resp3).unwrap().lines();
+            let messages = lines.filter_map(|line| line.strip_prefix('#')?.parse::<u64>().ok());
+            for connection in push.to.iter() {
+                let subscriber = all.get_mut(connection).unwrap();
+                let is_expected = subscriber.first_owed.is_some() && subscriber.machine == machine;
+                assert!(is_expected, "a message has come before the reply to SUBSCRIBE");
+                subscriber.messages.extend(messages.clone());
+                self.trace.count("pushes to subscribers");
+            }
+        }
+        closed.into_iter().for_each(|connection| self.close_subscriber(connection));
+    }
+
+    /// Whether a new message reaches all open subscribers, and PUBLISH counts no others.
+    fn reaches_all(&mut self) -> bool {
+        self.publish(self.leader().unwrap_or(0));
+        let last = self.subscribers.published;
+        self.run_until(self.now + 2 * SECOND, |world| {
+            let count = world.subscribers.confirmed.get(&last).map(|it| it.1 as usize);
+            count.is_some_and(|count| count == world.open_subscribers().count())
+                && world.open_subscribers().all(|(_, it)| it.messages.contains(&last))
+        })
+    }
+
+    /// Checks all that subscribers have got. The cluster has to be healthy.
+    pub fn check_subscribers(&mut self) {
+        if !self.plan.has_collections() {
+            return;
+        }
+        let is_settled = (0..15).any(|_| self.reaches_all());
+        assert!(is_settled, "PUBLISH counts other subscribers than it reaches");
+        let Subscribers { all, confirmed, .. } = &self.subscribers;
+        for it @ Subscriber { messages, first_owed, .. } in all.values() {
+            assert_eq!(BTreeSet::from_iter(messages).len(), messages.len(), "twice: {it:?}");
+            let places =
+                (0..).zip(messages).filter_map(|(at, it)| Some((at, confirmed.get(it)?.0)));
+            let places: Vec<(i64, i64)> = places.collect();
+            assert!(places.is_sorted_by_key(|it| it.1), "out of order: {it:?}");
+            let Some(first) = places.first().map(|(at, place)| place - at) else { continue };
+            assert!(places.iter().all(|&(at, place)| place == first + at), "a gap: {it:?}");
+            let mut owed = confirmed.range(first_owed.unwrap()..);
+            assert!(owed.all(|(_, &(place, _))| place >= first), "a late start: {it:?}");
+        }
+    }
+}
