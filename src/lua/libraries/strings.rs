@@ -1,0 +1,151 @@
+//! The replacements for Lua's functions that search and build strings.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use mlua::{Function, Lua, LuaString, Table, Value};
+
+use super::call::{Buffer, Call, Context, Result, bad_argument, fail, type_name};
+use super::pattern::{Matcher, until_zero};
+use super::stack::raising;
+
+pub fn install(lua: &Lua, context: &Rc<Context>) -> mlua::Result<()> {
+    let index = lua.load("local t, key = ... return t[key]").set_name("=gsub").into_function()?;
+    let next = context.returning(lua, next_match)?;
+    // An iterator keeps its state in a table, because `mlua` has only a few references to give.
+    let gmatch = context.function(lua, move |call| {
+        let state = call.lua.create_sequence_from([call.string(1)?, call.string(2)?])?;
+        state.raw_push(0)?;
+        call.results(raising(call.lua, &next, Some(state))?)
+    })?;
+    let string: Table = lua.globals().get("string")?;
+    string.set("find", context.function(lua, |call| search(call, true))?)?;
+    string.set("match", context.function(lua, |call| search(call, false))?)?;
+    string.set("gmatch", &gmatch)?;
+    string.set("gfind", gmatch)?;
+    string.set("gsub", context.function(lua, move |call| substitute(call, &index))?)?;
+    string.set("rep", context.function(lua, repeat)?)?;
+    lua.globals().get::<Table>("table")?.set("concat", context.function(lua, concatenate)?)
+}
+
+fn is_true(value: &Value) -> bool {
+    !matches!(value, Value::Nil | Value::Boolean(false))
+}
+
+/// Runs `string.find` if the `positions` are wanted, and otherwise `string.match`.
+fn search(call: &Call, positions: bool) -> Result {
+    let (text, needle) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let (pattern, length) = (until_zero(&needle), text.len() as i64);
+    let from = call.integer_or(3, 1)?;
+    let from = (if from < 0 { from + length } else { from - 1 }).clamp(0, length) as usize;
+    let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
+    let mut matcher = Matcher::new(call, &text);
+    let found = if positions && (is_true(call.get(4)) || !pattern.iter().any(is_special)) {
+        call.spend((text.len() + needle.len()) / 32)?;
+        memchr::memmem::find(&text[from..], &needle).map(|at| from + at..from + at + needle.len())
+    } else {
+        matcher.find(pattern, from, pattern.starts_with(b"^"))?
+    };
+    match found {
+        Some(it) if positions => call.results((it.start + 1, it.end, matcher.captures(0, &it)?)),
+        Some(it) => matcher.captures(1, &it),
+        None => call.results(Value::Nil),
+    }
+}
+
+/// Advances the iterator of `gmatch`. Its state holds the text, the pattern and an offset.
+fn next_match(call: &mut Call) -> Result {
+    let Value::Table(state) = call.get(1) else { return call.expected(1, "table") };
+    let text = state.raw_get::<LuaString>(1)?.as_bytes();
+    let pattern = state.raw_get::<LuaString>(2)?.as_bytes();
+    let mut matcher = Matcher::new(call, &text);
+    let Some(found) = matcher.find(until_zero(&pattern), state.raw_get(3)?, false)? else {
+        return call.results(());
+    };
+    state.raw_set(3, found.end.max(found.start + 1))?;
+    matcher.captures(1, &found)
+}
+
+/// Runs `string.gsub`. The function `index` reads a table with its metamethods.
+fn substitute(call: &mut Call, index: &Function) -> Result {
+    // Surplus arguments would use up the references of `mlua` while a callback runs.
+    call.arguments.truncate(4);
+    let (text, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
+    let (pattern, anchored) = (until_zero(&pattern), pattern.starts_with(b"^"));
+    let limit = call.integer_or(4, i64::MAX)?.min(if anchored { 1 } else { i64::MAX });
+    if !["string", "number", "function", "table"].contains(&type_name(call.get(3))) {
+        return bad_argument(3, "string/function/table expected");
+    }
+    let (mut matcher, mut out) = (Matcher::new(call, &text), call.buffer());
+    let (mut count, mut copied, mut from) = (0, 0, 0);
+    while count < limit
+        && let Some(found) = matcher.find(pattern, from, anchored)?
+    {
+        out.put(&text[copied..found.start])?;
+        (count, copied, from) = (count + 1, found.end, found.end.max(found.start + 1));
+        let value = match call.get(3) {
+            Value::Function(function) => call.call_back(function, matcher.captures(1, &found)?)?,
+            Value::Table(table) => {
+                call.call_back(index, call.results((table, matcher.capture(0, &found)?))?)?
+            }
+            _ => {
+                expand(&mut out, &call.string(3)?.as_bytes(), &matcher, &text, &found)?;
+                continue;
+            }
+        };
+        if !is_true(&value) {
+            copied = found.start;
+        } else if !out.put_text(&value)? {
+            return fail(format!("invalid replacement value (a {})", type_name(&value)));
+        }
+    }
+    out.put(&text[copied..])?;
+    call.results((out.finish()?, count))
+}
+
+/// Appends a replacement, with the match in place of `%0` and its captures for `%1` to `%9`.
+fn expand(
+    out: &mut Buffer,
+    mut template: &[u8],
+    matcher: &Matcher,
+    text: &[u8],
+    found: &Range<usize>,
+) -> Result<()> {
+    while let Some(at) = memchr::memchr(b'%', template) {
+        out.put(&template[..at])?;
+        match *template.get(at + 1).unwrap_or(&0) {
+            b'0' => out.put(&text[found.clone()])?,
+            it @ b'1'..=b'9' => _ = out.put_text(&matcher.capture((it - b'1').into(), found)?)?,
+            it => out.put(&[it])?,
+        }
+        template = template.get(at + 2..).unwrap_or_default();
+    }
+    out.put(template)
+}
+
+fn repeat(call: &mut Call) -> Result {
+    let (text, count) = (call.string(1)?.as_bytes(), call.number(2)? as usize);
+    let length = text.len().saturating_mul(count);
+    let block = text.repeat(count.min(1 + 4096 / text.len().max(1)));
+    let mut out = call.buffer();
+    while out.length() < length {
+        out.put(&block[..block.len().min(length - out.length())])?;
+    }
+    call.results(out.finish()?)
+}
+
+fn concatenate(call: &mut Call) -> Result {
+    let separator = if call.get(2).is_nil() { None } else { Some(call.string(2)?.as_bytes()) };
+    let Value::Table(table) = call.get(1) else { return call.expected(1, "table") };
+    let (first, last) = (call.integer_or(3, 1)?, call.integer_or(4, table.raw_len() as i64)?);
+    let mut out = call.buffer();
+    for index in first..=last {
+        let value = table.raw_get(index)?;
+        if !out.put_text(&value)? {
+            let kind = type_name(&value);
+            return fail(format!("invalid value ({kind}) at index {index} in table for 'concat'"));
+        }
+        out.put(separator.as_deref().filter(|_| index < last).unwrap_or_default())?;
+    }
+    call.results(out.finish()?)
+}
