@@ -29,6 +29,7 @@ mod bitmap;
 mod data;
 mod definition;
 mod dump;
+pub(crate) mod functions;
 mod geo;
 mod hash;
 mod hyperloglog;
@@ -36,6 +37,7 @@ mod list;
 mod members;
 pub mod pubsub;
 mod reply;
+pub(crate) mod scripts;
 mod set;
 mod sort;
 mod sorted_set;
@@ -77,11 +79,13 @@ fn all() -> impl Iterator<Item = &'static Definition> {
     [
         bitmap::COMMANDS,
         dump::COMMANDS,
+        functions::COMMANDS,
         geo::COMMANDS,
         hash::COMMANDS,
         hyperloglog::COMMANDS,
         list::COMMANDS,
         pubsub::COMMANDS,
+        scripts::COMMANDS,
         set::COMMANDS,
         sort::COMMANDS,
         sorted_set::COMMANDS,

@@ -20,7 +20,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::encoding::{Malformed, Reader, Wire};
 
 /// The maximum number of levels in a value. Without it, damaged input could overflow the stack.
-const MAX_LEVELS: usize = 16;
+pub(crate) const MAX_LEVELS: usize = 16;
 
 /// The maximum number of values in a value, itself included.
 const MAX_PARTS: usize = 1 << 20;
@@ -99,7 +99,7 @@ impl<'a> Token<'a> {
 
     /// Removes a token from the front of an encoding. Returns `None` at its end or at damage.
     #[inline]
-    fn take(rest: &mut &'a [u8]) -> Option<Self> {
+    pub fn take(rest: &mut &'a [u8]) -> Option<Self> {
         let kind = rest.try_get_u8().ok()?;
         let length = if (2..=8).contains(&kind) { rest.try_get_u32_le().ok()? as usize } else { 0 };
         let mut text = || str::from_utf8(rest.split_off(..length)?).ok();

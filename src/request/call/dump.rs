@@ -8,6 +8,7 @@
 //! expands too far is refused before it takes any memory.
 
 mod build;
+pub(super) mod libraries;
 mod packed;
 mod read;
 #[cfg(test)]
@@ -109,6 +110,15 @@ fn open<S>(payload: &[u8], sink: S) -> Option<Decoder<&[u8], S>> {
     (version <= REDIS_8_8 || is_valkey).then_some(Decoder { source, sink, is_valkey })
 }
 
+/// Like [`open`], but also checks the checksum.
+fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
+    // A Redis whose checksums are turned off writes 0.
+    let is_intact =
+        |(body, sum): (_, &_)| [0, CHECKSUM.checksum(body)].contains(&u64::from_le_bytes(*sum));
+    let decoder = open(payload, sink).filter(|_| payload.split_last_chunk().is_some_and(is_intact));
+    Ok(decoder.ok_or("ERR DUMP payload version or checksum are wrong")?)
+}
+
 fn dump(words: &Words, data: &Data) -> Outcome {
     let Some(object) = data.object(&words[1])? else { return Ok(Value::Null) };
     let body = write::value(data, &object.content)?;
@@ -166,12 +176,7 @@ fn memory_limit(payload: &[u8]) -> usize {
 fn check(data: &Data, payload: &[u8]) -> Outcome<()> {
     // Only the estimate was reserved, so a payload with a misleading beginning has to fail.
     let room_bytes = memory_limit(payload).min(2 * estimate(payload) + 4 * MAX_STRING_BYTES);
-    // A Redis whose checksums are turned off writes 0.
-    let is_intact =
-        |(body, sum): (_, &_)| [0, CHECKSUM.checksum(body)].contains(&u64::from_le_bytes(*sum));
-    let mut decoder = open(payload, Meter { data, room_bytes })
-        .filter(|_| payload.split_last_chunk().is_some_and(is_intact))
-        .ok_or("ERR DUMP payload version or checksum are wrong")?;
+    let mut decoder = open_intact(payload, Meter { data, room_bytes })?;
     decoder.typed_value()?;
     ensure(decoder.source.is_empty())
 }
