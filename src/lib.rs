@@ -28,6 +28,7 @@
 //! | [`collection`] | sorted rows, the one structure behind all value types; `fsm` and `protocol` import it too | `encoding` |
 //! | [`request`] | what a client can ask, the replies, and the commands of the value types | `collection` `encoding` |
 //! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
+//! | `lua` | the interpreter for scripts, in a sandbox; `group` and `protocol` import it | `request` `acl` `encoding` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
@@ -74,6 +75,9 @@
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
 //! | What does a command do? | on a collection, the file of its type in `request/call/`; otherwise `fsm/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/call.rs`, `group/requests/long_calls.rs` |
+//! | How does a script run? | `group/requests/scripts.rs`, on `fsm/preview.rs`; `protocol/resp/in_script.rs` has its commands |
+//! | How does a blocked client get its element? | `router/waiters.rs` |
+//! | How does a message reach its subscribers? | `request/call/pubsub.rs`, `router/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
 //! | Which keys are evicted when memory is full? | `group/capacity/eviction.rs`, `request/eviction.rs` |
@@ -108,6 +112,7 @@
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
+//! | preview | The keys as they will be once the leader's whole log is applied. Scripts run on it. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
@@ -120,6 +125,7 @@
 //! | ticket | Identifies a request: the number of its connection and its number there. |
 //! | ordering thread | The thread of the event loop. It owns the replica, and puts all requests in order. |
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
+//! | waiter, attempt | A client in a blocking command, and one execution of that command for it. |
 
 // These files belong to the tests, which import this library by its name.
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! What a script needs of the node on which it runs.
 
+use std::time::Duration;
+
 use crate::request::Value;
 use crate::request::call::Words;
 
@@ -38,6 +40,9 @@ pub trait Host {
 
     /// Whether memory was full when the script began.
     fn is_full(&self) -> bool;
+
+    /// A steady clock, for `os.clock` and for the first seed of `math.random`.
+    fn clock(&self) -> Duration;
 
     /// Reads the clock, and lets the node take a turn if one is due.
     fn tick(&self) -> Result<(), Stop>;

@@ -1,21 +1,69 @@
-//! The interpreter for scripts and functions.
+//! The interpreter for scripts and functions: stock Lua 5.1, with the API of Redis.
+//!
+//! Everything here is synchronous. The node appears as a [`Host`], which runs the commands of a
+//! script, and which may suspend or stop it at every tick.
+//!
+//! | file | job |
+//! |---|---|
+//! | `stack.rs` | the stack on which a script can pause |
+//! | `stack.rs` | the stack on which a batch with scripts pauses |
+//! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled texts |
+//! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
+//! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
+//! | `convert.rs` | Lua's values to words and replies, and back |
+//! | `guard.rs` | the limits on time and memory |
 
+mod commands;
+mod convert;
+mod guard;
 mod host;
+mod libraries;
+mod natives;
+mod sandbox;
+mod shebang;
 pub mod stack;
+#[cfg(test)]
+mod tests;
 
 use std::rc::Rc;
 
+use commands::Interpreter;
+use convert::one_line;
 pub use host::{Host, Mode, Oom, Stop};
 
 use crate::request::{Call, Value};
 
-/// A Lua state with the texts that it has compiled.
+/// A state is replaced if it keeps more than this between scripts. The check needs a collection of
+/// all garbage, so it is made only at half as much again.
+const MAX_KEPT_BYTES: usize = 16 << 20;
+
+/// A Lua state with the texts that it has compiled. It is made at first use.
 #[derive(Default)]
-pub struct Engine {}
+pub struct Engine(Option<Interpreter>);
 
 impl Engine {
-    /// Runs a call that needs Lua.
-    pub fn run(&mut self, _call: &Call, _host: &Rc<dyn Host>) -> Result<Value, Stop> {
-        Ok(Value::Null)
+    /// Runs a call that needs Lua. After an error reply its writes stay, after a `Stop` they don't.
+    pub fn run(&mut self, call: &Call, host: &Rc<dyn Host>) -> Result<Value, Stop> {
+        let failed = |error| Stop(one_line(format!("ERR Lua has failed: {error}").as_bytes()));
+        let mut interpreter =
+            self.0.take().map_or_else(|| Interpreter::new(host), Ok).map_err(failed)?;
+        interpreter.sandbox.state.begin(host);
+        let result = interpreter.run(call);
+        let (lua, guard) =
+            (&interpreter.sandbox.state.lua, interpreter.sandbox.state.guard.clone());
+        let result = result.or_else(|error| match error {
+            mlua::Error::RuntimeError(text) => Ok(Value::Error(one_line(text.as_bytes()))),
+            error => Err(failed(error)),
+        });
+        let is_small = || {
+            guard.used_bytes.get() <= MAX_KEPT_BYTES * 3 / 2 || {
+                lua.expire_registry_values();
+                lua.gc_collect().is_ok() && guard.used_bytes.get() <= MAX_KEPT_BYTES
+            }
+        };
+        let is_kept = result.is_ok() && is_small() && guard.stop.get().is_none();
+        self.0 = is_kept.then_some(interpreter);
+        guard.host.take();
+        guard.stop.get().cloned().map_or(result, Err)
     }
 }

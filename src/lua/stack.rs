@@ -109,6 +109,11 @@ impl Run {
         claim.check_batch(&self.setting.users, batch)
     }
 
+    /// A steady clock.
+    pub fn clock(&self) -> Duration {
+        self.slice.read_at.get()
+    }
+
     /// Pauses if the time of this turn is over.
     pub fn tick(&self) -> Result<(), Stop> {
         if self.slice.is_over() { self.suspend(Need::Turn).map(drop) } else { Ok(()) }

@@ -8,13 +8,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 14] = [
+const PURE: [&str; 15] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
     "src/collection",
     "src/request",
     "src/acl",
+    "src/lua",
     "src/raft",
     "src/fsm",
     "src/wal",
@@ -45,19 +46,20 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 14] = [
+const LAYERS: [(&str, &str); 15] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
     ("collection", "encoding"),
     ("request", "encoding format collection"),
     ("acl", "encoding request format"),
+    ("lua", "encoding request acl"),
     ("raft", "encoding format"),
     ("fsm", "encoding format collection request acl"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format request acl raft fsm old_paths"),
+    ("group", "encoding format request acl lua raft fsm old_paths"),
     ("router", "format request acl raft group"),
-    ("protocol", "encoding format units collection request acl"),
+    ("protocol", "encoding format units collection request acl lua"),
     ("storage", "encoding format request raft fsm wal group"),
     ("frontend", "address format request acl group protocol tls"),
 ];
@@ -75,7 +77,7 @@ const FOLDERS: [(&str, &str); 5] = [
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
          members/tasks integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
-         capacity/admission requests/streams time/ticks requests/apply group status \
+         capacity/admission requests/streams time/ticks requests/apply requests/scripts group status \
          requests/lease_reads requests/submit",
     ),
     (
@@ -90,7 +92,7 @@ const FOLDERS: [(&str, &str); 5] = [
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
-         connection clients server info settings config slow acl table transaction",
+         connection clients server info settings config slow acl table in_script transaction",
     ),
     ("protocol/resp/scripts", "lua reply known"),
 ];

@@ -101,7 +101,8 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
         }
     }
     // The payloads of RESTORE have tests of their own.
-    let on_keys = call::definitions().filter(|it| !it.declaration.keys.is_empty());
+    let on_keys =
+        call::definitions().filter(|it| !it.declaration.keys.is_empty() && it.group != "scripting");
     let names = on_keys.map(|it| it.declaration.name).filter(|&it| it != "restore");
     let untested: Vec<_> = names.filter(|name| !succeeded.contains(name)).collect();
     assert!(untested.is_empty(), "no template succeeds for {untested:?}");

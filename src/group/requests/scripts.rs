@@ -38,7 +38,7 @@ struct Running {
     ticket: Ticket,
     is_full: bool,
     began_at: Time,
-    /// The time that it has had the thread.
+    /// The time that it had taken when it last used up a turn.
     spent: Duration,
     stamp_ms: u64,
     /// `None` unless the batch is on the stack.
@@ -165,20 +165,15 @@ impl Scripts {
         let Self { running: Some(running), stack: Some(stack), preview, .. } = self else {
             unreachable!("the batch is admitted")
         };
+        let limit = core.config.request_timeout / 2;
         stack.slice.read();
         loop {
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
-                running.spent += slice_of(core);
+                running.spent =
+                    (running.spent + slice_of(core)).max(now.time.since(running.began_at));
                 self.wants_turn = true;
-                let limit = core.config.request_timeout / 2;
-                if running.spent.max(now.time.since(running.began_at)) < limit {
-                    return Ok(None);
-                }
-                let limit = limit.as_millis();
-                return Err(Stop(format!(
-                    "ERR the script ran for more than {limit} ms, not applied"
-                )));
+                return Ok(None);
             }
             let with = match &mut running.need {
                 None => {
@@ -194,6 +189,11 @@ impl Scripts {
                         is_full: running.is_full,
                     };
                     Resume::Begin(batch.commands.clone(), setting)
+                }
+                // Lua may need further turns to free the script's memory.
+                Some(Need::Turn | Need::Reply(_)) if running.spent >= limit => {
+                    let text = format!("ERR the script ran for more than {limit:?}, not applied");
+                    Resume::With(Err(Stop(text)))
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands)) => {

@@ -209,6 +209,10 @@ impl Host for Script {
         self.run.setting.is_full
     }
 
+    fn clock(&self) -> Duration {
+        self.run.clock()
+    }
+
     fn tick(&self) -> Result<(), Stop> {
         self.run.tick()
     }

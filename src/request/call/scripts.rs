@@ -11,7 +11,6 @@ use super::reply::{count, ok};
 use super::sorted_set::Score;
 use super::words::Words;
 use crate::collection::{Kind, Name, Row, put_varint, take_varint};
-use crate::request::value::Value;
 
 commands! {
     group "scripting"

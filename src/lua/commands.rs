@@ -1,0 +1,226 @@
+//! The commands that need Lua. The text of a `RuntimeError` is their error reply.
+//!
+//! The hidden collections say which texts exist. Compiled functions are only a cache by digest,
+//! because the entry of a run may never be committed.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use mlua::{BString, Error, RegistryKey, Result, Table};
+
+use super::host::{Host, Mode, Oom};
+use super::natives::sha1;
+use super::sandbox::{Sandbox, Source};
+use super::shebang;
+use crate::request::call::Words;
+use crate::request::call::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
+use crate::request::call::scripts::{Digest, NO_SCRIPT, parse_digest};
+use crate::request::syntax::NOT_AN_INTEGER;
+use crate::request::{Call, Value};
+
+/// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
+const MAX_TEXT_BYTES: usize = 1 << 20;
+
+/// A script, or a function of a library.
+struct Compiled {
+    function: RegistryKey,
+    /// `None` for a script without a shebang.
+    flags: Option<u8>,
+}
+
+/// Scripts by their digest, and functions by that of their library and their name in lower case.
+type Cache = HashMap<Vec<u8>, Compiled, FixedState>;
+
+/// Libraries that are compiled, but not yet stored.
+#[derive(Default)]
+struct Loaded {
+    cache: Cache,
+    /// The words for `_putlibraries`, and their total length.
+    words: Vec<Vec<u8>>,
+    size_bytes: usize,
+}
+
+/// A sandbox with the texts that it has compiled.
+pub struct Interpreter {
+    cache: Cache,
+    pub sandbox: Sandbox,
+}
+
+fn refuse<T>(text: impl std::fmt::Display) -> Result<T> {
+    Err(Error::runtime(text))
+}
+
+fn count_keys(words: &Words, not_a_number: &str) -> Result<usize> {
+    match words.integer(2).map(usize::try_from) {
+        Ok(Ok(count)) if count <= words.len() - 3 => Ok(count),
+        Ok(Ok(_)) => refuse("ERR Number of keys can't be greater than number of args"),
+        Ok(Err(_)) => refuse("ERR Number of keys can't be negative"),
+        Err(_) => refuse(not_a_number),
+    }
+}
+
+impl Interpreter {
+    pub fn new(host: &Rc<dyn Host>) -> Result<Self> {
+        Ok(Self { cache: Cache::default(), sandbox: Sandbox::new(host)? })
+    }
+
+    pub fn run(&mut self, call: &Call) -> Result<Value> {
+        let words = call.words();
+        match call.declaration().name {
+            "eval" | "eval_ro" => self.eval(call, Some(&words[1])),
+            "evalsha" | "evalsha_ro" if words[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
+            "evalsha" | "evalsha_ro" => self.eval(call, None),
+            "fcall" | "fcall_ro" => self.fcall(call),
+            "script|load" => {
+                let digest = self.digest(&words[2])?;
+                self.compile_script(&digest, Some(&words[2]))?;
+                self.own(&[b"_putscript", &digest, &words[2], b"load"])?;
+                Ok(Value::Bytes(Bytes::copy_from_slice(&digest)))
+            }
+            "function|load" => self.load(words),
+            _ => self.restore(words),
+        }
+    }
+
+    /// Runs an internal call on the hidden collections.
+    fn own(&self, words: &[&[u8]]) -> Result<Value> {
+        match self.sandbox.guard().ask(|host| host.own(Words::of(words.iter().copied())))? {
+            Value::Error(text) => refuse(text),
+            reply => Ok(reply),
+        }
+    }
+
+    fn check_memory(&self) -> Result<()> {
+        if self.sandbox.guard().ask(|host| Ok(host.is_full()))? {
+            return refuse("OOM command not allowed when used memory > 'maxmemory'.");
+        }
+        Ok(())
+    }
+
+    fn digest(&self, text: &[u8]) -> Result<Digest> {
+        if text.len() > MAX_TEXT_BYTES {
+            return refuse("ERR the text of a script or a library has at most 1 MiB");
+        }
+        sha1(self.sandbox.guard(), text).as_bytes().try_into().or_else(refuse)
+    }
+
+    fn eval(&mut self, call: &Call, text: Option<&[u8]>) -> Result<Value> {
+        let keys = count_keys(call.words(), &NOT_AN_INTEGER.0)?;
+        let digest = match text {
+            Some(text) => self.digest(text)?,
+            None => parse_digest(&call.words()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
+        };
+        self.compile_script(&digest, text)?;
+        if self.own(&[b"_hasscript", &digest])? == Value::Integer(0) {
+            let Some(text) = text else { return refuse(NO_SCRIPT) };
+            self.own(&[b"_putscript", &digest, text, b"eval"])?;
+        }
+        self.invoke(call, &digest, (Source::Script, &digest), keys)
+    }
+
+    /// Brings a script into the cache. Without a text, it takes the stored one.
+    fn compile_script(&mut self, digest: &[u8], text: Option<&[u8]>) -> Result<()> {
+        if !self.cache.contains_key(digest) {
+            let stored =
+                if text.is_none() { self.own(&[b"_getscript", digest])? } else { Value::Null };
+            let text = text.or(stored.text()).unwrap_or_default();
+            let (flags, code) = shebang::of_script(text).or_else(refuse)?;
+            let function = self.sandbox.compile(code, Source::Script)?;
+            let function = self.sandbox.state.lua.create_registry_value(function)?;
+            self.cache.insert(digest.to_vec(), Compiled { function, flags });
+        }
+        Ok(())
+    }
+
+    fn fcall(&mut self, call: &Call) -> Result<Value> {
+        let name = call.words()[1].to_ascii_lowercase();
+        let digest = self.own(&[b"_getlibrary", &name, b"digest"])?;
+        let keys = count_keys(call.words(), "ERR Bad number of keys provided")?;
+        let id = [digest.text().unwrap_or_default(), &name].concat();
+        if !self.cache.contains_key(&id) {
+            let (text, mut loaded) =
+                (self.own(&[b"_getlibrary", &name, b"text"])?, Loaded::default());
+            self.compile_library(text.text().unwrap_or_default(), &mut loaded)?;
+            self.cache.extend(loaded.cache);
+        }
+        self.invoke(call, &id, (Source::Library, &call.words()[1]), keys)
+    }
+
+    fn invoke(&self, call: &Call, id: &[u8], name: (Source, &[u8]), keys: usize) -> Result<Value> {
+        let Some(Compiled { function, flags }) = self.cache.get(id) else {
+            return refuse(NOT_FOUND);
+        };
+        let has = |flag| flags.is_some_and(|flags| flags & flag != 0);
+        let only_reads = call.declaration().name.ends_with("_ro");
+        if flags.is_some() && !has(NO_WRITES | ALLOW_OOM) {
+            self.check_memory()?;
+        }
+        if flags.is_some() && !has(NO_WRITES) && only_reads {
+            return refuse("ERR Can not execute a script with write flag using *_ro command.");
+        }
+        let oom = if has(ALLOW_OOM) { Oom::Allow } else { Oom::Refuse };
+        let may_write = !only_reads && !has(NO_WRITES);
+        self.sandbox.guard().mode.set(Mode { resp3: false, may_write, oom });
+        self.sandbox.call(function, name, call.words(), keys)
+    }
+
+    /// Runs the text of a library, and returns its name.
+    fn compile_library(&self, text: &[u8], loaded: &mut Loaded) -> Result<String> {
+        let digest = self.digest(text)?;
+        let (library, code) = shebang::of_library(text).or_else(refuse)?;
+        let registered = self.sandbox.load_library(code)?;
+        if registered.is_empty() {
+            return refuse("ERR No functions registered");
+        }
+        let mut add = |words: [&[u8]; 4]| {
+            loaded.words.extend(words.map(<[u8]>::to_vec));
+            loaded.size_bytes += words.iter().map(|word| word.len()).sum::<usize>();
+        };
+        add([b"library", library.as_bytes(), &digest, text]);
+        for fields in registered.sequence_values() {
+            let fields: Table = fields?;
+            let name: BString = fields.get("function_name")?;
+            let description: Option<BString> = fields.get("description")?;
+            let flags = fields.get::<u8>("flags")? | description.as_ref().map_or(0, |_| DESCRIBED);
+            add([b"function", &name, &[flags], &description.unwrap_or_default()]);
+            let compiled = Compiled { function: fields.get("callback")?, flags: Some(flags) };
+            loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
+        }
+        let fits = loaded.size_bytes <= functions::MAX_BYTES;
+        if fits { Ok(library) } else { refuse(functions::TOO_LARGE) }
+    }
+
+    fn store(&mut self, policy: &[u8], loaded: Loaded) -> Result<Value> {
+        let mut words = vec![b"_putlibraries", policy];
+        words.extend(loaded.words.iter().map(Vec::as_slice));
+        self.own(&words).inspect(|_| self.cache.extend(loaded.cache))
+    }
+
+    fn load(&mut self, words: &Words) -> Result<Value> {
+        self.check_memory()?;
+        let (last, mut loaded) = (words.len() - 1, Loaded::default());
+        if let Some(i) = (2..last).find(|&i| !words.is(i, "replace")) {
+            return refuse(format!("ERR Unknown option given: {}", words.shown(i)));
+        }
+        let name = self.compile_library(&words[last], &mut loaded)?;
+        self.store(if last > 2 { b"replace" } else { b"load" }, loaded)?;
+        Ok(Value::Bytes(name.into()))
+    }
+
+    fn restore(&mut self, words: &Words) -> Result<Value> {
+        self.check_memory()?;
+        functions::check_length(words, 4).or_else(refuse)?;
+        if words.len() == 4 && !["flush", "append", "replace"].iter().any(|it| words.is(3, it)) {
+            return refuse(
+                "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
+            );
+        }
+        let mut loaded = Loaded::default();
+        for text in functions::from_payload(&words[2]).or_else(refuse)? {
+            self.compile_library(&text.or_else(refuse)?, &mut loaded)?;
+        }
+        self.store(words.get(3).unwrap_or(b"append"), loaded)
+    }
+}

@@ -1,0 +1,224 @@
+//! Converts between the values of Lua and the words and replies of commands, as Redis does.
+//!
+//! This uses the C API, because `mlua` can't hold the 8,000 arguments that a command may get.
+//!
+//! # Safety
+//! Each function takes a guarded state inside a protected call, and can raise an error.
+
+use std::borrow::Cow;
+use std::ffi::{CStr, c_int};
+use std::ops::Range;
+
+use mlua::ffi::{self, LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTABLE, lua_State};
+use smallvec::SmallVec;
+
+use super::guard::{Guard, MAX_MEMORY_BYTES, NO_MEMORY, unwind};
+use crate::request::call::scripts::number_text;
+use crate::request::call::{Budget, Words};
+use crate::request::value::{MAX_LEVELS, Token, Value};
+
+/// The slots of Lua's stack that the deepest value needs.
+const SLOTS: c_int = 4 * MAX_LEVELS as c_int;
+
+/// An error or a status is cut to this length.
+const MAX_LINE_BYTES: usize = 64 << 10;
+
+/// Makes the text of an error or a status.
+pub fn one_line(text: &[u8]) -> String {
+    String::from_utf8_lossy(&text[..text.len().min(MAX_LINE_BYTES)]).replace(['\r', '\n'], " ")
+}
+
+/// The string at an index, which has to stay there while the result is used.
+pub unsafe fn string_at<'a>(state: *mut lua_State, index: c_int) -> &'a [u8] {
+    let mut length = 0;
+    unsafe {
+        let start = ffi::lua_tolstring(state, index, &mut length);
+        if start.is_null() { &[] } else { std::slice::from_raw_parts(start.cast(), length) }
+    }
+}
+
+unsafe fn push_string(state: *mut lua_State, bytes: &[u8]) {
+    unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
+}
+
+/// Pushes a field of the table on top, if it has this type. No metamethod runs.
+pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> bool {
+    unsafe {
+        push_string(state, name.to_bytes());
+        let is_found = ffi::lua_rawget(state, -2) == kind;
+        ffi::lua_pop(state, (!is_found).into());
+        is_found
+    }
+}
+
+/// Pushes a list of words.
+pub unsafe fn push_words(state: *mut lua_State, words: &Words, positions: Range<usize>) {
+    unsafe {
+        ffi::lua_createtable(state, positions.len() as c_int, 0);
+        for (i, index) in positions.zip(1..) {
+            if !Guard::of(state).step() {
+                unwind(state);
+            }
+            push_string(state, &words[i]);
+            ffi::lua_rawseti(state, -2, index);
+        }
+    }
+}
+
+/// Returns the arguments of the running function as a command. This raises no error.
+pub unsafe fn to_words(state: *mut lua_State) -> Result<Words, &'static str> {
+    let mut words = SmallVec::<[Cow<[u8]>; 8]>::new();
+    unsafe {
+        for i in 1..=ffi::lua_gettop(state) {
+            words.push(match ffi::lua_type(state, i) {
+                LUA_TSTRING => string_at(state, i).into(),
+                // Lua would print only 14 digits. Adding zero removes the sign of a zero.
+                LUA_TNUMBER => number_text(ffi::lua_tonumber(state, i) + 0.0).into_bytes().into(),
+                _ => return Err("ERR Lua redis lib command arguments must be strings or integers"),
+            });
+        }
+        if words.is_empty() {
+            return Err("ERR Please specify at least one argument for this redis lib call");
+        } else if words.iter().map(|word| word.len()).sum::<usize>() > MAX_MEMORY_BYTES {
+            Guard::of(state).halt(NO_MEMORY);
+            return Err(NO_MEMORY);
+        }
+    }
+    Ok(Words::of(words.iter().map(|word| &**word)))
+}
+
+/// Pushes the reply of a command, which is packed if it has elements.
+pub unsafe fn push_reply(state: *mut lua_State, reply: &Value) {
+    unsafe {
+        ffi::luaL_checkstack(state, SLOTS, std::ptr::null());
+        match reply {
+            Value::Packed(bytes) => push_packed(state, &mut &bytes[..]),
+            _ => reply.each_token(&mut |token| push_token(state, token, &mut &[][..])),
+        }
+    }
+}
+
+unsafe fn push_packed(state: *mut lua_State, rest: &mut &[u8]) {
+    unsafe { push_token(state, Token::take(rest).unwrap_or(Token::Null), rest) }
+}
+
+/// Pushes a value whose elements, if it has any, are at the front of `rest`.
+unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
+    unsafe {
+        let guard = Guard::of(state);
+        let resp3 = guard.mode.get().resp3;
+        match token {
+            _ if !guard.step() => unwind(state),
+            Token::Null | Token::NullList if resp3 => ffi::lua_pushnil(state),
+            Token::Null | Token::NullList => ffi::lua_pushboolean(state, 0),
+            Token::Integer(number) => ffi::lua_pushnumber(state, number as f64),
+            Token::Bytes(bytes) => push_string(state, bytes),
+            Token::Double(it) if resp3 => ffi::lua_pushnumber(state, it.parse().unwrap_or(0.0)),
+            Token::Double(text) | Token::Status(text) | Token::Error(text) => {
+                push_string(state, text.as_bytes());
+            }
+            Token::Map(count) | Token::Set(count) if resp3 => {
+                ffi::lua_createtable(state, 0, 0);
+                for _ in 0..count {
+                    push_packed(state, rest);
+                    match token {
+                        Token::Map(_) => push_packed(state, rest),
+                        _ => ffi::lua_pushboolean(state, 1),
+                    }
+                    ffi::lua_rawset(state, -3);
+                }
+            }
+            Token::Map(pairs) => push_token(state, Token::List(2 * pairs), rest),
+            Token::List(count) | Token::Set(count) => {
+                ffi::lua_createtable(state, count as c_int, 0);
+                for index in 1..=count as c_int {
+                    push_packed(state, rest);
+                    ffi::lua_rawseti_(state, -2, index);
+                }
+            }
+        }
+        let field = match token {
+            Token::Status(_) => c"ok",
+            Token::Error(_) => c"err",
+            Token::Double(_) if resp3 => c"double",
+            Token::Map(_) if resp3 => c"map",
+            Token::Set(_) if resp3 => c"set",
+            _ => return,
+        };
+        ffi::lua_createtable(state, 0, 1);
+        ffi::lua_insert(state, -2);
+        ffi::lua_setfield(state, -2, field.as_ptr());
+    }
+}
+
+/// Pops the result of a script, and appends its encoding as a value of this level.
+pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
+    unsafe {
+        let (guard, top) = (Guard::of(state), ffi::lua_gettop(state));
+        match ffi::lua_type(state, -1) {
+            LUA_TSTRING => Token::Bytes(string_at(state, -1)).encode(out),
+            LUA_TNUMBER => {
+                // A number out of range becomes the lowest integer, as in Redis on x86.
+                let number = ffi::lua_tonumber(state, -1);
+                let fits = number < i64::MAX as f64;
+                Token::Integer(if fits { number as i64 } else { i64::MIN }).encode(out);
+            }
+            LUA_TBOOLEAN if ffi::lua_toboolean(state, -1) == 1 => Token::Integer(1).encode(out),
+            LUA_TBOOLEAN if guard.mode.get().resp3 => Token::Integer(0).encode(out),
+            LUA_TTABLE => encode_table(state, out, level),
+            _ => Token::Null.encode(out),
+        }
+        ffi::lua_settop(state, top - 1);
+        if out.len() > Budget::ENTRY.reply_bytes {
+            guard.halt("ERR the reply of the script exceeds 56 MiB, and the script had no effect");
+        }
+        if !guard.step() {
+            unwind(state);
+        }
+    }
+}
+
+unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
+    unsafe {
+        ffi::luaL_checkstack(state, 4, std::ptr::null());
+        Guard::of(state).tick();
+        let has = |name, kind| push_field(state, name, kind);
+        let line = || one_line(string_at(state, -1));
+        if has(c"err", LUA_TSTRING) {
+            return Token::Error(&line()).encode(out);
+        } else if has(c"ok", LUA_TSTRING) {
+            return Token::Status(&line()).encode(out);
+        } else if has(c"double", LUA_TNUMBER) {
+            return Token::Double(&number_text(ffi::lua_tonumber(state, -1))).encode(out);
+        } else if has(c"big_number", LUA_TSTRING) {
+            return Token::Bytes(line().as_bytes()).encode(out);
+        } else if has(c"verbatim_string", LUA_TTABLE) && has(c"string", LUA_TSTRING) {
+            return Token::Bytes(string_at(state, -1)).encode(out);
+        } else if level == MAX_LEVELS {
+            return Token::Error("ERR reached lua stack limit").encode(out);
+        }
+        let (start, mut count, is_map) = (out.len(), 0, has(c"map", LUA_TTABLE));
+        Token::List(0).encode(out);
+        let head = if is_map || has(c"set", LUA_TTABLE) {
+            ffi::lua_pushnil(state);
+            while ffi::lua_next(state, -2) != 0 {
+                ffi::lua_pushvalue(state, -2);
+                pop_reply(state, out, level + 1);
+                if is_map {
+                    pop_reply(state, out, level + 1)
+                } else {
+                    ffi::lua_pop(state, 1)
+                }
+                count += 1;
+            }
+            if is_map { Token::Map } else { Token::Set }
+        } else {
+            while ffi::lua_rawgeti(state, -1, count + 1) != LUA_TNIL {
+                pop_reply(state, out, level + 1);
+                count += 1;
+            }
+            Token::List
+        };
+        head(count as usize).encode(&mut &mut out[start..]);
+    }
+}

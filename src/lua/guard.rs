@@ -1,0 +1,235 @@
+//! Keeps Lua within its time and memory, with an allocator, a count hook and a reader of texts.
+//!
+//! Once a script is stopped, every further instruction raises an error, so `pcall` can't save it.
+//! Lua raises errors by `longjmp`. No Rust frame that it passes may own a value with a destructor.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::ptr::null_mut;
+use std::rc::Rc;
+
+use mlua::ffi::{self, lua_State};
+use mlua::{Either, Error, Function, Lua, LuaString, Result};
+
+use super::host::{Host, Mode, Oom, Stop};
+use crate::request::Value;
+
+pub const MAX_MEMORY_BYTES: usize = 64 << 20;
+pub const NO_MEMORY: &str = "ERR the script needs more than 64 MiB of memory, and had no effect";
+
+/// A block up to this size is never refused, because `mlua` allocates some without protection.
+const SMALL_BYTES: usize = 256;
+
+/// An instruction is slow only on a large string or table. So the instructions between two hooks,
+/// times the bytes of all large blocks, are at most `INTERVAL_BYTES`.
+const LARGE_BYTES: usize = 64 << 10;
+const INTERVAL_BYTES: usize = 4 << 20;
+const MAX_INTERVAL: usize = 100;
+
+/// This many allocations or converted values make a tick.
+const STEPS_PER_TICK: u8 = 64;
+
+/// The facts about a Lua state and its running script. Every callback can reach them.
+pub struct Guard {
+    pub host: RefCell<Option<Rc<dyn Host>>>,
+    /// A state that was stopped is never used again.
+    pub stop: OnceCell<Stop>,
+    pub mode: Cell<Mode>,
+    /// Owns the reply of a command while it is converted, which can raise an error.
+    pub reply: Cell<Value>,
+    /// The line of the script in which an uncaught error arose.
+    pub error_line: Cell<Option<c_int>>,
+    pub logged_lines: Cell<usize>,
+    pub used_bytes: Cell<usize>,
+    large_bytes: Cell<usize>,
+    /// Beyond this memory, the hook collects all garbage. Lua's own collector falls behind if the
+    /// garbage consists of large strings.
+    collect_at_bytes: Cell<usize>,
+    steps: Cell<u8>,
+    main: *mut lua_State,
+    /// The allocator of `mlua`, with its argument.
+    inner: (ffi::lua_Alloc, *mut c_void),
+}
+
+/// A Lua state with its guard.
+pub struct Guarded {
+    pub lua: Lua,
+    pub guard: Rc<Guard>,
+}
+
+impl Guarded {
+    pub fn new(lua: Lua) -> Result<Self> {
+        // With any limit, `mlua` expects that allocations fail.
+        lua.set_memory_limit(usize::MAX)?;
+        let (mut main, mut argument) = (null_mut(), null_mut());
+        // SAFETY: `drop` restores the allocator before the guard is freed.
+        unsafe {
+            lua.exec_raw::<()>((), |state| main = state)?;
+            let guard = Rc::new(Guard {
+                host: None.into(),
+                stop: OnceCell::new(),
+                mode: Mode { resp3: false, may_write: false, oom: Oom::Refuse }.into(),
+                reply: Value::Null.into(),
+                error_line: None.into(),
+                logged_lines: 0.into(),
+                used_bytes: lua.used_memory().into(),
+                large_bytes: 0.into(),
+                collect_at_bytes: (MAX_MEMORY_BYTES / 2).into(),
+                steps: 0.into(),
+                main,
+                inner: (ffi::lua_getallocf(main, &mut argument), argument),
+            });
+            ffi::lua_setallocf(main, allocate, Rc::as_ptr(&guard).cast_mut().cast());
+            Ok(Self { lua, guard })
+        }
+    }
+
+    /// Prepares for the next call.
+    pub fn begin(&self, host: &Rc<dyn Host>) {
+        self.guard.host.replace(Some(host.clone()));
+        self.guard.logged_lines.set(0);
+        self.guard.collect_at_bytes.set(MAX_MEMORY_BYTES / 2);
+        // SAFETY: The state is alive.
+        unsafe { set_interval(self.guard.main, self.guard.interval()) }
+    }
+
+    /// Returns the function for a text, or the message of the compiler.
+    pub fn compile(&self, mut text: &[u8], name: &CStr) -> Result<Either<Function, LuaString>> {
+        // Lua would take the text for bytecode, which it doesn't check.
+        if text.starts_with(b"\x1b") {
+            return self.lua.create_string("bytecode is not allowed").map(Either::Right);
+        }
+        // SAFETY: The collector is stopped, or it could free the name (CVE-2025-49844).
+        unsafe {
+            self.lua.exec_raw((), |state| {
+                ffi::lua_gc(state, ffi::LUA_GCSTOP, 0);
+                ffi::lua_load(state, read, (&raw mut text).cast(), name.as_ptr());
+                ffi::lua_gc(state, ffi::LUA_GCRESTART, 0);
+            })
+        }
+    }
+}
+
+impl Drop for Guarded {
+    fn drop(&mut self) {
+        // Freeing a million tables takes long, so it is done while the allocator still ticks.
+        self.lua.expire_registry_values();
+        let _ = self.lua.gc_collect();
+        // SAFETY: All blocks have come from this allocator.
+        unsafe { ffi::lua_setallocf(self.guard.main, self.guard.inner.0, self.guard.inner.1) }
+    }
+}
+
+impl Guard {
+    /// # Safety
+    /// The state is a thread of a [`Guarded`], which outlives the result.
+    pub unsafe fn of<'a>(state: *mut lua_State) -> &'a Self {
+        let mut guard = null_mut();
+        unsafe {
+            ffi::lua_getallocf(state, &mut guard);
+            &*guard.cast()
+        }
+    }
+
+    /// Stops the script. The first reason counts.
+    pub fn halt(&self, reason: &str) -> Error {
+        self.stop.get_or_init(|| Stop(reason.to_owned()));
+        // SAFETY: A guard is used only while its state is alive. A hook may be set at any time.
+        unsafe { set_interval(self.main, 1) };
+        Error::runtime(reason)
+    }
+
+    /// Asks the host, unless the script is stopped.
+    pub fn ask<T>(&self, ask: impl FnOnce(&dyn Host) -> std::result::Result<T, Stop>) -> Result<T> {
+        match (&*self.host.borrow(), self.stop.get()) {
+            (Some(host), None) => ask(&**host).map_err(|stop| self.halt(&stop.0)),
+            _ => Err(Error::runtime("ERR the script is stopped")),
+        }
+    }
+
+    /// Lets the node take a turn if one is due. Returns whether the script may go on.
+    pub fn tick(&self) -> bool {
+        if let Some(Err(stop)) = self.host.borrow().as_ref().map(|host| host.tick()) {
+            self.halt(&stop.0);
+        }
+        self.stop.get().is_none()
+    }
+
+    /// Counts a small piece of work. Returns whether the script may go on.
+    pub fn step(&self) -> bool {
+        self.steps.set((self.steps.get() + 1) % STEPS_PER_TICK);
+        if self.steps.get() == 0 { self.tick() } else { self.stop.get().is_none() }
+    }
+
+    fn interval(&self) -> c_int {
+        (INTERVAL_BYTES / self.large_bytes.get().max(1)).clamp(1, MAX_INTERVAL) as c_int
+    }
+}
+
+/// Sets the number of instructions between two hooks. A new coroutine inherits it.
+pub unsafe fn set_interval(state: *mut lua_State, instructions: c_int) {
+    unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions) };
+}
+
+/// Leaves the running function after the script was stopped.
+pub unsafe fn unwind(state: *mut lua_State) -> ! {
+    unsafe {
+        ffi::lua_pushnil(state);
+        ffi::lua_error(state)
+    }
+}
+
+unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
+    unsafe {
+        let guard = Guard::of(state);
+        if !guard.tick() {
+            unwind(state);
+        } else if guard.used_bytes.get() > guard.collect_at_bytes.get() {
+            ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
+            let used = guard.used_bytes.get();
+            guard.collect_at_bytes.set(used.midpoint(MAX_MEMORY_BYTES).max(used + used / 4));
+        }
+    }
+}
+
+unsafe extern "C" fn allocate(
+    guard: *mut c_void,
+    block: *mut c_void,
+    old: usize,
+    new: usize,
+) -> *mut c_void {
+    let guard: &Guard = unsafe { &*guard.cast() };
+    guard.step();
+    let used = (guard.used_bytes.get() - old).saturating_add(new);
+    if new > old && used > MAX_MEMORY_BYTES {
+        guard.halt(NO_MEMORY);
+        if new > SMALL_BYTES {
+            return null_mut();
+        }
+    }
+    guard.used_bytes.set(used);
+    unsafe {
+        if old.max(new) >= LARGE_BYTES {
+            let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
+            guard.large_bytes.update(|bytes| bytes + large(new) - large(old));
+            if guard.interval() < ffi::lua_gethookcount(guard.main) {
+                set_interval(guard.main, guard.interval());
+            }
+            guard.tick();
+        }
+        guard.inner.0(guard.inner.1, block, old, new)
+    }
+}
+
+/// Hands a text to the compiler in small pieces, because a long chain of `or` takes quadratic time.
+unsafe extern "C-unwind" fn read(
+    state: *mut lua_State,
+    rest: *mut c_void,
+    length: *mut usize,
+) -> *const c_char {
+    unsafe {
+        let rest: &mut &[u8] = &mut *rest.cast();
+        *length = if Guard::of(state).tick() { rest.len().min(64) } else { 0 };
+        rest.split_off(..*length).unwrap_or_default().as_ptr().cast()
+    }
+}

@@ -1,0 +1,144 @@
+//! A Lua state in which scripts reach only their host, and can't affect each other.
+
+use std::ffi::CStr;
+use std::rc::Rc;
+
+use mlua::ffi::{self, LUA_REGISTRYINDEX, LUA_TSTRING};
+use mlua::{
+    Either, Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Table,
+};
+
+use super::convert::{one_line, pop_reply, push_field, push_words, string_at};
+use super::guard::{Guard, Guarded, NO_MEMORY};
+use super::host::Host;
+use super::shebang::BAD_NAME;
+use super::{libraries, natives};
+use crate::request::call::Words;
+use crate::request::call::functions::FLAGS;
+use crate::request::value::{Token, Value};
+
+/// The version that scripts see. A test compares it with that of INFO.
+const REDIS_VERSION: &str = "7.2.4";
+
+/// What a text is. A script gets its keys and arguments as globals, a function as parameters.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    Script,
+    Library,
+}
+
+impl Source {
+    fn name(self) -> &'static CStr {
+        if self == Self::Script { c"@user_script" } else { c"@user_function" }
+    }
+}
+
+pub struct Sandbox {
+    /// The table behind the read-only `environment`.
+    globals: RegistryKey,
+    environment: Table,
+    load_library: Function,
+    pub state: Guarded,
+}
+
+impl Sandbox {
+    pub fn new(host: &Rc<dyn Host>) -> Result<Self> {
+        let stock = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let state = Guarded::new(Lua::new_with(stock, LuaOptions::new())?)?;
+        let (lua, guard) = (&state.lua, state.guard.clone());
+        let tick = move || if guard.tick() { Ok(()) } else { Err(Error::runtime("stopped")) };
+        libraries::install(lua, Rc::new(tick))?;
+        let natives = natives::table(&state, host.clock().as_nanos() as u64)?;
+        natives.set("BAD_NAME", BAD_NAME)?;
+        let bits = lua.create_table_from((0..FLAGS.len()).map(|bit| (FLAGS[bit], 1 << bit)))?;
+        let build = state.compile(include_bytes!("sandbox.lua"), c"=sandbox")?;
+        let (globals, environment, load_library) =
+            or_error(build, "ERR")?.call((natives, REDIS_VERSION, bits))?;
+        Ok(Self { globals, environment, load_library, state })
+    }
+
+    pub fn guard(&self) -> &Guard {
+        &self.state.guard
+    }
+
+    pub fn compile(&self, text: &[u8], source: Source) -> Result<Function> {
+        let context = match source {
+            Source::Script => "ERR Error compiling script (new function)",
+            Source::Library => "ERR Error compiling function",
+        };
+        let function = or_error(self.state.compile(text, source.name())?, context)?;
+        function.set_environment(self.environment.clone())?;
+        Ok(function)
+    }
+
+    /// Runs the text of a library, and returns the named arguments of each `register_function`.
+    pub fn load_library(&self, text: &[u8]) -> Result<Table> {
+        let chunk = self.compile(text, Source::Library)?;
+        or_error(self.load_library.call(chunk)?, "ERR Error registering functions")
+    }
+
+    /// Calls a function with the words of an EVAL or an FCALL. `name` appears in errors.
+    pub fn call(
+        &self,
+        function: &RegistryKey,
+        (source, name): (Source, &[u8]),
+        words: &Words,
+        keys: usize,
+    ) -> Result<Value> {
+        libraries::reset(&self.state.lua);
+        let (mut reply, mut failure) = (Vec::new(), None);
+        // SAFETY: The closure runs in a protected call with an empty stack, and owns nothing.
+        let run = |state| unsafe {
+            let set_globals =
+                || [c"ARGV", c"KEYS"].map(|name| ffi::lua_setfield(state, 1, name.as_ptr()));
+            ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, self.globals.id());
+            ffi::lua_pushcfunction(state, natives::note_line);
+            ffi::lua_rawgeti_(state, LUA_REGISTRYINDEX, function.id());
+            push_words(state, words, 3..3 + keys);
+            push_words(state, words, 3 + keys..words.len());
+            if source == Source::Script {
+                set_globals();
+            }
+            match ffi::lua_pcall(state, ffi::lua_gettop(state) - 3, 1, 2) {
+                0 => pop_reply(state, &mut reply, 1),
+                _ => failure = Some(describe_error(state)),
+            }
+            ffi::lua_pushnil(state);
+            ffi::lua_pushnil(state);
+            set_globals();
+            ffi::lua_settop(state, 0);
+        };
+        unsafe { self.state.lua.exec_raw::<()>((), run) }?;
+        match (failure, self.guard().error_line.take(), Token::take(&mut &reply[..])) {
+            (Some(text), Some(line), _) => {
+                let (name, source) = (one_line(name), source.name().to_string_lossy());
+                Ok(Value::Error(format!("{text} script: {name}, on {source}:{line}.")))
+            }
+            (Some(text), ..) => Ok(Value::Error(text)),
+            (.., Some(Token::List(_) | Token::Set(_) | Token::Map(_))) => {
+                Ok(Value::Packed(reply.into()))
+            }
+            _ => Value::Packed(reply.into()).unpacked().map_err(Error::external),
+        }
+    }
+}
+
+fn or_error<T>(result: Either<T, LuaString>, context: &str) -> Result<T> {
+    result.either(Ok, |it| Err(Error::runtime(format!("{context}: {}", one_line(&it.as_bytes())))))
+}
+
+/// Makes the text for the uncaught error on top of the stack.
+unsafe fn describe_error(state: *mut ffi::lua_State) -> String {
+    unsafe {
+        let text: &[u8] = match ffi::lua_type(state, -1) {
+            ffi::LUA_TTABLE if push_field(state, c"err", LUA_TSTRING) => {
+                return one_line(string_at(state, -1));
+            }
+            ffi::LUA_TUSERDATA => return Guard::of(state).halt(NO_MEMORY).to_string(),
+            LUA_TSTRING | ffi::LUA_TNUMBER => string_at(state, -1),
+            ffi::LUA_TNIL => b"nil",
+            _ => b"unknown error",
+        };
+        format!("ERR {}", one_line(text))
+    }
+}
