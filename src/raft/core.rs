@@ -65,6 +65,8 @@ pub struct Core {
     pub(super) is_removed: bool,
     /// Whether the state machine can't apply entries any more.
     pub(super) suspended: bool,
+    /// Whether clients of this node wait for what other clients write.
+    pub(super) watches_commits: bool,
     /// Whether the state machine is loading the keys of an installed snapshot.
     pub(super) is_loading: bool,
     /// Number of bytes of entries that still fit on the disk; `u64::MAX` unless it is full.
@@ -103,6 +105,7 @@ impl Core {
             restore: None,
             is_removed: false,
             suspended: false,
+            watches_commits: false,
             is_loading: false,
             room_bytes: u64::MAX,
             terms_without_progress: 0,

@@ -9,7 +9,8 @@
 use super::core::Core;
 use super::entry::{Entry, EntryId, Index, NodeId, Payload};
 use super::message::{
-    Append, AppendResponse, Heartbeat, HeartbeatResponse, Message, ReadIndex, ReadIndexResponse,
+    Append, AppendResponse, Heartbeat, HeartbeatResponse, Message, ReadId, ReadIndex,
+    ReadIndexResponse,
 };
 use super::ready::Fault;
 use super::time::Time;
@@ -26,6 +27,10 @@ pub struct Follower {
     sent_matched: Index,
     /// Whether the leader needs a response to an append, even if `matched` hasn't grown.
     response_due: bool,
+    /// The time from which it asks again to watch commits.
+    watch_due: Time,
+    /// The last commit index that it got for that. It may have overtaken its entries.
+    announced: Index,
 }
 
 impl Follower {
@@ -89,7 +94,7 @@ impl Follower {
         if mutants::on(Mutant::AppendCommitUnbounded) {
             core.commit_to(commit.min(core.log.last().index));
         }
-        core.commit_to(commit.min(self.verified));
+        core.commit_to(commit.max(self.announced).min(self.verified));
         Ok(())
     }
 
@@ -181,6 +186,9 @@ impl Follower {
     /// Handles the read index that this node has asked for. That index is committed, so the node
     /// can also apply entries up to it.
     pub fn on_read_index(&mut self, core: &mut Core, response: ReadIndexResponse) {
+        if response.id == ReadId::WATCH {
+            self.announced = response.index;
+        }
         core.reads.confirm(response.id, response.index);
         core.commit_to(response.index.min(self.verified));
     }
@@ -204,6 +212,10 @@ impl Follower {
             core.send(leader, Message::AppendResponse(response));
         }
         let timeout = core.config.election_timeout_min / 3;
+        if core.watches_commits && now >= self.watch_due {
+            self.watch_due = now + timeout;
+            core.send(leader, Message::ReadIndex(ReadIndex { id: ReadId::WATCH }));
+        }
         if let Some(id) = core.reads.request_due(leader, timeout, now) {
             core.send(leader, Message::ReadIndex(ReadIndex { id }));
         }

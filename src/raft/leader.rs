@@ -274,9 +274,12 @@ impl Leader {
         }
     }
 
-    /// Notes that a follower needs a read index.
-    pub fn on_read_index(&mut self, from: NodeId, request: ReadIndex) {
-        if self.progress.contains_key(&from) {
+    /// Notes that a follower needs a read index, or watches commits.
+    pub fn on_read_index(&mut self, now: Time, from: NodeId, request: ReadIndex) {
+        let Some(progress) = self.progress.get_mut(&from) else { return };
+        if request.id == ReadId::WATCH {
+            progress.watched_at = Some(now);
+        } else {
             self.rounds.add(ReadRequest { node: from, id: request.id });
         }
     }
@@ -293,6 +296,7 @@ impl Leader {
             self.send_heartbeats(core, now);
         }
         self.replicate(core, now, ready);
+        self.announce_commit(core, now);
         core.held_by_all = self.held_by_all(core, now);
         self.forget_removed_members(core, now);
         self.advance_transfer(core, now);
@@ -323,6 +327,21 @@ impl Leader {
         }
         if core.commit() == core.log.last().index {
             self.last_progress_at = now;
+        }
+    }
+
+    /// Sends the commit index to the followers that watch it. While entries are uncommitted, another
+    /// append or commit is near, so a busy leader sends nothing more.
+    fn announce_commit(&mut self, core: &mut Core, now: Time) {
+        let commit = core.commit();
+        for (&node, progress) in &mut self.progress {
+            progress.watched_at.take_if(|at| now.since(*at) > core.config.election_timeout_max);
+            if progress.watched_at.is_some()
+                && commit == core.log.last().index
+                && std::mem::replace(&mut progress.announced, commit) < commit
+            {
+                Self::confirm_read(core, ReadRequest { node, id: ReadId::WATCH }, commit);
+            }
         }
     }
 

@@ -197,3 +197,9 @@ pub struct ReadIndexResponse {
 /// The number of a read. A process counts its reads up from a random number.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadId(pub u64);
+
+impl ReadId {
+    /// No read has this id. A follower that asks for it *watches* commits: for a while, the leader
+    /// responds with each new commit index that no append carries. This needs format 3.
+    pub const WATCH: Self = Self(0);
+}

@@ -39,6 +39,10 @@ pub struct Progress {
     pub promised_at: Option<Time>,
     /// The time of its last response in this term. Its vote for this leader counts as one.
     pub heard_at: Option<Time>,
+    /// The time at which it last asked to watch commits, unless that is long ago.
+    pub watched_at: Option<Time>,
+    /// The last commit index that it was sent for that.
+    pub announced: Index,
     /// Whether messages to it were lost since its last response.
     pub is_link_lost: bool,
     /// The time at which the leader began to send to it.
@@ -121,6 +125,8 @@ impl Progress {
             confirmed: 0,
             promised_at: None,
             heard_at: None,
+            watched_at: None,
+            announced: Index(0),
             is_link_lost: false,
             created_at: now,
             matched_round: 0,

@@ -138,7 +138,7 @@ impl Raft {
                 leader.on_heartbeat_response(core, now, from, response);
             }
             (Role::Leader(leader), Message::ReadIndex(request)) => {
-                leader.on_read_index(from, request)
+                leader.on_read_index(now, from, request)
             }
             // These are responses to requests of an earlier role, and `Outdated`, which only
             // carries a new term.
@@ -206,6 +206,11 @@ impl Raft {
     /// one. All reads until the next [`Raft::ready`] share an id.
     pub fn read(&mut self) -> ReadId {
         self.core.reads.add()
+    }
+
+    /// Says whether this node has to learn of each commit at once, not with the next heartbeat.
+    pub fn watch_commits(&mut self, watches: bool) {
+        self.core.watches_commits = watches;
     }
 
     /// Whether a read that has arrived by `now` can be served at once from the applied state. That
