@@ -331,6 +331,10 @@ mutants! {
     ForwardRetriesUnknown,
     /// A forwarded write is sent again although a snapshot may have hidden its entry.
     ResentAfterSnapshot,
+    /// A blocking pop returns an element and leaves it in its key.
+    WaiterOnlyPeeks,
+    /// A blocking command times out while an attempt is under way.
+    TimeoutIgnoresAttempt,
     /// A request goes to a new leader while an earlier one of its connection has no outcome yet.
     ForwardOvertaken,
     /// A forwarded request is sent again after a later one of its connection has taken effect.

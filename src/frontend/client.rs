@@ -20,6 +20,8 @@ pub struct Client {
     pub last_active_at: Instant,
     /// The name of its last command, if it speaks RESP.
     pub command: &'static str,
+    /// Whether it has a blocking command that wasn't told to end yet.
+    pub is_blocked: bool,
     /// The memory that its connection took at the end of its last round.
     pub buffers: Buffers,
     /// The name, library and state of the client.
@@ -41,6 +43,7 @@ impl Client {
             connected_at: now,
             last_active_at: now,
             command: "",
+            is_blocked: false,
             buffers: Buffers::default(),
             description: ClientDescription::default(),
             gate: Gate::default(),
@@ -59,6 +62,7 @@ impl Client {
             age_s: (now - self.connected_at).as_secs(),
             idle_s: (now - self.last_active_at).as_secs(),
             command: self.command,
+            is_blocked: self.is_blocked,
             user: users.get(self.gate.login.user).map(|user| user.name.clone()).unwrap_or_default(),
             description: self.description.clone(),
         }

@@ -17,6 +17,7 @@ use crate::group::{Counts, Input};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
+use crate::request::call::Unblock;
 use crate::request::event::Push;
 use crate::request::{Answer, Reply};
 use crate::tls::Tls;
@@ -114,6 +115,17 @@ impl Common {
     pub fn push(&mut self, id: u64, message: Bytes) {
         self.pushes.push(Push { to: [id].into(), resp2: message.clone(), resp3: message });
         self.woken.push(id);
+    }
+
+    /// Has the router end the blocking command of a client. Returns whether there is one.
+    pub fn unblock(&mut self, id: u64, how: Unblock) -> bool {
+        let is_blocked =
+            self.clients.get_mut(&id).is_some_and(|it| std::mem::take(&mut it.is_blocked));
+        if is_blocked {
+            self.inputs.push(Input::Unblock(id, how));
+            self.woken.push(id);
+        }
+        is_blocked
     }
 
     /// Makes the next round close the connection of a client.

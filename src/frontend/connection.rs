@@ -170,6 +170,7 @@ impl Connection {
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
         let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
+        self.pipeline.unblock_if_ending(self.ready.has_hung_up, cx);
         // A client that will send no more still gets the replies to all its complete requests.
         self.pipeline.is_closing |= self.is_input_over
             && !self.pipeline.has_requests

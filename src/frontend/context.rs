@@ -18,6 +18,7 @@ use super::metrics::{Metrics, NodeState};
 use super::shared::{Shared, now_ms, now_s};
 use crate::acl::{Denial, Login, Users};
 use crate::format::Format;
+use crate::group::Counts;
 use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{
     Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, Judgement, LoginScope,
@@ -25,6 +26,7 @@ use crate::protocol::node_context::{
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
+use crate::request::call::Unblock;
 use crate::request::{Availability, Health, Security, Status};
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -202,7 +204,8 @@ impl NodeContext for Context<'_> {
     }
 
     fn client_counts(&mut self) -> ClientCounts {
-        let mut counts = ClientCounts::default();
+        let Counts { waiters: blocked_clients, blocking_keys, .. } = self.host.counts();
+        let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
         self.visit_all(|common| counts.add(&common.client_counts()));
         counts
     }
@@ -316,6 +319,12 @@ impl NodeContext for Context<'_> {
 
     fn kill(&mut self, clients: &[u64]) {
         self.visit_all(|common| clients.iter().for_each(|&id| common.kill(id)));
+    }
+
+    fn unblock(&mut self, client: u64, how: Unblock) -> bool {
+        let mut was_blocked = false;
+        self.visit_all(|common| was_blocked |= common.unblock(client, how));
+        was_blocked
     }
 
     fn pause(&mut self, pause: Option<Pause>) {

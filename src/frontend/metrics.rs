@@ -280,6 +280,8 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
             "Memory that the process occupies",
             node_info.usage.resident_bytes,
         ),
+        ("blocked_clients", "Clients that wait in a command", node.clients.blocked_clients),
+        ("blocking_keys", "Keys on which clients are blocked", node.clients.blocking_keys),
         ("connections", "Connected clients", node.clients.clients),
         ("connections_limit", "Maximum number of connected clients", node_info.clients_limit),
         ("pubsub_clients", "Clients with a subscription", subscribers.clients),

@@ -4,6 +4,8 @@
 //! It answers a read at once if the host permits it. It encodes replies in the order of the
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
+mod blocking;
+
 use std::sync::Once;
 use std::task::Poll;
 use std::time::Instant;
@@ -19,7 +21,7 @@ use super::replies::{ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::requests::pending::reads_of;
-use crate::group::{Input, ReadPermit, Ticket};
+use crate::group::{ReadPermit, Ticket};
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::peer::JOIN_QUESTION;
 use crate::protocol::plain_lines::{Finding, LineScanner};
@@ -70,6 +72,8 @@ pub struct Pipeline {
     lines: Option<LineScanner>,
     replies: ReplyQueue,
     delayed: Option<Delayed>,
+    /// The number of the blocking command that the router has.
+    blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
     held: Option<Box<Request>>,
     /// An error that ends the connection. The client gets it after all replies.
@@ -277,7 +281,8 @@ impl Pipeline {
         };
         let is_next_read = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let client = cx.client();
-        let requested_at = (!is_blocked).then_some(client.last_active_at);
+        let is_timed = !is_blocked && request.blocking_call().is_none();
+        let requested_at = is_timed.then_some(client.last_active_at);
         let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
         let claim = Claim { login: client.gate.login, calls };
         let number = self.replies.add_slot(Some(&request), requested_at);
@@ -295,12 +300,13 @@ impl Pipeline {
             self.encode_since_reading(cx);
         } else {
             let ticket = Ticket { connection: cx.id, number };
-            cx.common.inputs.push(Input::Request { ticket, request, claim });
+            self.pass_on(ticket, request, claim, cx);
         }
     }
 
     /// Stores the reply to a request, without encoding it yet.
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
+        let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);
         // Only the last request of a client can block it.
         if ticket.number == self.replies.last_number() {
@@ -335,9 +341,7 @@ impl Pipeline {
             let ticket = Ticket { connection: cx.id, number: self.replies.last_number() };
             match self.delayed.take()? {
                 Delayed::Verdict => {}
-                Delayed::Request(request, claim) => {
-                    cx.common.inputs.push(Input::Request { ticket, request, claim })
-                }
+                Delayed::Request(request, claim) => self.pass_on(ticket, request, claim, cx),
                 Delayed::Reply(bytes, _) => {
                     self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
                 }

@@ -43,6 +43,10 @@ pub struct Counts {
     pub evicted: u64,
     /// Number of requests that it has forwarded to a leader.
     pub forwarded: u64,
+    /// Number of clients that are blocked on keys now.
+    pub waiters: u64,
+    /// Number of these keys.
+    pub blocking_keys: u64,
     /// Number of elections that it has started.
     pub elections: u64,
     /// Number of snapshots that it has taken of its own state.

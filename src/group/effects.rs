@@ -39,6 +39,8 @@ pub enum Input {
         /// The number of the connection.
         connection: u64,
     },
+    /// The blocking command of the connection with this number has to end, if it has one.
+    Unblock(u64, crate::request::call::Unblock),
     /// A message has arrived from another node.
     Peer {
         /// The sender. The link has verified it.

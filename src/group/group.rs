@@ -105,6 +105,7 @@ impl Group {
                 self.tasks.drop_waits(connection);
                 self.snapshots.backups.end(core, connection);
             }
+            Input::Unblock(..) => unreachable!("the router has the waiters"),
             Input::PeerConnected(node, program) => {
                 // The node may have restarted with another certificate, or without its key.
                 core.keys.visits.remove(&node);
@@ -329,6 +330,7 @@ impl Group {
     /// Says whether the next entries have to record their events.
     pub(crate) fn listen(&mut self, listens: bool) {
         self.core.listens = listens;
+        self.core.raft.watch_commits(listens && self.core.fsm.format() >= Format::V3);
     }
 
     /// Removes the events of the finished entries.

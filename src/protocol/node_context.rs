@@ -14,6 +14,7 @@ use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
+use crate::request::call::Unblock;
 use crate::request::event::SubscriberCounts;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::{Availability, Health, MemoryLimit, Status};
@@ -61,6 +62,8 @@ pub struct ClientCounts {
     /// Number of connected clients that wait: for disks, for a pause to end, or because they asked
     /// to.
     pub blocked_clients: u64,
+    /// Number of keys on which clients are blocked.
+    pub blocking_keys: u64,
     /// Number of connections accepted since the start or the last reset.
     pub connections: u64,
     /// Number of connections that were refused, because there were too many.
@@ -161,6 +164,8 @@ pub struct ClientInfo {
     pub age_s: u64,
     /// Seconds since it last sent something.
     pub idle_s: u64,
+    /// Whether it waits for the reply to a blocking command.
+    pub is_blocked: bool,
     /// Name of its last command, empty before the first.
     pub command: &'static str,
     /// The name of its user.
@@ -323,6 +328,11 @@ pub trait NodeContext {
 
     /// Closes the connections with these numbers.
     fn kill(&mut self, _clients: &[u64]) {}
+
+    /// Ends the blocking command of a client. Returns whether it has one.
+    fn unblock(&mut self, _client: u64, _how: Unblock) -> bool {
+        false
+    }
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
     fn pause(&mut self, _pause: Option<Pause>) {}

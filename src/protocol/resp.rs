@@ -232,7 +232,8 @@ impl RespCodec {
         self.awaits_reply = match &continuation {
             Continuation::Confirm(it) => it.only_removes() || !self.session.only_listens(),
             Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
-            Continuation::Write(_) | Continuation::Status(_) => false,
+            Continuation::Write(_) => request.blocking_call().is_some(),
+            Continuation::Status(_) => false,
             _ => true,
         };
         let shown_length = match request {

@@ -26,6 +26,7 @@
 #![doc = include_str!("../docs/types.md")]
 
 mod bitmap;
+mod blocking;
 mod data;
 mod definition;
 mod dump;
@@ -52,6 +53,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use smallvec::SmallVec;
 
+pub use blocking::Unblock;
 pub(crate) use data::{Budget, Content, Context, Object, OtherKeys, Slot};
 pub(crate) use definition::{Definition, Memory};
 pub(crate) use words::Words;
@@ -78,6 +80,7 @@ pub(crate) fn definitions() -> impl Iterator<Item = &'static Definition> {
 fn all() -> impl Iterator<Item = &'static Definition> {
     [
         bitmap::COMMANDS,
+        blocking::COMMANDS,
         dump::COMMANDS,
         functions::COMMANDS,
         geo::COMMANDS,

@@ -55,6 +55,7 @@ impl Declaration {
             let (positions, step) = match spec.extent {
                 Extent::Fixed(keys) => (spec.first..count.min(spec.first + keys), 1),
                 Extent::Rest { step } => (spec.first..count, step),
+                Extent::AllButLast => (spec.first..count - 1, 1),
                 Extent::Counted { step } => {
                     let words = leading_number(word(spec.first)).saturating_mul(step);
                     let end = words.saturating_add(spec.first + 1);
@@ -246,6 +247,11 @@ impl Access {
         KeySpec { extent: Extent::Rest { step }, ..self.at(first) }
     }
 
+    /// The words from `first` on are keys, except for the last.
+    pub const fn all_but_last(self, first: usize) -> KeySpec {
+        KeySpec { extent: Extent::AllButLast, ..self.at(first) }
+    }
+
     /// Word `counter` is the number of keys. They follow it, one every `step` words.
     pub const fn counted(self, counter: usize, step: usize) -> KeySpec {
         KeySpec { extent: Extent::Counted { step }, ..self.at(counter) }
@@ -306,4 +312,6 @@ pub enum Extent {
     After(&'static str),
     /// The first half of the words after STREAMS are keys.
     Streams,
+    /// The keys go on to the word before the last, which is a timeout.
+    AllButLast,
 }

@@ -286,6 +286,15 @@ impl Request {
         }
     }
 
+    /// The call and its timeout, if the request is one blocking command. In a session it doesn't
+    /// block, because the session would repeat the first nil.
+    #[inline]
+    pub(crate) fn blocking_call(&self) -> Option<(&Call, Duration)> {
+        let Self::Run { batch, session: None, .. } = self else { return None };
+        let [Command::Call(call)] = &batch.commands[..] else { return None };
+        Some((call, call.timeout()?))
+    }
+
     /// A request for one command: a linearizable read, or a write without a session.
     pub fn run(command: Command) -> Self {
         let batch = Batch::of(command);

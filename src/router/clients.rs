@@ -6,6 +6,7 @@ use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
 use super::receipts::Receipts;
+use super::waiters::Waiters;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
 use crate::raft::{EntryId, NodeId};
@@ -16,6 +17,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 #[derive(Debug, Default)]
 pub struct Clients {
     pub queue: RequestQueue,
+    pub waiters: Waiters,
     pub received: ReceivedForwards,
     pub receipts: Receipts,
     pub peers: Peers,
@@ -114,6 +116,10 @@ impl Clients {
             }
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
+        if self.waiters.has(ticket) {
+            let reply = self.waiters.on_reply(ticket.connection, reply, applied);
+            return self.replies.extend(reply.map(|reply| (ticket, reply)));
+        }
         if !is_from_peer(ticket) {
             self.replies.push((ticket, reply));
             return;

@@ -235,7 +235,7 @@ impl Forwarding {
             let not_before = now + RETRY_AFTER;
             return clients.queue.requeue(PendingRequest { not_before, ..pending });
         }
-        clients.reply(group, pending.ticket, reply);
+        clients.tell(pending.ticket, Outcome::Reply(reply), applied);
     }
 
     /// Removes a write whose entry is about to be applied here, and the reads before it.

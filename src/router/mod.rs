@@ -63,6 +63,7 @@
 //!   a write that a node refused because it doesn't lead.
 //! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.
 //!   Only a write whose long entry this node is applying by then gets the time to finish.
+//!   A blocking command has this deadline for each of its attempts.
 //!
 //! # Which file has what
 //!
@@ -74,6 +75,7 @@
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
+//! | `waiters` | clients in a blocking command, and their attempts |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
@@ -92,6 +94,7 @@ mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
 mod subscribers;
+mod waiters;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};
 pub use router::Router;

@@ -13,6 +13,7 @@ use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
 use super::subscribers::Subscribers;
+use super::waiters::{Waiters, blocking_call};
 use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
@@ -45,8 +46,8 @@ impl Router {
     pub fn new(group: Group) -> Self {
         Self {
             forwarding: Forwarding::new(group.raft().seed()),
+            clients: Clients { waiters: Waiters::new(group.raft().seed()), ..Clients::default() },
             group,
-            clients: Clients::default(),
             pathfinder: Pathfinder::default(),
             inbox: Vec::new(),
             monitor: Monitor::default(),
@@ -62,7 +63,8 @@ impl Router {
     /// The counters since the start.
     pub fn counts(&self) -> Counts {
         let counts = self.group.counts(self.forwarding.total);
-        Counts { subscribers: self.subscribers.counts(), ..counts }
+        let (waiters, blocking_keys) = self.clients.waiters.counts();
+        Counts { waiters, blocking_keys, subscribers: self.subscribers.counts(), ..counts }
     }
 
     /// Whether clients should use this node.
@@ -101,6 +103,7 @@ impl Router {
         let mut inbox = std::mem::take(&mut self.inbox);
         inbox.extend(arrived);
         let now = read_clock();
+        self.clients.waiters.now = now.time;
         inbox.drain(..).for_each(|input| self.step(now, input));
         self.inbox = inbox;
 
@@ -111,10 +114,15 @@ impl Router {
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
-        self.group.listen(self.subscribers.listens());
+        self.group.listen(self.subscribers.listens() || !self.clients.waiters.is_empty());
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.pass_on_events(now.time);
         self.expire(now.time);
+        let Clients { waiters, replies, .. } = &mut self.clients;
+        for (ticket, attempt, claim) in waiters.advance(&self.group, replies) {
+            self.accept(now, ticket, attempt, claim, Duration::MAX);
+            turn.has_more_work = true;
+        }
         self.relay_reads(now.time);
         turn.has_more_work |= self.dispatch_queued(now);
         let mut effects = self.group.end_turn(now, turn);
@@ -136,7 +144,8 @@ impl Router {
         effects.peer_addresses = clients.peers.changed_addresses(group.raft());
         effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
-        effects.wake_at = times.into_iter().flatten().chain(pathfinder.wake_at()).min();
+        let times = times.into_iter().chain([pathfinder.wake_at(), clients.waiters.wake_at(group)]);
+        effects.wake_at = times.flatten().min();
         effects
     }
 
@@ -144,6 +153,7 @@ impl Router {
     fn pass_on_events(&mut self, now: Time) {
         let mut events = self.group.take_events();
         self.subscribers.find_gaps(&self.group, now, &mut events);
+        self.clients.waiters.on_events(&events);
         self.subscribers.take_events(events);
     }
 
@@ -165,7 +175,7 @@ impl Router {
         claim: &Claim,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
-        let batch = reads_of(request)?;
+        let batch = reads_of(request).filter(|_| blocking_call(request, claim).is_none())?;
         if matches!(permit, ReadPermit::NotChecked) {
             *permit = self.group.read_permit(read_clock());
         }
@@ -199,13 +209,16 @@ impl Router {
     fn step(&mut self, now: Now, input: Input) {
         match input {
             Input::Request { ticket, request, claim } => {
+                let request = self.clients.waiters.add(ticket, &request, &claim).unwrap_or(request);
                 self.on_request(now, ticket, request, claim)
             }
+            Input::Unblock(connection, how) => self.clients.waiters.unblock(connection, how),
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
                 self.clients.queue.take(|pending| pending.ticket.connection == connection);
+                self.clients.waiters.remove(connection, self.group.applied());
                 self.forwarding.close(connection);
                 self.subscribers.close(connection);
                 self.remove_subscriptions(now);
@@ -418,7 +431,9 @@ impl Router {
         for (pending, must_wait) in queued.into_iter().zip(must_wait) {
             if must_wait || self.clients.queue.has(pending.ticket.connection) {
                 self.clients.queue.push(pending);
-            } else if self.forwarding.is_overtaken(&pending) {
+            } else if self.forwarding.is_overtaken(&pending)
+                || self.clients.waiters.is_unblocked(pending.ticket)
+            {
                 self.clients.reply(&self.group, pending.ticket, no_leader());
             } else {
                 self.dispatch(now, pending);

@@ -6,6 +6,7 @@
 mod agreement;
 mod await_durable;
 mod backups;
+mod blocking;
 mod chaos;
 mod clocks;
 mod cluster;

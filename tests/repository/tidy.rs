@@ -82,7 +82,7 @@ const FOLDERS: [(&str, &str); 5] = [
     ),
     (
         "router",
-        "peers path problems monitor queue forward_ids receipts clients audiences subscribers forward router",
+        "peers path problems monitor queue waiters forward_ids receipts clients audiences subscribers forward router",
     ),
     (
         "frontend",

@@ -1,4 +1,4 @@
-//! CLIENT LIST, INFO, KILL and PAUSE: commands about the clients of this node.
+//! CLIENT LIST, INFO, KILL, UNBLOCK and PAUSE: commands about the clients of this node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::call::{Call, PlanResult, commands};
 use crate::encoding::parse_i64;
 use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
+use crate::request::call::Unblock;
 use crate::request::syntax::{CommandError, SYNTAX};
 
 commands! {
@@ -30,6 +31,19 @@ commands! {
         let length = parse_timeout(call, 2)?;
         call.node.pause(Some(Pause { length, writes_only }));
         call.ok()
+    };
+    /// Ends the blocking command of a client.
+    "client|unblock" -3 NODE [Admin Connection] => |call| {
+        let how = match call.count() {
+            3 => Unblock::Timeout,
+            4 if call.is(3, "TIMEOUT") => Unblock::Timeout,
+            4 if call.is(3, "ERROR") => Unblock::Error,
+            4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+            _ => return Err(call.invalid_subcommand()),
+        };
+        let client = call.integer(2)?.cast_unsigned();
+        let was_blocked = call.node.unblock(client, how);
+        call.reply(|out| out.integer(was_blocked.into()))
     };
     /// Ends CLIENT PAUSE.
     "client|unpause" 2 NODE [Admin Connection] => |call| {
@@ -65,6 +79,7 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
     let flags = if flags.is_empty() { "N" } else { &flags };
     let multi = queued.map_or(-1, |count| count as i64);
     let events = if output_bytes > 0 { "rw" } else { "r" };
+    let flags = if client.is_blocked { "b" } else { flags };
     let command = if client.command.is_empty() { "NULL" } else { client.command };
     format!(
         "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \

@@ -128,6 +128,7 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
         ("connected_clients", &counts.clients),
         ("maxclients", &node.clients_limit),
         ("pubsub_clients", &node.subscribers.clients),
+        ("total_blocking_keys", &counts.blocking_keys),
         ("blocked_clients", &counts.blocked_clients),
     ];
     put(text, fields);

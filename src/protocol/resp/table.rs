@@ -215,18 +215,23 @@ fn command_info(call: &mut Call<'_>) -> PlanResult {
 
 fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     let Some(spec) = spec else { return out.null() };
-    let is_fixed = |keys: &&KeySpec| matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. });
+    let is_fixed = |keys: &&KeySpec| {
+        matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. } | Extent::AllButLast)
+    };
     let moves = !spec.keys.iter().all(|keys| is_fixed(&keys));
     let (first, last, step) =
         match spec.keys.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
             Some((at, Extent::Fixed(count))) => (spec.keys[0].first, (at + count) as i64 - 1, 1),
             Some((_, Extent::Rest { step })) => (spec.keys[0].first, -1, step),
+            Some((at, Extent::AllButLast)) => (at, -2, 1),
             _ => (0, 0, 0),
         };
     let flag = |category, name| spec.is_in(category).then_some(name);
     let flags = flag(Category::Write, "write").or(flag(Category::Read, "readonly")).into_iter();
     let flags = flags.chain(flag(Category::PubSub, "pubsub"));
-    let flags = flags.chain(spec.flags.split_whitespace()).chain(flag(Category::Fast, "fast"));
+    let flags = flags.chain(spec.flags.split_whitespace());
+    let flags =
+        flags.chain(flag(Category::Blocking, "blocking")).chain(flag(Category::Fast, "fast"));
     out.array(10);
     out.bulk(spec.name);
     out.integer(spec.arity.into());
@@ -251,6 +256,7 @@ fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
     let (kind, fields) = match keys.extent {
         Extent::Fixed(count) => range(count as i64 - 1, 1),
         Extent::Rest { step } => range(-1, step as i64),
+        Extent::AllButLast => range(-2, 1),
         Extent::After(_) => range(0, 1),
         Extent::Streams => ("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]),
         Extent::Counted { step } => {

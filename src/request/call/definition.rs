@@ -7,13 +7,13 @@ use crate::request::declaration::Declaration;
 /// Declares the commands of a type as `COMMANDS`. After its function, a row may name further
 /// fields of its [`Definition`], as in `=> Change(setbit), size: size_after_setbit;`.
 macro_rules! commands {
-    (group $group:literal $(
+    ($(group $group:literal $(
         #[doc = $summary:literal]
         $name:literal $arity:literal $memory:ident [$($category:ident)*]
         [$($access:ident $(.$method:ident $arguments:tt)+),*]
         => $code:ident($function:expr) $(, $field:ident: $value:expr)*;
-    )+) => {
-        pub(super) static COMMANDS: &[super::Definition] = &[$(super::Definition {
+    )+)+) => {
+        pub(super) static COMMANDS: &[super::Definition] = &[$($(super::Definition {
             $($field: $value,)*
             group: $group,
             ..super::Definition::new(
@@ -27,7 +27,7 @@ macro_rules! commands {
                 super::Memory::$memory,
                 super::Code::$code($function),
             )
-        },)+];
+        },)+)+];
     };
 }
 pub(super) use commands;
@@ -55,6 +55,16 @@ pub enum Memory {
     STORES,
 }
 
+/// The facts by which the router makes a command wait.
+#[derive(Debug, Clone, Copy)]
+pub struct Blocking {
+    /// The timeout of a call, where 0 means for ever; `None` if it doesn't block.
+    pub timeout_ms: fn(&Words) -> Option<u64>,
+    /// For the words and the keys of a call: a query on each key that it waits for. The reply is
+    /// the number of such calls that would no longer reply nil.
+    pub queries: fn(&Words, &[&[u8]]) -> Vec<Words>,
+}
+
 /// All that is known about a command.
 #[derive(Debug, Clone, Copy)]
 pub struct Definition {
@@ -63,6 +73,7 @@ pub struct Definition {
     pub group: &'static str,
     pub memory: Memory,
     pub code: Code,
+    pub blocking: Option<Blocking>,
     /// The keys of the hidden database on which it works. It then has no other keys.
     pub hidden: &'static [&'static str],
     /// The bytes that the first key may have afterwards, if that can be more than the words have.
@@ -80,6 +91,7 @@ impl Definition {
             group: "",
             memory,
             code,
+            blocking: None,
             hidden: &[],
             size: |_| 0,
             reads_other_keys: |_| false,

@@ -70,10 +70,15 @@ commands! {
     /// Returns the entries between two ids.
     "xrange" -4 PLAIN [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3));
     /// Returns the entries after an id, for each of several streams.
-    "xread" -4 PLAIN [Read Stream Blocking] [READ.streams(1)] => Query(delivery::xread);
+    "xread" -4 PLAIN [Read Stream Blocking] [READ.streams(1)] =>
+        Query(delivery::xread), blocking: delivery::BLOCKING;
     /// Delivers new entries to a consumer, or its pending ones again.
     "xreadgroup" -7 PLAIN [Write Stream Blocking] [MODIFY.streams(4)] =>
-        Change(delivery::xreadgroup);
+        Change(delivery::xreadgroup), blocking: delivery::BLOCKING;
+    /// Returns the last id of each stream.
+    "_xlast" -2 PLAIN [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
+    /// Counts the blocked readers of an id or of a group that a stream can serve.
+    "_xready" -3 PLAIN [Read Stream] [READ.at(1)] => Query(delivery::ready);
     /// Returns the entries between two ids, the newest first.
     "xrevrange" -4 PLAIN [Read Stream] [READ.at(1)] =>
         Query(|words, data| xrange(words, data, 3, 2));

@@ -122,9 +122,11 @@ fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Re
         ask(client, "FLUSHALL");
     }
     let any_type = templates::parse(include_str!("any_type.txt"));
+    let blocking = templates::parse(&include_str!("types/blocking.txt").replace("ours: ", ""));
     let (rng, mut history) = (&mut SmallRng::seed_from_u64(seed), Vec::new());
     for _ in 0..COMMANDS_PER_STREAM / PIPELINE {
-        let next = |_| match rng.random_range(0..12) {
+        let next = |i| match rng.random_range(0..12) {
+            1..4 if i > WATCHED as u64 => draw(&blocking, rng, 0.2),
             0 => draw(&any_type, rng, 0.0),
             _ => draw(&templates::ALL, rng, 0.2),
         };

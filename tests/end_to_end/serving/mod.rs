@@ -1,6 +1,7 @@
 //! Serving clients: on one node and on many, through a failover, and at the limits.
 
 mod bad_input;
+mod blocking;
 mod collections;
 mod eviction;
 mod failover;

@@ -5,6 +5,8 @@ use std::ops::Range;
 
 use super::info::idle_ms;
 use super::*;
+use crate::request::call::blocking::check_timeout;
+use crate::request::call::definition::Blocking;
 
 /// The arguments of XREAD and XREADGROUP.
 struct Read {
@@ -12,17 +14,23 @@ struct Read {
     /// The position of the group's name, which that of the consumer follows.
     group: Option<usize>,
     needs_ack: bool,
+    timeout_ms: Option<u64>,
     /// The positions of the keys. As many ids follow them.
     keys: Range<usize>,
 }
 
 impl Read {
-    fn parse(words: &Words, data: &Data) -> Outcome<Self> {
-        let (mut limit, mut group, mut needs_ack) = (usize::MAX, None, true);
+    fn parse(words: &Words, unix_ms: u64) -> Outcome<Self> {
+        let (mut limit, mut group, mut needs_ack, mut timeout_ms) = (usize::MAX, None, true, None);
         let (is_plain, mut positions) = (words.is(0, "xread"), 1..words.len());
         while let Some(i) = positions.next() {
             match &words.keyword(i)[..] {
-                b"block" if positions.next().is_some() => check_timeout(words, data, i + 1)?,
+                b"block" if positions.next().is_some() => {
+                    let ms = words
+                        .integer(i + 1)
+                        .or(Err("ERR timeout is not an integer or out of range"))?;
+                    timeout_ms = Some(check_timeout(ms, unix_ms)?);
+                }
                 b"count" if positions.next().is_some() => {
                     limit = Some(words.integer(i + 1)?).filter(|&it| it > 0).unwrap_or(i64::MAX)
                         as usize;
@@ -40,7 +48,7 @@ impl Read {
                 }
                 b"streams" if !positions.is_empty() => {
                     let keys = i + 1..words.len().midpoint(i + 1);
-                    return Ok(Self { limit, group, needs_ack, keys });
+                    return Ok(Self { limit, group, needs_ack, timeout_ms, keys });
                 }
                 _ => break,
             }
@@ -54,12 +62,36 @@ impl Read {
     }
 }
 
-fn check_timeout(words: &Words, data: &Data, i: usize) -> Outcome<()> {
-    match words.integer(i).or(Err("ERR timeout is not an integer or out of range"))? {
-        ..0 => Err("ERR timeout is negative".into()),
-        ms if ms > i64::MAX - data.unix_ms() as i64 => Err("ERR timeout is out of range".into()),
-        _ => Ok(()),
+pub const BLOCKING: Option<Blocking> =
+    Some(Blocking { timeout_ms: |words| Read::parse(words, 0).ok()?.timeout_ms, queries });
+
+/// Makes `_XREADY key id [group]` for each stream.
+fn queries(words: &Words, keys: &[&[u8]]) -> Vec<Words> {
+    let group = Read::parse(words, 0).ok().and_then(|read| words.get(read.group?));
+    let streams = keys.iter().zip(words.from(words.len() - keys.len()));
+    streams
+        .map(|(&key, id)| Words::of([&b"_xready"[..], key, id].into_iter().chain(group)))
+        .collect()
+}
+
+/// A new entry serves all plain readers, but only one of a group. A group that is gone has an error
+/// for all of its readers.
+pub fn ready(words: &Words, data: &Data) -> Outcome {
+    const ALL: Value = Value::Integer(i64::MAX);
+    if words.len() > 3 {
+        let Ok((stream, group)) = groups::find(words, data, 1, 3) else { return Ok(ALL) };
+        return Ok(count(Entry::range(stream, group.last.after()).len()));
     }
+    let last = if words.is(2, "+") { Id::ZERO } else { Id::parse(&words[2])? };
+    Ok(Entry::range(data.get(&words[1], Stream)?, last.after())
+        .next()
+        .map_or(count(false), |_| ALL))
+}
+
+pub fn last_ids(words: &Words, data: &Data) -> Outcome {
+    data.list(
+        words.from(1).map(|key| data.get(key, Stream).map(|it| Counters::of(it).last.reply())),
+    )
 }
 
 /// Replies with the entries that `read` returns for the key at each position, or with nil.
@@ -78,7 +110,7 @@ fn by_key(
 }
 
 pub fn xread(words: &Words, data: &Data) -> Outcome {
-    let Read { limit, keys, .. } = Read::parse(words, data)?;
+    let Read { limit, keys, .. } = Read::parse(words, data.unix_ms())?;
     by_key(words, data, keys.clone(), |key| {
         let stream = data.get(&words[key], Stream)?;
         let last = match &words[key + keys.len()] {
@@ -162,7 +194,7 @@ impl<'a> Delivery<'a> {
 }
 
 pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
-    let read = Read::parse(words, data)?;
+    let read = Read::parse(words, data.unix_ms())?;
     let at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     // Each stream stores the names, so they are limited like a reply that repeats them.
     let name_bytes = read.keys.len() * (words[at].len() + words[at + 1].len());

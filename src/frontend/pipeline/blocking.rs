@@ -1,0 +1,65 @@
+//! A connection during a blocking command. The router waits for the keys, and the codec decodes
+//! nothing meanwhile.
+
+use bytes::Bytes;
+
+use super::Pipeline;
+use crate::acl::{Calls, Claim};
+use crate::frontend::common::Common;
+use crate::frontend::context::Context;
+use crate::frontend::replies::SlotReply;
+use crate::group::{Input, Ticket};
+use crate::protocol::Protocol;
+use crate::request::call::Unblock;
+use crate::request::{ErrorKind, Reply, Request};
+
+impl Pipeline {
+    /// Queues a request for the ordering thread, and notes whether it may block.
+    #[inline]
+    pub(super) fn pass_on(
+        &mut self,
+        ticket: Ticket,
+        request: Request,
+        claim: Claim,
+        cx: &mut Context,
+    ) {
+        if request.blocking_call().is_some() && matches!(claim.calls, Calls::One(_)) {
+            (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
+        }
+        cx.common.inputs.push(Input::Request { ticket, request, claim });
+    }
+
+    /// Ends the wait of a client that may be gone, or whose connection has to end.
+    pub fn unblock_if_ending(&self, has_hung_up: bool, cx: &mut Context) {
+        // A request over HTTP may ask for the end of the connection after its reply.
+        let closes = || self.is_closing && !matches!(self.codec, Some((Protocol::Http, _)));
+        if self.blocking.is_some() && (has_hung_up || cx.common.is_stopping || closes()) {
+            cx.common.unblock(cx.id, Unblock::Close);
+        }
+    }
+
+    /// Notes the reply to a blocking command. If this node can't serve it, a Redis client loses its
+    /// connection instead: workers then reconnect, whereas an error ends some of them.
+    #[inline]
+    pub(super) fn end_blocking(
+        &mut self,
+        ticket: Ticket,
+        reply: SlotReply,
+        common: &mut Common,
+    ) -> SlotReply {
+        if self.blocking.take_if(|number| *number == ticket.number).is_none() {
+            return reply;
+        }
+        common.clients.entry(ticket.connection).and_modify(|client| client.is_blocked = false);
+        let is_resp = matches!(self.codec, Some((Protocol::Resp, _)));
+        match reply {
+            SlotReply::Reply(Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _))
+                if is_resp =>
+            {
+                self.is_closing = true;
+                SlotReply::Encoded(Bytes::new())
+            }
+            reply => reply,
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Blocking commands: which waiter gets an element, and what ends a wait.
+
+use raftcache::acl::{Calls, Claim};
+use raftcache::format::Format;
+use raftcache::group::{Input, Ticket};
+use raftcache::raft::NodeId;
+use raftcache::request::call::Unblock;
+use raftcache::request::security::{Rule, SecurityChange};
+use raftcache::request::{Answer, Call, Command, Reply, Request, Value};
+
+use crate::cluster::Cluster;
+use crate::{set, with_small_journals};
+
+type Asked = (NodeId, Ticket);
+
+fn three() -> (Cluster, [NodeId; 3]) {
+    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    cluster.run_ms(200);
+    let roles = cluster.roles();
+    (cluster, roles)
+}
+
+fn show(value: &Value) -> String {
+    match (value, value.text()) {
+        (_, Some(text)) => String::from_utf8_lossy(text).into_owned(),
+        (Value::Null, _) => "nil".to_owned(),
+        _ => Vec::from_iter(value.elements().map(show)).join(" "),
+    }
+}
+
+/// Sends a command as a new Redis client.
+fn send(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
+    let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
+    let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
+    let ticket = Ticket { connection: cluster.now_ms, number: 1 };
+    cluster
+        .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
+    cluster.run_ms(1);
+    (node, ticket)
+}
+
+fn told(cluster: &mut Cluster, asked: Asked) -> String {
+    match cluster.wait_for(asked) {
+        Reply::Error(kind, _) => kind.name().to_owned(),
+        Reply::Answers(answers) => match &answers[..] {
+            [Answer::Value(value)] => show(&value.clone().unpacked().unwrap()),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{other:?}"),
+    }
+}
+
+fn run(cluster: &mut Cluster, line: &str) -> String {
+    let asked = send(cluster, cluster.leader().unwrap(), line);
+    told(cluster, asked)
+}
+
+/// The numbers of blocked clients and of their keys.
+fn blocked(cluster: &Cluster, node: NodeId) -> (u64, u64) {
+    let counts = cluster.nodes[&node].router.counts();
+    (counts.waiters, counts.blocking_keys)
+}
+
+fn block(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
+    let (before, asked) = (blocked(cluster, node), send(cluster, node, line));
+    cluster.run_until(line, |cluster| blocked(cluster, node) > before);
+    asked
+}
+
+#[test]
+fn a_push_wakes_only_the_oldest_waiter_and_needs_no_heartbeat() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let lines = ["BLPOP a q q 0", "BLMOVE q b LEFT LEFT 0", "BLMPOP 0 1 q LEFT", "BRPOP q 0"];
+    block(&mut cluster, follower, "BZPOPMIN q 0");
+    let waiters = lines.map(|line| block(&mut cluster, follower, line));
+    cluster.run_ms(10_000);
+    assert_eq!(blocked(&cluster, follower), (5, 2));
+    for (waiter, reply) in waiters.into_iter().zip(["q x", "x", "q x", "q x"]) {
+        let (began_ms, last) = (cluster.now_ms, cluster.raft(leader).last().index.0);
+        run(&mut cluster, "RPUSH q x");
+        assert_eq!(told(&mut cluster, waiter), reply);
+        assert_eq!(cluster.now_ms - began_ms, 10, "each message and each sync takes 1 ms");
+        cluster.run_ms(7);
+        assert_eq!(cluster.raft(leader).last().index.0, last + 2);
+    }
+    assert_eq!(blocked(&cluster, follower), (1, 1));
+}
+
+#[test]
+fn a_loser_keeps_its_place_and_a_closed_connection_takes_nothing() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let [winner, closed, loser, last] =
+        [leader, follower, follower, follower].map(|node| block(&mut cluster, node, "BLPOP q 1"));
+    cluster.input(follower, Input::ConnectionClosed { connection: closed.1.connection });
+    for waiter in [winner, loser] {
+        run(&mut cluster, "RPUSH q x");
+        assert_eq!(told(&mut cluster, waiter), "q x");
+        cluster.run_ms(50);
+    }
+    assert_eq!(told(&mut cluster, last), "nil");
+    assert_eq!(blocked(&cluster, follower), (0, 0));
+}
+
+#[test]
+fn a_waiter_gets_its_element_whenever_the_leader_fails() {
+    for ms in 0..8 {
+        let (mut cluster, [leader, follower, _]) = three();
+        let [first, second] = [(); 2].map(|()| block(&mut cluster, follower, "BLPOP q 0"));
+        run(&mut cluster, "RPUSH q a");
+        cluster.run_ms(ms);
+        cluster.kill(leader);
+        send(&mut cluster, follower, "RPUSH q b");
+        assert_eq!([first, second].map(|it| told(&mut cluster, it)), ["q a", "q b"]);
+    }
+}
+
+#[test]
+fn a_timeout_and_an_unblock_wait_for_the_outcome_of_an_attempt() {
+    for (stuck_ms, reply) in [(200, "q x"), (4000, "unknown")] {
+        let (mut cluster, nodes @ [_, follower, _]) = three();
+        let waiter = block(&mut cluster, follower, "BLPOP q 0.05");
+        run(&mut cluster, "RPUSH q x");
+        cluster.stuck_disks.extend(nodes);
+        cluster.run_ms(100);
+        cluster.input(follower, Input::Unblock(waiter.1.connection, Unblock::Error));
+        cluster.run_ms(stuck_ms);
+        cluster.stuck_disks.clear();
+        assert_eq!(told(&mut cluster, waiter), reply);
+    }
+}
+
+#[test]
+fn each_group_and_each_id_of_a_stream_has_its_own_queue() {
+    let (mut cluster, [_, follower, _]) = three();
+    for line in ["XADD s 1 f old", "XGROUP CREATE s idle 9", "XGROUP CREATE s g $"] {
+        run(&mut cluster, line);
+    }
+    let [idle, later, new, first, second] = [
+        "XREADGROUP GROUP idle a BLOCK 0 STREAMS s >",
+        "XREAD BLOCK 500 STREAMS s 9",
+        "XREAD BLOCK 0 STREAMS $ s + $",
+        "XREADGROUP GROUP g a BLOCK 0 STREAMS s >",
+        "XREADGROUP GROUP g b BLOCK 0 STREAMS s >",
+    ]
+    .map(|line| block(&mut cluster, follower, line));
+    run(&mut cluster, "XADD s 2 f v");
+    assert_eq!([new, first].map(|it| told(&mut cluster, it)), ["s 2-0 f v"; 2]);
+    run(&mut cluster, "XGROUP DESTROY s g");
+    assert!(told(&mut cluster, second).starts_with("NOGROUP"));
+    cluster.call(follower, 1, Request::run(Command::Clear { db: None }));
+    assert!(told(&mut cluster, idle).starts_with("NOGROUP"));
+    assert_eq!(told(&mut cluster, later), "nil");
+}
+
+#[test]
+fn a_snapshot_wakes_waiters_and_a_node_that_stays_cut_off_ends_them() {
+    let mut cluster = with_small_journals(3).upgrade();
+    let [leader, late, third] = cluster.roles();
+    let [first, second] = [(); 2].map(|()| block(&mut cluster, late, "BLPOP q 0"));
+    cluster.cut(leader, late);
+    run(&mut cluster, "RPUSH q x");
+    (0..300).for_each(|_| _ = cluster.call(leader, 1, set("k", "v")));
+    cluster.cut_links.clear();
+    assert_eq!(told(&mut cluster, first), "q x");
+    assert_eq!(cluster.nodes[&late].router.counts().snapshots_installed, 1);
+    [leader, third].into_iter().for_each(|other| cluster.cut(late, other));
+    assert_eq!(told(&mut cluster, second), "no_leader");
+}
+
+#[test]
+fn a_waiter_that_has_lost_its_right_leaves_the_element_to_the_next() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let waiters = ["BLPOP q 0", "BRPOP q 0"].map(|line| block(&mut cluster, follower, line));
+    let rules = Rule::parse(b"-blpop").unwrap().into_iter().collect();
+    let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
+    cluster.call(leader, 1, Request::Secure(change));
+    run(&mut cluster, "RPUSH q x");
+    assert_eq!(waiters.map(|it| told(&mut cluster, it)), ["no_permission", "q x"]);
+}
+
+#[test]
+fn the_keys_of_all_waiters_are_limited() {
+    let mut cluster = Cluster::upgraded(1);
+    let (node, line) = (cluster.leader().unwrap(), format!("BLPOP {}0", "q ".repeat(10_000)));
+    let waiters = [(); 25].map(|()| block(&mut cluster, node, &line));
+    assert_eq!(run(&mut cluster, &line), "refused");
+    cluster.input(node, Input::Unblock(waiters[0].1.connection, Unblock::Timeout));
+    assert_eq!(told(&mut cluster, waiters[0]), "nil");
+    block(&mut cluster, node, &line);
+}
