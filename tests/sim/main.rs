@@ -17,6 +17,7 @@
 //!  versions   old and new programs, upgrades  old_program what old versions can't decode
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected   subscribers publishers and their messages
+//!  queues     jobs, and workers that wait for them
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -43,6 +44,7 @@ mod node;
 mod old_program;
 mod operator;
 mod plan;
+mod queues;
 mod scenarios;
 mod subscribers;
 #[expect(dead_code, reason = "other suites use the rest")]
@@ -73,7 +75,7 @@ const TIMEOUT_US: u64 = 30 * SECOND;
 const MANY_SEEDS: u64 = 1000;
 
 /// The kinds of events that have to happen.
-const EVENT_KINDS: [&str; 72] = [
+const EVENT_KINDS: [&str; 73] = [
     "address changes",
     "answered retries",
     "bridges",
@@ -98,6 +100,7 @@ const EVENT_KINDS: [&str; 72] = [
     "full disks",
     "isolations",
     "inquiries",
+    "jobs that workers waited for",
     "late snapshots",
     "leaders left with learners",
     "leaders without a majority",
@@ -264,6 +267,7 @@ impl World {
         self.after(1, Event::Heal);
         self.after(1, Event::RollOut);
         self.use_channel();
+        self.start_workers();
         let end = self.now + FAULTS_US;
         self.run_until(end, |_| false);
         self.heal_all();
@@ -276,6 +280,7 @@ impl World {
         self.end_rollout();
         self.wait_until_healthy();
         self.finish_upgrade();
+        self.check_queues();
         self.rest_all(false);
         for _ in 0..2 * TIMEOUT_US / SECOND {
             self.wake_clients(SECOND);

@@ -79,6 +79,8 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::SilentGap, 1, 200),
     (Mutant::DeadRunSubscribes, 1, 200),
     (Mutant::ForwardRetriesUnknown, 2, 200),
+    (Mutant::WaiterOnlyPeeks, 3, 200),
+    (Mutant::TimeoutIgnoresAttempt, 3, 400),
     (Mutant::NewRecordTooEarly, 13, 200),
     (Mutant::NewSnapshotTooEarly, 2, 200),
     (Mutant::EntryBeforeFormatMark, 1, 200),

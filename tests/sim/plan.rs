@@ -190,6 +190,7 @@ pub struct Plan {
     pub sync_us: (u64, u64),
     pub faults: Vec<Fault>,
     wants_collections: bool,
+    wants_queues: bool,
     /// Whether the cluster starts with format 2. Every fifth seed does.
     starts_with_format_2: bool,
     /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
@@ -206,6 +207,11 @@ impl Plan {
     /// Whether clients use collections. Every seventh seed does, if its format allows that.
     pub fn has_collections(&self) -> bool {
         self.wants_collections && !self.mixes_versions && !self.starts_with_format_2
+    }
+
+    /// Whether workers use queues. Two of seven seeds have them, if their format allows that.
+    pub fn has_queues(&self) -> bool {
+        self.wants_queues && self.first_format() == Format::NEWEST
     }
 
     /// The format in which the cluster is founded. It stays unless versions are mixed.
@@ -306,6 +312,7 @@ impl Plan {
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
             wants_collections: seed % 7 == 3,
+            wants_queues: matches!(seed % 7, 0 | 3),
             starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
         }

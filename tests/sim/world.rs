@@ -26,6 +26,7 @@ use super::node::{CrashPoint, Machine, Process, StateFault, boot};
 use super::old_program::is_too_new;
 use super::operator::Operator;
 use super::plan::{Fault, MS, Plan, SECOND};
+use super::queues::Queues;
 use super::scenarios::Scenarios;
 use super::subscribers::Subscribers;
 use super::trace::Trace;
@@ -103,6 +104,7 @@ pub enum Event {
     Client {
         client: usize,
     },
+    Worker(usize),
     ClientTimeout {
         client: usize,
         ticket: Ticket,
@@ -203,6 +205,7 @@ pub struct World {
     pub trace: Trace,
     pub machines: Vec<Machine>,
     pub clients: Vec<Client>,
+    pub queues: Queues,
     pub invariants: Invariants,
     pub operator: Operator,
     pub rollout: Rollout,
@@ -259,6 +262,7 @@ impl World {
             trace,
             machines: Vec::new(),
             clients: Vec::new(),
+            queues: Queues::default(),
             invariants: Invariants::default(),
             operator: Operator::default(),
             rollout: Rollout::default(),
@@ -369,6 +373,7 @@ impl World {
             }
             Event::Reply { client, ticket, reply } => self.client_reply(client, ticket, *reply),
             Event::Client { client } => self.client_acts(client),
+            Event::Worker(worker) => self.worker_acts(worker),
             Event::ClientTimeout { client, ticket } => self.client_times_out(client, ticket),
             Event::ConnectionBroken { client, ticket } => self.client_disconnected(client, ticket),
             Event::RestartVoters { leader, deaf } => self.restart_others(leader, deaf),
@@ -1029,6 +1034,8 @@ impl World {
         if let Some(client) = self.client_of(ticket) {
             let delay = self.within(self.plan.delay_us);
             self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
+        } else {
+            self.worker_reply(ticket, reply);
         }
     }
 }
