@@ -319,7 +319,9 @@ impl Pipeline {
         let Some(form) = self.codec.as_ref().and_then(|it| it.1.push_form()) else { return };
         let message = if form.resp3 { &push.resp3 } else { &push.resp2 };
         if !self.is_closing && !message.is_empty() {
-            self.replies.push(message.clone(), || form.is_before_last || self.blocking.is_some() || is_blocked());
+            self.replies.push(message.clone(), || {
+                form.is_before_last || self.blocking.is_some() || is_blocked()
+            });
         }
     }
 

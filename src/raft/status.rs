@@ -57,11 +57,6 @@ impl Raft {
         self.core.hears_leader(now, self.core.config.promise)
     }
 
-    /// Whether this node hears a leader, and can store and apply its entries.
-    pub fn follows_log(&self, now: Time) -> bool {
-        self.hears_leader(now) && self.has_room() && !self.core.disk_lags() && !self.is_loading()
-    }
-
     /// Whether this node leads, but too few voters respond to commit anything.
     pub fn leads_without_majority(&self, now: Time) -> bool {
         matches!(&self.role, Role::Leader(leader) if !leader.reaches_majority(&self.core, now))

@@ -35,6 +35,11 @@ const STEPS_PER_TURN: usize = 1024;
 /// The pause after an attempt that was refused.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
+/// If a key has waiters, two empty reads precede the first attempt. They end once the connection's
+/// earlier requests have ended, and once this node has applied them. Without this, a client that
+/// pipelines a push and a pop would always take its own element, and starve the older waiters.
+const DELAYED_START: u8 = 3;
+
 /// A waiter's number in the order of arrival, and its connection.
 type Place = (u64, u64);
 
@@ -52,6 +57,8 @@ struct Waiter {
     ending: Unblock,
     /// The queries of its queues. There are none before the first nil.
     queries: Vec<Call>,
+    /// The number of requests that it has yet to make, up to and including its first attempt.
+    starts_in: u8,
 }
 
 impl Waiter {
@@ -62,7 +69,12 @@ impl Waiter {
         timers.extend(at.map(|at| (at, self.place)));
     }
 
-    fn attempt(&self) -> Request {
+    fn attempt(&mut self) -> Request {
+        self.starts_in = self.starts_in.saturating_sub(1);
+        if self.starts_in > 0 {
+            let (batch, consistency) = (Batch::default(), Consistency::Stale);
+            return Request::Run { batch, consistency, session: None };
+        }
         let calls = [self.call.clone()].into_iter().chain(self.call.last_ids());
         let batch = Batch::all(calls.map(Command::Call).collect());
         Request::Run { batch, consistency: self.consistency, session: None }
@@ -100,8 +112,6 @@ pub struct Waiters {
     /// The keys whose queries have to be asked, once this node has applied that entry.
     to_check: BTreeSet<(EntryId, Key)>,
     timers: BTreeSet<(Time, Place)>,
-    /// The time at which all waiters end, unless this node follows the log again.
-    give_up_at: Option<Time>,
     arrivals: u64,
     /// The number of waiters in queues, and their memory.
     queued: u64,
@@ -148,6 +158,8 @@ impl Waiters {
     pub fn add(&mut self, ticket: Ticket, request: &Request, claim: &Claim) -> Option<Request> {
         let (call, timeout) = blocking_call(request, claim)?;
         let &Request::Run { consistency, .. } = request else { return None };
+        let competes =
+            call.is_write() && call.keys().iter().any(|it| self.queues.contains_key(&it.0));
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
@@ -159,6 +171,7 @@ impl Waiters {
             timer: None,
             ending: Unblock::Timeout,
             queries: Vec::new(),
+            starts_in: if competes { DELAYED_START } else { 1 },
         };
         Some(self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt())
     }
@@ -178,6 +191,11 @@ impl Waiters {
     /// client if the command ends.
     pub fn on_reply(&mut self, connection: u64, mut reply: Reply, seen: EntryId) -> Option<Reply> {
         let waiter = self.by_connection.get_mut(&connection)?;
+        if waiter.starts_in > 0 && matches!(reply, Reply::Answers(_)) {
+            waiter.set_timer(&mut self.timers, Some(self.now));
+            return None;
+        }
+        waiter.starts_in = 0;
         let is_queued = !waiter.queries.is_empty();
         if let Reply::Answers(answers) = &mut reply
             && answers.len() == 2
@@ -254,8 +272,13 @@ impl Waiters {
         }
     }
 
-    /// Notes the keys that may have changed.
+    /// Notes the keys that may have changed. A node that can't follow the log sends its waiters away.
     pub fn on_events(&mut self, events: &[Event]) {
+        if events.contains(&Event::Stalled) {
+            self.to_check.clear();
+            let all: Vec<u64> = self.by_connection.keys().copied().collect();
+            all.into_iter().for_each(|connection| self.unblock(connection, Unblock::Close));
+        }
         for event in events {
             if let Event::Changed(key) = event
                 && self.queues.contains_key(key)
@@ -275,10 +298,12 @@ impl Waiters {
         replies: &mut Vec<(Ticket, Reply)>,
     ) -> Vec<(Ticket, Request, Claim)> {
         let mut attempts = Vec::new();
-        self.give_up_if_cut_off(group);
         (0..STEPS_PER_TURN).try_for_each(|_| self.check_next_key(group));
         if mutants::on(Mutant::TimeoutIgnoresAttempt) {
-            let late = self.by_connection.values_mut().filter(|it| it.deadline <= self.now);
+            let late = self
+                .by_connection
+                .values_mut()
+                .filter(|it| it.deadline <= self.now && it.starts_in == 0);
             late.for_each(|it| it.set_timer(&mut self.timers, Some(Time::ZERO)));
         }
         for _ in 0..STEPS_PER_TURN {
@@ -287,7 +312,7 @@ impl Waiters {
                 break;
             };
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
-            if waiter.deadline <= self.now {
+            if waiter.deadline <= self.now && waiter.starts_in == 0 {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);
             } else {
@@ -296,21 +321,6 @@ impl Waiters {
             }
         }
         attempts
-    }
-
-    /// Sends the clients to another node if this one hasn't followed the log for the request timeout.
-    fn give_up_if_cut_off(&mut self, group: &Group) {
-        let (raft, now) = (group.raft(), self.now);
-        let follows = || raft.leader() == Some(raft.id()) || raft.follows_log(now);
-        if self.is_empty() {
-            (self.give_up_at, self.to_check) = Default::default();
-        } else if group.serves() && follows() {
-            self.give_up_at = None;
-        } else if now >= *self.give_up_at.get_or_insert(now + group.config().request_timeout) {
-            (self.give_up_at, self.to_check) = Default::default();
-            let all: Vec<u64> = self.by_connection.keys().copied().collect();
-            all.into_iter().for_each(|connection| self.unblock(connection, Unblock::Close));
-        }
     }
 
     fn can_check(&self, group: &Group) -> bool {
@@ -341,6 +351,6 @@ impl Waiters {
     pub fn wake_at(&self, group: &Group) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at.max(self.now));
         let check = self.can_check(group).then_some(self.now);
-        [timer, check, self.give_up_at].into_iter().flatten().min()
+        check.or(timer)
     }
 }

@@ -28,11 +28,11 @@ fn show(value: &Value) -> String {
     }
 }
 
-/// Sends a command as a new Redis client.
+/// Sends a command as a Redis client. The time is the number of its connection.
 fn send(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
     let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
     let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
-    let ticket = Ticket { connection: cluster.now_ms, number: 1 };
+    let ticket = Ticket { connection: cluster.now_ms, number: 1 << 32 };
     cluster
         .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
     cluster.run_ms(1);
@@ -99,6 +99,18 @@ fn a_loser_keeps_its_place_and_a_closed_connection_takes_nothing() {
     }
     assert_eq!(told(&mut cluster, last), "nil");
     assert_eq!(blocked(&cluster, follower), (0, 0));
+}
+
+#[test]
+fn a_client_that_pipelines_a_push_and_a_pop_comes_after_older_waiters() {
+    let (mut cluster, nodes) = three();
+    for node in nodes {
+        let older = block(&mut cluster, node, "BLPOP q 1");
+        let push = Command::Call(Call::parse(0, &["RPUSH", "q", "x", "y"]).unwrap());
+        cluster.send(node, cluster.now_ms, Request::run(push));
+        let newer = send(&mut cluster, node, "BLPOP q 0.001");
+        assert_eq!([older, newer].map(|it| told(&mut cluster, it)), ["q x", "q y"]);
+    }
 }
 
 #[test]

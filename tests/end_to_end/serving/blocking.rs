@@ -29,7 +29,7 @@ fn a_blocked_client_waits_through_a_failover_and_one_that_has_left_takes_no_job(
     let id = worker.ask(&["CLIENT", "ID"]).integer().unwrap();
     worker.send(&encoded(
         "MULTI, BLPOP q 0, EXEC, BLMOVE q r LEFT LEFT 0.005, BLPOP q 0, BLPOP q 0, LLEN q, \
-         XREAD BLOCK 0 STREAMS s $",
+         HELLO 3, SUBSCRIBE c, XREAD BLOCK 0 STREAMS s $",
     ));
     assert_eq!([(); 4].map(|()| worker.receive().text()), ["+OK", "+QUEUED", "*[*-1]", "*-1"]);
     wait_blocked(1);
@@ -53,6 +53,8 @@ fn a_blocked_client_waits_through_a_failover_and_one_that_has_left_takes_no_job(
     assert!(read_to_string(http).unwrap().ends_with(r#"{"result":["q","b"]}"#));
     assert_eq!([(); 2].map(|()| worker.receive().text()), ["*[$q $a]", ":1"]);
     wait_blocked(1);
+    assert_eq!(ask("PUBLISH c news"), ":1");
+    while !worker.receive().text().contains("news") {}
     assert!(cluster.nodes[follower].sigterm().success());
     assert!(worker.is_closed());
 }
