@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftcache::acl::{Calls, Claim};
 use raftcache::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
-use raftcache::request::{Answer, Batch, Command, Consistency, ErrorKind, Reply, Request, Value};
+use raftcache::request::{
+    Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request, Value,
+};
 use rand::{RngExt, seq::IndexedRandom};
 
 use super::collections::call;
@@ -19,7 +21,8 @@ const WORKERS: usize = 6;
 /// The time for which workers use one queue.
 const QUEUE_US: u64 = 4 * SECOND;
 
-/// The requests for a type of queue. ` ; ` separates the commands of a batch.
+/// The requests for a type of queue. ` ; ` separates the commands of a batch, and `lua` begins a
+/// script.
 struct Kind {
     /// Each adds `$job` to `$key`.
     pushes: &'static [&'static str],
@@ -29,12 +32,29 @@ struct Kind {
 
 const KINDS: [Kind; 3] = [
     Kind {
-        pushes: &["LPUSH $key $job", "RPUSH $key $job"],
-        pops: &["LPOP $key", "BRPOP none $key $seconds", "BLMOVE $key done LEFT LEFT $seconds"],
+        pushes: &[
+            "LPUSH $key $job",
+            "RPUSH $key $job",
+            "lua return redis.call('RPUSH', '$key', '$job')",
+        ],
+        pops: &[
+            "LPOP $key",
+            "BRPOP none $key $seconds",
+            "BLMOVE $key done LEFT LEFT $seconds",
+            // A script that sees another state than its entry delivers one job and removes another.
+            "lua local job = redis.call('LINDEX', '$key', 0) for i = 1, $ms * 20 do end \
+             redis.call('LTRIM', '$key', 1, -1) return job",
+        ],
     },
     Kind {
         pushes: &["ZADD $key $ms $job"],
-        pops: &["ZPOPMAX $key", "BZPOPMIN $key $seconds", "BZMPOP $seconds 1 $key MAX"],
+        pops: &[
+            "ZPOPMAX $key",
+            "BZPOPMIN $key $seconds",
+            "BZMPOP $seconds 1 $key MAX",
+            "lua local job = redis.call('ZRANGE', '$key', 0, -1)[1] \
+             if job then redis.call('ZREM', '$key', job) end return job",
+        ],
     },
     Kind {
         pushes: &["XGROUP CREATE $key g 0 MKSTREAM ; XADD $key * f $job"],
@@ -151,7 +171,10 @@ impl World {
             .replace("$seconds", &format!("{ms}e-3"))
             .replace("$ms", &format!("{ms}"));
         self.trace.log(self.now, || format!("worker {worker}: {line}"));
-        let batch = Batch::all(line.split(" ; ").map(call).collect());
+        let batch = match line.strip_prefix("lua ") {
+            Some(text) => Batch::of(Command::Call(Call::parse(0, &["EVAL", text, "0"]).unwrap())),
+            None => Batch::all(line.split(" ; ").map(call).collect()),
+        };
         let calls = match &batch.commands[..] {
             [Command::Call(call)] => Calls::One(call.declaration()),
             _ => Calls::Implied,
@@ -175,6 +198,10 @@ impl World {
         match &reply {
             Reply::Error(ErrorKind::Unknown, _) => return,
             Reply::Error(..) => _ = ledger.refused.insert(number),
+            // A paused leader stops its script.
+            Reply::Answers(answers) if format!("{answers:?}").contains("not applied") => {
+                ledger.refused.insert(number);
+            }
             Reply::Answers(answers) => {
                 let Some(Answer::Value(value)) = answers.last() else {
                     panic!("a worker got {reply:?}")
