@@ -165,14 +165,15 @@ fn redis_commands() -> Vec<String> {
 
 #[test]
 fn every_redis_command_is_in_the_manual() {
-    let (commands, manual) =
-        (redis_commands(), read("src/docs/redis.md") + &read("src/docs/types.md"));
+    let pages = ["redis", "types", "scripts", "messages"];
+    let manual = pages.map(|page| read(&format!("src/docs/{page}.md"))).concat();
+    let commands = redis_commands();
     assert!(commands.len() > 100, "only {commands:?} were found");
     // The page has one sentence for HELP of every command, and one for all of CLUSTER.
     let is_told = |command: &str| command.ends_with(" HELP") || command.starts_with("CLUSTER ");
     let has = |command: &String| is_told(command) || manual.contains(&format!("`{command}`"));
     let missing: Vec<String> = commands.into_iter().filter(|command| !has(command)).collect();
-    assert!(missing.is_empty(), "redis.md or types.md lacks {missing:?}");
+    assert!(missing.is_empty(), "{pages:?} lack {missing:?}");
 }
 
 /// Writes the block of this language from `deploying.md` into a file, and lets a program check it.
