@@ -57,7 +57,7 @@ pub enum Delay {
 pub struct Changes {
     /// The commands that have changed or published something.
     pub commands: Vec<Command>,
-    /// Their size in bytes.
+    /// Their size in bytes, and that of `keys`.
     pub bytes: usize,
     /// Their number of parts.
     pub parts: usize,
@@ -239,8 +239,11 @@ impl Preview {
         if self.keys.is_empty() && self.store.hasher().secret() != fsm.store.hasher().secret() {
             self.store.set_hasher(*fsm.store.hasher());
         }
+        // The name shares the memory of all words of its command.
+        let key = &Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
         let before = self.keys.insert(key.clone(), Use { index, is_known: true });
         if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
+            self.changes.bytes += key.name.len();
             self.changes.keys.push(key.clone());
         }
         if before.is_none()

@@ -82,9 +82,10 @@ impl Waiter {
 
     /// The reply if it gets no element. Nil would be a guess if no attempt was executed.
     fn last_reply(&self) -> Reply {
+        let is_guess = self.queries.is_empty() && self.deadline != Time::ZERO;
         let value = match self.ending {
             Unblock::Error => Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
-            ending if ending == Unblock::Close || self.queries.is_empty() => {
+            ending if ending == Unblock::Close || is_guess => {
                 return Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
             }
             _ if self.call.resp3() => Value::Null,

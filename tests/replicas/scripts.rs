@@ -1,9 +1,13 @@
 //! Scripts at the end of the leader's log: what they see, what waits for them, and what is left of
 //! one that doesn't finish.
 
+use raftcache::acl::{Calls, Claim};
 use raftcache::format::Format;
+use raftcache::group::{Input, Ticket};
+use raftcache::request::call::Unblock;
 use raftcache::request::{
-    Answer, Batch, Call, Command, Consistency, Guard, Key, Reply, Request, Value,
+    Answer, Batch, Call, Command, Consistency, EvictionPolicy, Guard, Key, Many, MemoryLimit,
+    Reply, Request, Value, Verb,
 };
 
 use crate::cluster::Cluster;
@@ -81,6 +85,7 @@ fn a_script_beyond_a_limit_has_no_effect_but_one_with_an_error_keeps_its_writes(
     let term = cluster.raft(cluster.follower()).term();
     for (rest, error) in [
         ("while true do end", "not applied"),
+        ("local s = ('x'):rep(6e4) for i = 1, 600 do redis.call('DEL', s .. i) end", "31 MiB"),
         ("redis.pcall('FLUSHALL')", "not applied"),
         ("local s = ('x'):rep(8e6) for i = 1, 5 do redis.pcall('SET', i, s) end", "31 MiB"),
     ] {
@@ -124,6 +129,58 @@ fn a_forwarded_script_takes_effect_once_whenever_the_leader_dies() {
         assert_eq!(shown(cluster.wait_for(asked)), "1", "after {millis} ms");
         assert_eq!(shown(cluster.call(follower, 1, eval(COUNT))), "2", "after {millis} ms");
     }
+}
+
+#[test]
+fn the_time_limit_counts_the_long_commands_of_a_script() {
+    let mut cluster = cluster();
+    cluster.stuck_workers = true;
+    let text =
+        "for i = 1, 500 do redis.call('SADD', 's', i) end return redis.call('SMEMBERS', 's')";
+    let [failed, next] = together(&mut cluster, [eval(text), add(1)]);
+    assert!(failed.contains("ran for more than") && next == "1", "{failed} {next}");
+}
+
+#[test]
+fn a_client_whose_first_attempt_waits_for_a_script_can_be_unblocked() {
+    let mut cluster = cluster();
+    let [leader, ..] = cluster.roles();
+    cluster.send(leader, 1, eval("while true do end"));
+    let pop = Call::parse(0, &["BLPOP", "list", "0"]).unwrap();
+    let claim = Claim { calls: Calls::One(pop.declaration()), ..Claim::default() };
+    let (ticket, request) = (Ticket { connection: 2, number: 1 }, Request::run(Command::Call(pop)));
+    cluster.input(leader, Input::Request { ticket, request, claim });
+    cluster.input(leader, Input::Unblock(2, Unblock::Timeout));
+    assert_eq!(
+        cluster.wait_for((leader, ticket)),
+        Reply::Answers(vec![Answer::Value(Value::Null)])
+    );
+}
+
+#[test]
+fn scripts_do_not_starve_an_entry_that_is_prepared_in_several_turns() {
+    let mut cluster = cluster();
+    let [leader, ..] = cluster.roles();
+    let names = Vec::from_iter((0..1000).map(|n| format!("{n:01000}")));
+    let many = Many::new(Verb::Delete, 0, names.iter().map(String::as_bytes)).unwrap();
+    let scripts = [(); 5].map(|()| cluster.send(leader, 1, eval(SLOW_COUNT)));
+    assert_eq!(shown(cluster.call(leader, 2, Request::run(Command::Many(many)))), "0");
+    assert_eq!(cluster.reply(scripts[4]), None);
+}
+
+#[test]
+fn scripts_do_not_outrun_eviction() {
+    let limit = MemoryLimit { bytes: 2 << 20, eviction: EvictionPolicy::AllKeysRandom };
+    let mut cluster = Cluster::with(3, |it| (it.format, it.memory) = (Format::NEWEST, limit));
+    cluster.run_ms(500);
+    let [leader, ..] = cluster.roles();
+    let fill =
+        |n| eval(&format!("for i = 1, 4000 do redis.call('SET', '{n}:' .. i, i) end return 1"));
+    for asked in Vec::from_iter((0..20).map(|n| cluster.send(leader, n, fill(n)))) {
+        assert_eq!(shown(cluster.wait_for(asked)), "1");
+    }
+    let peak_bytes = cluster.nodes[&leader].router.counts().peak_memory_bytes;
+    assert!(peak_bytes < limit.bytes * 3 / 2, "{peak_bytes}");
 }
 
 /// A client that has loaded the script with which redis-py releases a lock before the upgrade.

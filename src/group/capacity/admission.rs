@@ -128,6 +128,16 @@ pub fn is_short_of_memory(core: &Core) -> bool {
     core.config.memory.eviction != EvictionPolicy::NoEviction && !fits(core, 1)
 }
 
+/// Whether the data set is beyond its limit and the slack, and keys can still be evicted. A script
+/// then waits, because it can't choose victims for what it will write.
+pub fn eviction_lags(core: &Core) -> bool {
+    let MemoryLimit { bytes, eviction } = core.config.memory;
+    let limit_bytes = bytes.saturating_add(bytes / SLACK_DIVISOR + core.evictions.victim_bytes);
+    eviction != EvictionPolicy::NoEviction
+        && core.evictions.no_victims_at != Some(core.applied)
+        && !core.fsm.fits(1, core.writes.growth().likely_bytes, limit_bytes)
+}
+
 /// After the inputs of a turn, chooses victims if the data set is over its limit, and proposes all
 /// that were chosen. Returns whether the next turn has to continue.
 pub fn evict(core: &mut Core, now: Now) -> bool {

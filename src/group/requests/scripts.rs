@@ -15,7 +15,7 @@ use crate::acl::Calls;
 use crate::fsm::command::growth_bytes;
 use crate::fsm::preview::{Delay, Preview};
 use crate::fsm::{Action, Growth, Job, Proposal, to_wall_ms};
-use crate::group::capacity::admission::reserve_space;
+use crate::group::capacity::admission::{eviction_lags, reserve_space};
 use crate::group::core::Core;
 use crate::group::time::log_clock::Now;
 use crate::lua::Stop;
@@ -38,7 +38,7 @@ struct Running {
     ticket: Ticket,
     is_full: bool,
     began_at: Time,
-    /// The time that it had taken when it last used up a turn.
+    /// The time that it has taken, with its waits for entries and jobs.
     spent: Duration,
     stamp_ms: u64,
     /// `None` unless the batch is on the stack.
@@ -96,6 +96,8 @@ impl Scripts {
         self.follow_term(core);
         if self.running.is_none() && (self.is_held || self.is_turn_full()) {
             self.wants_turn = true;
+            return false;
+        } else if self.running.is_none() && eviction_lags(core) {
             return false;
         }
         let admitted =
@@ -166,12 +168,14 @@ impl Scripts {
             unreachable!("the batch is admitted")
         };
         let limit = core.config.request_timeout / 2;
+        if running.need.is_some() {
+            running.spent = running.spent.max(now.time.since(running.began_at));
+        }
         stack.slice.read();
         loop {
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
-                running.spent =
-                    (running.spent + slice_of(core)).max(now.time.since(running.began_at));
+                running.spent += slice_of(core);
                 self.wants_turn = true;
                 return Ok(None);
             }

@@ -173,14 +173,12 @@ impl Group {
     /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether that takes
     /// more turns, in each of which this has to be called.
     pub(crate) fn prepare_entry(&mut self, now: Now, pending: &PendingRequest) -> bool {
-        if self.scripts.blocks(pending.ticket) {
-            return is_one_entry(&pending.request);
-        }
-        let Request::Run { batch, .. } = &pending.request else { return false };
+        let is_blocked = self.scripts.blocks(pending.ticket) && is_one_entry(&pending.request);
+        let Request::Run { batch, .. } = &pending.request else { return is_blocked };
         if batch.has_script() {
-            return !self.scripts.advance(&mut self.core, now, pending, batch);
+            return is_blocked || !self.scripts.advance(&mut self.core, now, pending, batch);
         }
-        batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
+        batch.many().is_some_and(|many| self.core.draft.prepare(many.list())) || is_blocked
     }
 
     /// Whether the queued requests have to wait for the next turn, because scripts took this one.

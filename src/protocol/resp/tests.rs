@@ -282,9 +282,8 @@ fn a_command_is_found_whatever_the_previous_one_was() {
     }
 }
 
-/// The hint is at the end, because programs match the beginning of the text.
 #[test]
-fn a_command_for_a_missing_feature_gets_a_hint() {
+fn an_unknown_command_gets_the_error_of_redis() {
     for (words, rest) in [(&["NONSENSE", "k"][..], "'k' "), (&["SWAPDB"], "")] {
         let text = format!("-ERR unknown command '{}', with args beginning with: ", words[0]);
         assert_eq!(reply_of(&mut codec(), words), format!("{text}{rest}\r\n"));

@@ -275,9 +275,8 @@ fn scripts_have_the_same_effect_as_in_redis() {
     scripts::compare(&cluster.nodes[follower].address, &redis.address);
 }
 
-/// The codec has a list of these commands. The test finds those that are missing from it.
 #[test]
-fn every_command_for_a_missing_feature_gets_a_hint() {
+fn no_command_for_queues_messages_or_scripts_is_missing() {
     let Some(redis) = Redis::start() else { return };
     let Reply::Many(_, docs) = RespClient::to(&redis.address).ask(&["COMMAND", "DOCS"]) else {
         panic!("the reply to COMMAND DOCS is a list")
@@ -285,17 +284,10 @@ fn every_command_for_a_missing_feature_gets_a_hint() {
     for pair in docs.chunks(2) {
         let [Reply::Bulk(_, name), Reply::Many(_, fields)] = pair else { panic!("{pair:?}") };
         let group = fields.chunks(2).find(|field| field[0].text() == "$group").unwrap()[1].text();
-        let is_missing =
-            group == "$pubsub" || (name[0] == b'b' && ["$list", "$sorted-set"].contains(&&*group));
-        let mut codec = RespCodec::new(Limits::default(), 1, 1);
-        let decoded = codec.decode(&mut BytesMut::from(&command(&[name.clone(), b"k".into()])[..]));
-        let has_hint = match decoded.unwrap() {
-            Some(Decoded::EncodedReply(reply)) => {
-                reply.starts_with(b"-ERR unknown command") && reply.ends_with(b")\r\n")
-            }
-            _ => false,
-        };
-        assert_eq!(has_hint, is_missing, "{}", name.escape_ascii());
+        if ["$pubsub", "$list", "$sorted-set", "$scripting"].contains(&&*group) {
+            let found = raftcache::protocol::resp::find_declaration(name);
+            assert!(found.is_some(), "{}", name.escape_ascii());
+        }
     }
 }
 

@@ -410,15 +410,13 @@ fn scripts_that_only_read_are_reads() {
 }
 
 #[test]
-fn unknown_scripts_are_refused() {
+fn unknown_scripts_need_format_3() {
     let mut client = Client::new();
-    let unknown = "-ERR unknown script: this node only executes the lock and limiter scripts of \
-                   Laravel, aiocache, aioredlock, django-redis, \
-                   ioredis-lock, limits, phpredis, pottery, rate-limit-redis, rate-limiter-flexible, redis-py, redis-semaphore, redlock, redlock-py, redsync\r\n";
     let long = format!("{}{}", INCREMENT, " ".repeat(MAX_TEXT_BYTES));
     for text in ["return 1", &long] {
-        assert_eq!(client.reply_of(&["EVAL", text, "0"]), unknown);
-        assert_eq!(client.reply_of(&["SCRIPT", "LOAD", text]), unknown);
+        for words in [["EVAL", text, "0"], ["SCRIPT", "LOAD", text]] {
+            assert_eq!(Client::new().commands_of(&words)[0].format(), crate::format::Format::V3);
+        }
     }
     for digest in ["e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "abc", ""] {
         assert_eq!(client.reply_of(&["EVALSHA", digest, "0"]), format!("-{NO_SCRIPT}\r\n"));
@@ -497,7 +495,6 @@ fn scripts_are_executed_in_a_transaction() {
     assert_eq!(client.reply_of(&["MULTI"]), "+OK\r\n");
     for words in [
         &["EVAL", INCREMENT, "1", "k", "2"][..],
-        &["EVAL", "return 1", "0"],
         &["EVALSHA", "abc", "0"],
         &["EVAL", INCREMENT, "7", "k", "2"],
         &["GET", "k"],
@@ -509,7 +506,7 @@ fn scripts_are_executed_in_a_transaction() {
     let expected = [when(vec![], vec![increment]), Command::Get(key("k"))];
     assert_eq!(commands, expected);
     let reply = client.encode(vec![passed_with(1), Answer::Item(None)]);
-    assert!(reply.starts_with("*5\r\n:1\r\n-ERR unknown script"), "{reply}");
+    assert!(reply.starts_with("*4\r\n:1\r\n"), "{reply}");
     let rest = format!(
         "-{NO_SCRIPT}\r\n-ERR Number of keys can't be greater than number of args\r\n$-1\r\n"
     );
