@@ -133,6 +133,11 @@ impl Fsm {
         *events = listens.then(|| events.take().unwrap_or_default());
     }
 
+    /// Sets whether the events leave out the changed keys, each of which costs an allocation.
+    pub fn omit_changes(&mut self, omits: bool) {
+        self.store.omits_changes = omits;
+    }
+
     /// Removes the events of the finished entries.
     pub fn take_events(&mut self) -> Vec<Event> {
         let finished = self.unfinished.as_mut().map(|it| std::mem::take(&mut it.events_before));

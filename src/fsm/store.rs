@@ -153,14 +153,18 @@ pub struct Store {
     pub(super) walk: Option<Walk>,
     /// The totals of a snapshot that is being loaded, if this empty store stands in for it.
     pub(super) unloaded: Totals,
+    /// Whether no listener needs [`Event::Changed`].
+    pub(super) omits_changes: bool,
     pub(super) events: Events,
 }
 
-fn changed(db: u8, name: &[u8]) -> Event {
-    Event::Changed(Key { db, name: Bytes::copy_from_slice(name) })
-}
-
 impl Store {
+    fn note_change(&mut self, db: u8, name: &[u8]) {
+        if !self.omits_changes {
+            self.events.emit(|| Event::Changed(Key { db, name: Bytes::copy_from_slice(name) }));
+        }
+    }
+
     /// The hash functions that all databases use.
     pub fn hasher(&self) -> &Hasher {
         &self.hasher
@@ -210,7 +214,7 @@ impl Store {
             None => database.slots.insert(key_hash, new_item),
         };
         database.register(db, key_hash, found);
-        self.events.emit(|| changed(db, new_item.name));
+        self.note_change(db, new_item.name);
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -224,7 +228,7 @@ impl Store {
             walk.retain(db, name);
         }
         database.slots.remove(found);
-        self.events.emit(|| changed(db, name));
+        self.note_change(db, name);
         true
     }
 
@@ -237,7 +241,7 @@ impl Store {
         database.unregister(key.db, key_hash, found, self.walk.as_mut());
         database.slots.set_deadline(found, deadline_ms, version);
         database.register(key.db, key_hash, found);
-        self.events.emit(|| changed(key.db, &key.name));
+        self.note_change(key.db, &key.name);
     }
 
     /// Takes a step towards an empty database. Returns the memory that this has freed, or `None`

@@ -114,7 +114,7 @@ impl Router {
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
-        self.group.listen(self.subscribers.listens() || !self.clients.waiters.is_empty());
+        self.group.listen(self.subscribers.listens(), !self.clients.waiters.is_empty());
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.pass_on_events(now.time);
         self.expire(now.time);
