@@ -61,6 +61,9 @@ fn the_commands_have_the_replies_of_redis_and_count_all_nodes() {
          0 => *[$smessage $a $two]
          0 => +RESET
          0 DBSIZE => :0
+         1 EVAL return(redis.call('PUBLISH','a','three')) 0 => :1
+         1 => >[$message $a $three]
+         1 EVAL return(redis.call('SUBSCRIBE','b')) 0 => …not allowed from script
          1 UNSUBSCRIBE => >[$unsubscribe $a :0]
          0 SUBSCRIBE b => *[$subscribe $b :1]
          3 CLIENT KILL TYPE pubsub => :1",
@@ -90,6 +93,21 @@ fn a_subscriber_gets_each_message_once_although_the_leader_is_killed() {
 }
 
 #[test]
+fn a_blocked_client_gets_its_messages() {
+    let cluster = Cluster::one(&[]);
+    let mut clients = connect(&cluster, [0; 2]);
+    check(&mut clients, "0 HELLO 3 => …proto :3\n0 SUBSCRIBE a => >[$subscribe $a :1]");
+    clients[0].send(b"BLPOP jobs 0\r\n");
+    check(
+        &mut clients,
+        "1 PUBLISH a one => :1
+         0 => >[$message $a $one]
+         1 RPUSH jobs x => :1
+         0 => *[$jobs $x]",
+    );
+}
+
+#[test]
 fn channels_need_rights_and_a_subscriber_that_loses_one_is_closed() {
     let cluster = Cluster::one(&[]);
     let mut clients = connect(&cluster, [0; 4]);
@@ -102,6 +120,7 @@ fn channels_need_rights_and_a_subscriber_that_loses_one_is_closed() {
          1 GET k => $-1
          1 PUBLISH c x => …NOPERM
          0 ACL LOG => …$reason $channel
+         1 EVAL return(redis.call('PUBLISH','c','x')) 0 => …no permissions
          1 SUBSCRIBE b c => …NOPERM
          1 PSUBSCRIBE a? => …NOPERM
          1 PSUBSCRIBE a* => *[$psubscribe $a* :1]
