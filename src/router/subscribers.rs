@@ -228,7 +228,11 @@ impl Subscribers {
     pub fn find_gaps(&mut self, group: &Group, now: Time, events: &mut Vec<Event>) {
         let own = Event::RunEnded(group.config().run.0);
         events.iter_mut().filter(|event| **event == own).for_each(|event| *event = Event::Gap);
-        self.stuck.take_if(|it| it.0 != group.applied() || group.follows_log());
+        if group.follows_log() {
+            self.stuck = None;
+            return;
+        }
+        self.stuck.take_if(|it| it.0 != group.applied());
         let (_, since) = self.stuck.get_or_insert((group.applied(), now));
         if now.since(*since) >= group.config().request_timeout {
             *since = now;

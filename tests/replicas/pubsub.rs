@@ -103,6 +103,16 @@ fn a_node_that_the_leader_has_given_up_closes_its_subscribers() {
 }
 
 #[test]
+fn a_long_time_without_a_turn_is_no_gap() {
+    let mut cluster = Cluster::upgraded(1);
+    subscribe(&mut cluster, id(1), 1);
+    cluster.run_ms(200);
+    cluster.now_ms += 10_000;
+    assert_counted(&mut cluster, id(1), 1);
+    assert_eq!(received(&cluster, id(1), 1), [0]);
+}
+
+#[test]
 fn a_lone_node_unsubscribes_and_keeps_only_the_subscribers_of_local_channels() {
     let mut cluster = start(|_| ());
     let [leader, follower, other] = cluster.roles();
