@@ -27,6 +27,8 @@ impl Leader {
         match response {
             AppendResponse::Accepted { matched, received } => {
                 if matched <= received && core.has_index(received) {
+                    // The follower loads its snapshot until a heartbeat response says otherwise.
+                    progress.is_serving &= !matches!(progress.state, State::Snapshot { .. });
                     progress.on_accepted(matched, received, self.rounds.latest(), now);
                 }
             }
