@@ -52,7 +52,9 @@ pub enum Fault {
     /// The caller has found that the disk lacks entries which this node had acknowledged.
     #[error(
         "this node's disk has lost entries that it had acknowledged, so it is an old copy: \
-         restart the node with --rebuild and --join, or stop it if it is a clone of a running node"
+         stop it if it is a clone of a running node; if the other nodes have a leader, \
+         restart the node with --rebuild and --join; if they have none, keep its data, start all \
+         members and follow the warnings of `cachecli status`"
     )]
     LostEntries,
 }

@@ -86,6 +86,7 @@ fn two_copies_that_are_put_back_name_the_recovery() {
         node.wait_warning("`cached recover`");
         node.wait_log("`cached recover` on node1");
     }
+    cluster.nodes[1].wait_warning("if they have none, keep its data");
     cluster.nodes.iter_mut().for_each(|node| _ = node.sigterm());
     let recover = "cached recover --unsafe-new-cluster --data-dir node2";
     let refusal = shell(&cluster, recover, 1);
