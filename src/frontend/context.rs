@@ -265,7 +265,14 @@ impl NodeContext for Context<'_> {
     }
 
     fn log_in(&mut self, user: &[u8], password: &[u8], scope: LoginScope) -> Verdict {
-        let verdict = self.judge(|judge| judge.log_in(user, password, scope));
+        let mut verdict = self.judge(|judge| judge.log_in(user, password, scope));
+        // The password may be newer than the snapshot that the node is loading.
+        if let Poll::Ready(Err(denial)) = &mut verdict
+            && self.client().gate.is_caught_up == Some(false)
+            && self.host.availability() == Availability::Loading
+        {
+            *denial = Denial::Loading;
+        }
         self.note_verdict(verdict, Some(user))
     }
 

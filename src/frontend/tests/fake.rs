@@ -193,7 +193,7 @@ impl Host for FakeHost {
     }
 
     fn is_caught_up(&self) -> bool {
-        true
+        self.availability != Availability::Loading
     }
 
     fn memory_limit(&self) -> MemoryLimit {
@@ -316,6 +316,10 @@ impl Server {
     pub fn take_requests(&mut self) -> Vec<(Ticket, Request)> {
         let request = |input| match input {
             Input::Request { ticket, request, .. } => Some((ticket, request)),
+            // The reply to a ping says that the node hasn't caught up.
+            Input::CatchUp { connection: number } => {
+                Some((Ticket { connection: Ticket::CATCH_UP, number }, Request::Ping))
+            }
             _ => None,
         };
         let mut inputs = Vec::new();

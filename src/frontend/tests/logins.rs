@@ -6,8 +6,8 @@ use crate::format::Format;
 use crate::frontend::Output;
 use crate::frontend::connection::LOGIN_TIMEOUT;
 use crate::frontend::gate::FAILED_LOGIN_DELAY;
-use crate::request::SecurityChange;
 use crate::request::security::Rule;
+use crate::request::{Availability, SecurityChange};
 
 /// The users after these changes of `default`.
 fn users(format: Format, changes: &[&str]) -> Users {
@@ -56,6 +56,19 @@ fn a_newcomer_admits_its_operator_and_tells_other_clients_to_try_later() {
     assert!(silent.is_closed(), "strangers could use up the connections that operators need");
     set_users(&mut server, users(Format::V3, &[">new"]));
     assert!(server.ask(&operator, "GET k").starts_with("-NOAUTH"));
+}
+
+#[test]
+fn a_loading_node_calls_no_password_wrong() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    set_users(&mut server, users(Format::V3, &[">old"]));
+    for (state, error) in [(Availability::Loading, "-LOADING"), (Availability::Serving, "-WRONG")] {
+        server.host.availability = state;
+        assert_eq!(server.ask(&client, "AUTH old\r\nAUTH new"), "+OK\r\n");
+        server.wait(FAILED_LOGIN_DELAY);
+        assert!(server.read_all(&client).starts_with(error));
+    }
 }
 
 #[test]
