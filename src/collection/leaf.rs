@@ -16,6 +16,9 @@ pub const LEAF_BYTES: usize = 4096;
 
 const OFFSET_BYTES: usize = 2;
 
+/// A leaf grows in steps of this size. With few sizes, the allocator can reuse what others free.
+const STEP_BYTES: usize = 128;
+
 #[derive(Debug, Clone, Default)]
 pub struct Leaf(pub Vec<u8>);
 
@@ -25,9 +28,10 @@ pub fn size_of_row(row: Row) -> usize {
 }
 
 impl Leaf {
-    /// Makes a leaf of sorted rows, without free space.
+    /// Makes a leaf of sorted rows.
     pub fn of(rows: &[Row]) -> Self {
-        let mut bytes = Vec::with_capacity(rows.iter().copied().map(size_of_row).sum());
+        let size: usize = rows.iter().copied().map(size_of_row).sum();
+        let mut bytes = Vec::with_capacity(size.next_multiple_of(STEP_BYTES));
         let mut offset = rows.len() * OFFSET_BYTES;
         for row in rows {
             bytes.extend((offset as u16).to_le_bytes());
@@ -96,7 +100,7 @@ impl Leaf {
         }
         let bytes = &mut self.0;
         if new_size > bytes.capacity() {
-            bytes.reserve_exact(new_size - size + new_size.min(LEAF_BYTES) / 8);
+            bytes.reserve_exact(new_size.next_multiple_of(STEP_BYTES) - size);
         }
         bytes.resize(new_size.max(size), 0);
         // These are the later offsets with the earlier rows, and then the later rows.
@@ -113,7 +117,7 @@ impl Leaf {
             row.encode(&mut &mut bytes[new_start..new_end]);
         }
         bytes.truncate(new_size);
-        if bytes.capacity() > new_size + new_size / 4 + LEAF_BYTES / 32 {
+        if bytes.capacity() > new_size + new_size / 4 + STEP_BYTES {
             bytes.shrink_to_fit();
         }
         true

@@ -84,3 +84,12 @@ fn a_large_tree_is_freed_in_steps() {
     rows.discard(&mut garbage);
     assert!(garbage.free_some(100) && !garbage.free_some(1000));
 }
+
+#[test]
+fn a_growing_leaf_has_little_free_space() {
+    let mut leaf = leaf::Leaf::default();
+    for at in 0..100 {
+        assert!(leaf.splice(at..at, Some(Row { name: chunk_name(at), value: &[0; 30] })));
+        assert!(leaf.0.capacity() - leaf.0.len() < 128);
+    }
+}
