@@ -4,19 +4,17 @@
 //! A query takes clones, all at one moment, so it delays only its own connection. An entry counts
 //! as applied in part until its job is back.
 
-use std::collections::BTreeMap;
-
 use super::Fsm;
 use super::execute::{COMMAND_COST_BYTES, Execution, View};
 use super::hash;
 use super::item::{Item, OVERHEAD_BYTES};
-use super::store::Store;
 use crate::collection::CHUNK_BYTES;
 use crate::format::Format;
-use crate::request::call::{Budget, Context, Memory, Slot};
+use crate::request::call::{Budget, Content, Context, Memory, Slot};
 use crate::request::event::Events;
 use crate::request::{
-    Answer, Batch, Call, Command, ErrorKind, Key, Reply, Value, max_answer_bytes,
+    Answer, Batch, Call, Command, ErrorKind, Failure, Item as ItemAnswer, Key, Reply, Value,
+    max_answer_bytes,
 };
 
 /// Work on a row takes about as long as copying this many bytes.
@@ -47,6 +45,8 @@ impl Opened {
 pub struct Job {
     /// The calls, each with the position of its answer.
     calls: Vec<(usize, Opened)>,
+    /// The bitmaps that a query reads as strings, with the position, the step and the version.
+    bitmaps: Vec<(usize, usize, u64, Content)>,
     answers: Vec<Answer>,
     budget: Budget,
 }
@@ -61,11 +61,24 @@ impl Job {
             // A clone may be the last owner of a large tree by now.
             opened.slots.retain(|_| opened.call.is_write());
         }
+        for (place, step, version, bitmap) in self.bitmaps.drain(..) {
+            let item =
+                bitmap.string().map(|it| ItemAnswer { value: it.into_owned().into(), version });
+            steps_of(&mut self.answers[place])[step] = Answer::Item(item);
+        }
     }
 
     /// The reply of a query whose job has run.
     pub fn into_reply(self) -> Reply {
         Reply::Answers(self.answers)
+    }
+}
+
+/// The answers to the [steps](Command::steps) of a command.
+fn steps_of(answer: &mut Answer) -> &mut [Answer] {
+    match answer {
+        Answer::Nested(Some(answers)) => answers,
+        answer => std::slice::from_mut(answer),
     }
 }
 
@@ -94,7 +107,7 @@ impl View<'_> {
         Context { now_ms: self.now_ms, offset_ms: self.offset_ms, seed }
     }
 
-    /// Opens clones of the keys of a call that only reads.
+    /// Opens clones of the keys of a call.
     fn open(&self, call: &Call, chance: [u64; 2]) -> Opened {
         let slots = call.slots(|key| self.find_live(key).map(Item::object));
         Opened { call: call.clone(), slots, context: self.context(chance), events: Events(None) }
@@ -116,6 +129,7 @@ impl View<'_> {
             return Ok(Reply::GuardFailed);
         }
         let mut budget = Budget { short_rows: *rows, ..Budget::QUERY };
+        self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
         let (mut answers, mut calls) = (Vec::with_capacity(batch.commands.len()), Vec::new());
         for (place, command) in batch.commands.iter().enumerate() {
             answers.push(match (self.read(command), command) {
@@ -136,13 +150,44 @@ impl View<'_> {
         }
         *rows = budget.short_rows.saturating_sub(self.joined_bytes.get() / CHUNK_BYTES);
         let limit_bytes = max_answer_bytes(Format::V3);
-        match calls.is_empty() {
+        match calls.is_empty() && self.joined_bytes <= self.joinable_bytes {
             _ if self.joined_bytes.get() > limit_bytes => {
                 Ok(Reply::too_large_to_answer(limit_bytes))
             }
             true => Ok(Reply::Answers(answers)),
-            false => Err(Box::new(Job { calls, answers, budget })),
+            false => {
+                let mut job = Box::new(Job { calls, bitmaps: Vec::new(), answers, budget });
+                self.add_bitmaps(batch, &mut job);
+                Err(job)
+            }
         }
+    }
+
+    /// Leaves the bitmaps to a job that were too large to copy on this thread.
+    fn add_bitmaps(&self, batch: &Batch, job: &mut Job) {
+        for (place, (command, answer)) in batch.commands.iter().zip(&mut job.answers).enumerate() {
+            for (step, pair) in command.steps().iter().zip(steps_of(answer)).enumerate() {
+                if let (Command::Get(key), Answer::Failed(Failure::TooMuch)) = pair
+                    && let Some(item) = self.find_live(key)
+                {
+                    job.bitmaps.push((place, step, item.version(), item.object().content));
+                }
+            }
+        }
+    }
+
+    /// Runs a write on clones of its keys, and returns the memory of those that it changes. Returns
+    /// `None` if it fails, as it does beyond its budget.
+    pub(super) fn try_out(&self, call: &Call, budget: &mut Budget) -> Option<u64> {
+        let mut opened = self.open(call, [0; 2]);
+        opened.run(Some(self), budget).filter(|reply| !matches!(reply, Value::Error(_)))?;
+        let changed =
+            opened.slots.into_iter().filter(|it| it.is_changed).filter_map(|it| it.object);
+        let sizes = changed.map(|object| match object.content {
+            Content::String(value) => value.len() as u64,
+            Content::Rows(_, rows) => rows.totals().memory_bytes,
+        });
+        Some(sizes.sum())
     }
 }
 
@@ -196,7 +241,8 @@ impl Execution<'_> {
         };
         let mut budget = Budget { short_rows: self.short_rows, ..self.progress.budget };
         let Some(reply) = opened.run(Some(&self.view()), &mut budget) else {
-            let job = Job { calls: vec![(0, opened)], answers: vec![Answer::Done], budget };
+            let (calls, answers) = (vec![(0, opened)], vec![Answer::Done]);
+            let job = Job { calls, bitmaps: Vec::new(), answers, budget };
             self.progress.long_call = Some(LongCall::Waiting(job.into()));
             return None;
         };
@@ -233,34 +279,4 @@ pub(super) fn growth_by_words(call: &Call) -> u64 {
     let words = call.words();
     let bytes = words.size_bytes() as u64 * 9 / 8 + words.len() as u64 * WORD_BYTES;
     if call.definition().memory == Memory::PLAIN { 0 } else { OVERHEAD_BYTES + bytes }
-}
-
-/// The most that a batch with calls adds beyond that. It follows the sizes of the keys, because a
-/// command may copy what an earlier one has made.
-pub(super) fn growth_by_keys(commands: &[Command], store: &Store) -> u64 {
-    let (mut sizes, mut sum) = (BTreeMap::<&Key, u64>::new(), 0_u64);
-    for command in commands {
-        let stored = |key| store.find(key).map_or(0, Item::memory_bytes);
-        let size = |key| sizes.get(key).copied().unwrap_or_else(|| stored(key));
-        let (target, bytes) = match command {
-            Command::Call(call) => {
-                let Some((target, _)) = call.keys().iter().find(|it| it.1.writes()) else {
-                    continue;
-                };
-                let stores = call.definition().memory == Memory::STORES;
-                let sources = call.keys().iter().filter(|it| stores && !it.1.writes());
-                let least = (call.definition().size)(call.words());
-                (target, sources.map(|(key, _)| size(key)).fold(least, u64::saturating_add))
-            }
-            Command::Copy { from, to, .. } | Command::Rename { from, to, .. } => {
-                (to, sizes.get(from).copied().unwrap_or(0))
-            }
-            _ => continue,
-        };
-        if bytes > 0 && bytes > size(target) {
-            sum = sum.saturating_add(bytes - size(target));
-            sizes.insert(target, bytes);
-        }
-    }
-    sum
 }

@@ -111,7 +111,7 @@ pub fn growth_bytes(batch: &Batch) -> u64 {
     batch.commands.iter().flat_map(Command::steps).map(growth_of).sum()
 }
 
-fn growth_of(command: &Command) -> u64 {
+pub(super) fn growth_of(command: &Command) -> u64 {
     match command {
         Command::Set { key, value, .. } => OVERHEAD_BYTES + (key.name.len() + value.len()) as u64,
         Command::Append { key, value } => OVERHEAD_BYTES + (key.name.len() + value.len()) as u64,

@@ -64,6 +64,7 @@
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
 //! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
+//! | `forecast` | how much memory a write needs after the pending ones |
 //! | [`answer_size`] | refusing a batch before it runs, if its reply would be too large |
 
 pub mod answer_size;
@@ -75,6 +76,7 @@ pub mod edit;
 pub mod estimate;
 pub mod execute;
 pub mod expiry;
+pub(crate) mod forecast;
 pub mod form;
 pub mod hash;
 pub mod hasher;
@@ -121,9 +123,6 @@ use crate::request::{Batch, Command, ElectionTimeout, Expected, Key, Reply, Sess
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
 pub const MAX_EXPIRED_PER_ENTRY: usize = 64;
-
-/// No estimate for calls is higher, so that sums of estimates can't overflow.
-const MAX_GROWTH_BYTES: u64 = 1 << 44;
 
 /// By how much an action may increase the size of the data set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -362,28 +361,7 @@ impl Fsm {
     /// deletes and changes of a deadline count as 0, because they must be possible when memory is
     /// full.
     pub fn growth(&self, action: &Action, in_flight_bytes: u64) -> Growth {
-        let is_copy = |command: &Command| matches!(command, Command::Copy { .. });
-        let estimate = |in_flight_bytes| match action {
-            Action::Run { batch, .. }
-                if batch.commands.iter().flat_map(Command::steps).any(is_copy) =>
-            {
-                WorkEstimate::of(batch, &self.store, in_flight_bytes)
-            }
-            _ => WorkEstimate::default(),
-        };
-        let bytes = action.growth_bytes();
-        let most_bytes = match action {
-            Action::Run { batch, .. }
-                if batch.commands.iter().any(|it| matches!(it, Command::Call(_))) =>
-            {
-                bytes + call::growth_by_keys(&batch.commands, &self.store).min(MAX_GROWTH_BYTES)
-            }
-            _ => bytes,
-        };
-        Growth {
-            likely_bytes: bytes.saturating_add(estimate(0).copied_bytes),
-            max_bytes: most_bytes.saturating_add(estimate(in_flight_bytes).copied_bytes),
-        }
+        forecast::Forecast::default().growth(self, action, in_flight_bytes)
     }
 
     /// Checks whether a batch may be proposed or run as a query. If not, returns the message for

@@ -31,12 +31,15 @@ pub struct View<'a> {
     pub(super) joined_bytes: Cell<usize>,
     /// In a preview, the store that has all other keys.
     pub(super) beneath: Option<Beneath<'a>>,
+    /// Beyond this size, they are answered with [`Failure::TooMuch`].
+    pub(super) joinable_bytes: Cell<usize>,
 }
 
 impl<'a> View<'a> {
     /// A view that has read nothing yet.
     pub fn new(store: &'a Store, now_ms: u64, offset_ms: i64) -> Self {
-        Self { store, now_ms, offset_ms, joined_bytes: Cell::new(0), beneath: None }
+        let joinable_bytes = max_answer_bytes(Format::V3).into();
+        Self { store, now_ms, offset_ms, joined_bytes: Cell::new(0), beneath: None, joinable_bytes }
     }
 
     /// Finds a key that has not expired.
@@ -136,7 +139,7 @@ impl<'a> View<'a> {
         let value = match (item.form() != Form::PLAIN).then(|| item.object().content) {
             Some(Content::Rows(Kind::String, chunks)) => {
                 self.joined_bytes.update(|bytes| bytes + item.string_len());
-                if self.joined_bytes.get() > max_answer_bytes(Format::V3) {
+                if self.joined_bytes.get() > self.joinable_bytes.get() {
                     return Answer::Failed(Failure::TooMuch);
                 }
                 joined(&chunks).into()

@@ -206,3 +206,17 @@ fn sorts_by_other_keys_share_one_limit_and_wait_only_for_a_deadline() {
     let replies: Vec<_> = answers.into_iter().map(shown).collect();
     assert!(replies[0] == "[0]" && replies[19].starts_with("ERR too many"), "{replies:?}");
 }
+
+#[test]
+fn a_query_leaves_bitmaps_beyond_its_rows_to_a_job() {
+    let mut node = node();
+    node.run(1, call("SETBIT b 79999 1"));
+    let get = || Command::Get(key("b"));
+    let nested = Command::When { tests: vec![], then: vec![Command::Ttl(key("b")), get()] };
+    let batch = Batch::all(vec![get(), nested, get()]);
+    let expected = node.fsm.try_query(&batch, 0, 0, &mut 30).unwrap();
+    let mut job = node.fsm.try_query(&batch, 0, 0, &mut 10).unwrap_err();
+    node.run(2, call("SETBIT b 0 1"));
+    job.run();
+    assert_eq!(job.into_reply(), expected);
+}

@@ -36,7 +36,7 @@ pub fn reserve_space(core: &mut Core, now: Now, growth: Growth) -> Result<(), Re
     }
     // A write takes about as many bytes in the log as it adds to the data set, but no more than a
     // batch may have.
-    let entry_bytes = growth.max_bytes.min(MAX_ENTRY_BYTES) as usize;
+    let entry_bytes = growth.likely_bytes.min(MAX_ENTRY_BYTES) as usize;
     let unapplied_bytes = core.writes.entry_bytes() + entry_bytes;
     if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
         return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
@@ -141,6 +141,7 @@ pub fn eviction_lags(core: &Core) -> bool {
 /// After the inputs of a turn, chooses victims if the data set is over its limit, and proposes all
 /// that were chosen. Returns whether the next turn has to continue.
 pub fn evict(core: &mut Core, now: Now) -> bool {
+    core.writes.forecast.end_turn();
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
     let may_fit = core.fsm.sessions_bytes() < core.config.memory.bytes;
     if may_fit && is_short_of_memory(core) && core.raft.majority_has_room(now.time) {

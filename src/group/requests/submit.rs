@@ -272,6 +272,8 @@ impl Group {
                 let checked = wall_clocks.check_deadlines(core, now, batch, None);
                 checked.map_err(|reason| Reply::Error(ErrorKind::Refused, reason))?;
             }
+            // The growth is known, but later writes need to know which keys have it.
+            core.writes.estimate(&core.fsm, &proposal.action);
             let appended = core.append(origin, proposal).map_err(explain);
             let (entry, entry_bytes) =
                 appended.map_err(|(kind, why)| Reply::Error(kind, why.into()))?;
@@ -293,10 +295,7 @@ impl Group {
         deadline: Time,
     ) {
         let Self { core, streams, .. } = self;
-        // Writes in the log may still enlarge the values that this one copies.
-        let writes = &core.writes;
-        let unapplied_bytes = writes.growth().max_bytes.max(writes.entry_bytes() as u64);
-        let growth = core.fsm.growth(&action, unapplied_bytes);
+        let growth = core.writes.estimate(&core.fsm, &action);
         let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
         let reserved = reserve_space(core, now, growth);
         let proposed =

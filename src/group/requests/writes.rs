@@ -6,7 +6,8 @@
 use std::collections::VecDeque;
 
 use super::pending::{EarliestDeadline, Ticket};
-use crate::fsm::Growth;
+use crate::fsm::forecast::Forecast;
+use crate::fsm::{Action, Fsm, Growth};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
 
@@ -31,17 +32,24 @@ pub struct PendingWrite {
 pub struct Writes {
     by_entry: VecDeque<(EntryId, PendingWrite)>,
     growth: Growth,
+    pub(in crate::group) forecast: Forecast,
     entry_bytes: usize,
     applied_term: Term,
     due: EarliestDeadline,
 }
 
 impl Writes {
+    /// Estimates the growth of the next write, which follows the pending ones.
+    pub fn estimate(&mut self, fsm: &Fsm, action: &Action) -> Growth {
+        self.forecast.growth(fsm, action, self.entry_bytes as u64)
+    }
+
     /// Adds the write that this entry carries.
     pub fn insert(&mut self, entry: EntryId, write: PendingWrite) {
         self.growth.likely_bytes += write.growth.likely_bytes;
         self.growth.max_bytes += write.growth.max_bytes;
         self.entry_bytes += write.entry_bytes;
+        self.forecast.on_proposed(entry.index.0);
         self.due.note(write.deadline);
         // The new entry is the last one, unless this node has led before and a later leader has
         // replaced entries that it had proposed then.
