@@ -68,8 +68,8 @@ pub struct SessionLimits {
     pub(super) idle_ms: u64,
     /// The maximum memory of a session. Beyond it, its oldest replies are dropped.
     pub(super) replies_bytes: u64,
-    /// The maximum memory of all sessions. Beyond it, those that have been idle longest are
-    /// removed.
+    /// The maximum memory of the sessions of each user from format 3 on, and of all users before.
+    /// Beyond it, those that have been idle longest are removed.
     pub(super) total_bytes: u64,
 }
 

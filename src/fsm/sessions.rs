@@ -51,9 +51,9 @@ const SEQUENCE_BYTES: u64 = 64;
 /// of them takes three quarters of a session's memory. This is a part of the log's format.
 const SMALL_REPLY_BYTES: usize = 128;
 
-/// From format 3 on, a user with more than one of this many parts of the sessions' memory gets no
-/// more from other users. This is a part of the log's format.
-const MEMORY_PARTS: u64 = 16;
+/// From format 3 on, all users together have this many times the memory of one. This is a part of
+/// the log's format, and the header of a snapshot file must have room for it.
+const FULL_SHARES: u64 = 4;
 
 // Make the hashes of sessions and replies differ from hashes of other things.
 const SESSION_SEED: u64 = 2;
@@ -346,8 +346,8 @@ impl Sessions {
         }
     }
 
-    /// The sessions of which one has to go. From format 3 on, they are the user's own. But a user
-    /// with little memory gets it from the user with the most, who could otherwise shut all out.
+    /// The sessions of which one has to go. From format 3 on, they are the user's own. A user
+    /// leaves as much memory free as it takes, so that a few users can't shut out all others.
     fn in_excess(
         &self,
         user: u64,
@@ -360,14 +360,9 @@ impl Sessions {
             return (is_full || self.sessions.len() > limits.count).then_some(&self.by_use);
         }
         let own = self.shares.get(&user)?;
-        let has_much = own.memory_bytes > limits.total_bytes / MEMORY_PARTS;
-        if own.by_use.len() > limits.count || (is_full && has_much) {
-            Some(&own.by_use)
-        } else if is_full {
-            self.shares.values().max_by_key(|share| share.memory_bytes).map(|share| &share.by_use)
-        } else {
-            None
-        }
+        let free_bytes = (FULL_SHARES * limits.total_bytes).saturating_sub(self.memory_bytes);
+        let has_too_much = own.memory_bytes > limits.total_bytes.min(free_bytes);
+        (has_too_much || own.by_use.len() > limits.count).then_some(&own.by_use)
     }
 
     fn longest_idle(&self) -> Option<u64> {

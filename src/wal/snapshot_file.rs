@@ -50,9 +50,12 @@ const HEADER_BYTES: usize = 20;
 const BLOCK_BYTES: usize = 8;
 const FOOTER_BYTES: usize = BLOCK_BYTES + 16;
 
-/// The largest size of a block, and of the header. Real ones are much smaller. The limit keeps a
-/// damaged length from making a reader allocate too much memory.
+/// The largest size of a block. Real ones are much smaller. The limit keeps a damaged length from
+/// making a reader allocate too much memory.
 pub const BLOCK_LIMIT_BYTES: usize = 64 << 20;
+
+/// The largest size of the header: 256 MiB of sessions, and ample room for users and members.
+const HEADER_LIMIT_BYTES: usize = 272 << 20;
 
 /// The file name of a snapshot.
 pub fn name(last: EntryId) -> String {
@@ -251,7 +254,7 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
         let length = LittleEndian::read_u32(&header[16..20]) as usize;
         let end = HEADER_BYTES as u64 + length as u64;
-        if length > BLOCK_LIMIT_BYTES || end > size {
+        if length > HEADER_LIMIT_BYTES || end > size {
             return Err(damaged("the header ends early"));
         }
         let mut body = vec![0; length];

@@ -4,13 +4,16 @@ use raftcache::acl::{Claim, Login};
 use raftcache::format::Format;
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::group::{Input, Ticket};
-use raftcache::raft::{NodeId, ReadMode};
+use raftcache::raft::{EntryId, Membership, NodeId, ReadMode, SnapshotMeta};
 use raftcache::request::security::Rule;
 use raftcache::request::{
     Batch, Command, ErrorKind, Key, Reply, Request, SecurityChange, SessionStamp,
 };
+use raftcache::wal::StdDisk;
+use raftcache::wal::snapshot_file::{SnapshotReader, SnapshotWriter};
 
-use crate::cluster::{Cluster, id, remaining_node};
+use crate::cluster::{CLUSTER, Cluster, id, remaining_node};
+use crate::collections::call;
 use crate::lease_reads::read_without_turn;
 use crate::members::{is_voter, join};
 use crate::{error, get, increment, is_stored, set, stale, value};
@@ -90,7 +93,7 @@ fn a_restarted_node_forgets_a_change_that_was_never_committed() {
 }
 
 #[test]
-fn a_follower_gets_the_users_with_a_snapshot() {
+fn a_follower_gets_the_users_of_a_snapshot_before_its_keys() {
     let (mut cluster, [leader, follower, _]) = three(|cluster| cluster.snapshot_log_bytes = 4000);
     let journal = cluster.kill(follower);
     change(&mut cluster, "-get");
@@ -100,6 +103,10 @@ fn a_follower_gets_the_users_with_a_snapshot() {
         cluster.nodes[&leader].journal_entries().iter().all(|entry| entry.id > changed)
     });
     cluster.start(follower.0, journal);
+    cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = true;
+    cluster.run_until("the snapshot", |cluster| cluster.raft(follower).is_loading());
+    assert_eq!(users_hash(&cluster, follower), users_hash(&cluster, leader));
+    cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = false;
     assert!(is_denied(cluster.call(follower, 1, get("k"))));
     assert_eq!(users_hash(&cluster, follower), users_hash(&cluster, leader));
 }
@@ -196,17 +203,47 @@ fn open_sessions(fsm: &mut Fsm, user: u64, count: usize, value_bytes: usize) -> 
 fn from_format_3_on_a_user_pushes_out_only_its_own_sessions() {
     for format in [Format::V2, Format::V3] {
         // The first flood exceeds the number of sessions, and the second their memory.
-        for (earlier, flood, value_bytes) in [(6000, 10_001, 0), (200, 100, 250_000)] {
+        for (earlier, flood, value_bytes) in [(6000, 10_001, 0), (260, 300, 250_000)] {
             let mut fsm = Fsm::new(Limits::default());
             fsm.apply_format(1, format, None);
             let are_open =
                 |fsm: &Fsm, ids: &[u64]| ids.iter().all(|&id| fsm.owner_of_session(id).is_some());
             let earlier = open_sessions(&mut fsm, 1, earlier, value_bytes);
             let flood = open_sessions(&mut fsm, 2, flood, value_bytes);
-            assert_eq!(are_open(&fsm, &earlier), format == Format::V3);
             assert!(format == Format::V2 || !are_open(&fsm, &flood));
             let later = open_sessions(&mut fsm, 3, 10, value_bytes);
-            assert!(are_open(&fsm, &later) && fsm.sessions_bytes() <= 64 << 20);
+            assert!(are_open(&fsm, &later));
+            assert_eq!(are_open(&fsm, &earlier), format == Format::V3);
+        }
+    }
+}
+
+#[test]
+fn the_full_sessions_of_many_users_fit_into_a_snapshot() {
+    let mut fsm = Fsm::new(Limits::default());
+    fsm.apply_format(1, Format::V3, None);
+    let newest = [1, 2, 3, 4, 5].map(|user| open_sessions(&mut fsm, user, 270, 250_000)[269]);
+    assert!(newest.iter().all(|&id| fsm.owner_of_session(id).is_some()));
+    let temp = tempfile::tempdir().unwrap();
+    let (disk, last) = (StdDisk::open(temp.path()).unwrap(), EntryId::new(1, 1));
+    let meta = SnapshotMeta { last, membership: Membership::default() };
+    let writer = SnapshotWriter::create(&disk, CLUSTER, &meta, &fsm.begin_snapshot().encoded());
+    writer.unwrap().finish(last.index).unwrap();
+    SnapshotReader::open(&disk, CLUSTER, last).unwrap();
+}
+
+#[test]
+fn sort_needs_the_rights_to_its_target_and_with_a_pattern_to_all_keys() {
+    let (mut cluster, [_, follower, _]) = three(|_| {});
+    let lines = ["SORT a BY nosort STORE a2", "SORT a BY a*", "SORT_RO a GET *", "SORT a STORE k"];
+    for (rules, allowed) in [("resetkeys ~a*", 1), ("%R~*", 3), ("%W~k", 4)] {
+        change(&mut cluster, rules);
+        for (place, line) in lines.into_iter().enumerate() {
+            assert_eq!(
+                is_denied(cluster.call(follower, 1, call(line))),
+                place >= allowed,
+                "{line}"
+            );
         }
     }
 }
