@@ -230,6 +230,10 @@ mutants! {
     SessionsNotRestored,
     /// A write replaces a value before the snapshot that is being taken contains the old one.
     VisitAfterWrite,
+    /// A call takes a tree out of the store although a snapshot still needs it.
+    NeededTreeLent,
+    /// The result of a job counts although a snapshot has replaced the state to which it belonged.
+    StaleJobAccepted,
     /// Segments and older snapshots are deleted before the journal lists the new snapshot.
     LogCutBeforeSnapshot,
     /// The disk skips the sync of a snapshot file before it gets its name.
@@ -277,6 +281,8 @@ mutants! {
     KeysBeforeUsers,
     /// A key past its deadline is served until it is removed.
     ExpiredKeyServed,
+    /// A chain goes on after it has met a collection, so GETDEL deletes a list.
+    ChainPassesCollection,
     /// Keys expire by the clock of each node, not by log time.
     ExpiryByLocalClock,
     /// A new leader stamps entries with its own clock, even if that is behind the log.

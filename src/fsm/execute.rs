@@ -17,6 +17,7 @@ use super::store::Store;
 pub use super::view::View;
 use crate::encoding::parse_i64;
 use crate::format::Format;
+use crate::mutants::{self, Mutant};
 use crate::request::call::Budget;
 use crate::request::event::Event;
 use crate::request::{
@@ -207,7 +208,11 @@ impl<'a> Execution<'a> {
                 self.progress.lists.push((place, answers));
                 return None;
             };
-            let has_failed = matches!(answer, Answer::Failed(_) | Answer::Collection(_));
+            let has_failed = match answer {
+                Answer::Collection(_) if mutants::on(Mutant::ChainPassesCollection) => false,
+                Answer::Failed(_) | Answer::Collection(_) => true,
+                _ => false,
+            };
             if self.has_room_for_answers() {
                 answers.push(answer);
             } else {

@@ -4,6 +4,7 @@ use super::form::Form;
 use super::item::{NEVER, NewItem};
 use super::store::Store;
 use crate::collection::{Name, Rows};
+use crate::mutants::{self, Mutant};
 use crate::request::Key;
 use crate::request::call::{Content, Object};
 
@@ -20,6 +21,7 @@ impl Store {
         let opened = (item.object(), item.content_hash());
         let is_needed =
             self.walk.as_ref().is_some_and(|it| it.needs(item, slots.last_snapshot(found)));
+        let is_needed = if mutants::on(Mutant::NeededTreeLent) { false } else { is_needed };
         if item.form().is_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);
         }

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use super::pending::Ticket;
 use crate::fsm::{Fsm, Job};
+use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::{Batch, ErrorKind, Reply};
 
@@ -124,6 +125,7 @@ impl LongCalls {
                 return Some((ticket, job.into_reply()));
             }
             Owner::Entry(number) if number == self.last_entry_job => fsm.finish_job(job),
+            Owner::Entry(_) if mutants::on(Mutant::StaleJobAccepted) => fsm.finish_job(job),
             // A snapshot has replaced the state to which this job belonged.
             Owner::Entry(_) | Owner::Script => {}
         }
