@@ -183,6 +183,7 @@ impl NodeContext for Context<'_> {
         NodeInfo {
             process_id: std::process::id(),
             format: counts.format,
+            notified: counts.notified,
             election_timeout: counts.election_timeout,
             uptime_s: (self.now - self.shared.started_at).as_secs(),
             port: common.port,

@@ -19,11 +19,10 @@ use super::metrics::Durations;
 use super::sockets::Wake;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
+use crate::request::notification::SETTING as EVENTS_SETTING;
 
-/// The setting by which a Redis client asks for events about keys.
-const EVENTS_SETTING: &str = "notify-keyspace-events";
-
-const NO_EVENTS: &str = "a client has set notify-keyspace-events, but raftcache sends no events";
+const NO_EVENTS: &str = "a client has set notify-keyspace-events, but a cluster sends no events \
+                         before format 3: set it again after cachecli upgrade";
 
 /// The minimum time between two warnings about options in a text SET.
 const OPTIONS_INTERVAL: Duration = Duration::from_secs(60);

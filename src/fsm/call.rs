@@ -104,7 +104,12 @@ impl LongCall {
 impl View<'_> {
     fn context(&self, chance: [u64; 2]) -> Context {
         let seed = hash::words([chance[0], chance[1], self.now_ms, 0]);
-        Context { now_ms: self.now_ms, offset_ms: self.offset_ms, seed }
+        Context {
+            now_ms: self.now_ms,
+            offset_ms: self.offset_ms,
+            seed,
+            classes: self.store.classes,
+        }
     }
 
     /// Opens clones of the keys of a call.

@@ -23,7 +23,7 @@ impl Execution<'_> {
         self.spend(length)?;
         let (old, deadline_ms) = self.current(key);
         let value = [&old, tail].concat();
-        self.put(key, &value, deadline_ms);
+        self.put(key, &value, deadline_ms, "append");
         Ok(integer(length))
     }
 
@@ -43,7 +43,7 @@ impl Execution<'_> {
         let mut value = vec![0; old.len().max(end)];
         value[..old.len()].copy_from_slice(&old);
         value[end - part.len()..end].copy_from_slice(part);
-        self.put(key, &value, deadline_ms);
+        self.put(key, &value, deadline_ms, "setrange");
         Ok(integer(value.len()))
     }
 
@@ -55,7 +55,7 @@ impl Execution<'_> {
         };
         let sum = old.checked_add(number(by)?).ok_or(Failure::NotAFloat)?;
         let value = sum.to_string();
-        self.put(key, value.as_bytes(), deadline_ms);
+        self.put(key, value.as_bytes(), deadline_ms, "incrbyfloat");
         Ok(Answer::Item(Some(ItemAnswer { value: value.into(), version: self.index })))
     }
 
@@ -71,20 +71,14 @@ impl Execution<'_> {
         }
     }
 
-    pub(super) fn rename(
+    /// Copies a key. If it `moves`, the original is deleted.
+    pub(super) fn copy(
         &mut self,
         from: &Key,
         to: &Key,
         replace: bool,
+        moves: bool,
     ) -> Result<Answer, Failure> {
-        let copied = self.copy(from, to, replace)?;
-        if copied == Answer::Integer(1) && from != to {
-            self.delete(from);
-        }
-        Ok(copied)
-    }
-
-    pub(super) fn copy(&mut self, from: &Key, to: &Key, replace: bool) -> Result<Answer, Failure> {
         let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
         // The copy of a tree shares its rows, so only the record counts.
         let (object, bytes, index) = (item.object(), item.value().len(), self.index);
@@ -92,7 +86,19 @@ impl Execution<'_> {
         // Copying a key to itself would change nothing but its version.
         if may && from != to {
             self.spend(bytes)?;
+            let old = self.notified_kind(to);
             self.write(to.db, |store| store.put_object(to, object, index));
+            self.store.notify('n', "new", to);
+            let [leaves, arrives] = if from.db == to.db {
+                ["rename_from", "rename_to"]
+            } else {
+                ["move_from", "move_to"]
+            };
+            if moves {
+                self.delete_as('g', leaves, from);
+            }
+            self.store.notify('g', if moves { arrives } else { "copy_to" }, to);
+            self.notify_replaced(old, to);
         }
         Ok(Answer::Integer(i64::from(may)))
     }

@@ -237,7 +237,7 @@ impl<'a> Execution<'a> {
             Command::Set { key, value, expiry, condition } => {
                 self.set(key, value, *expiry, condition)
             }
-            Command::Delete(key) => Ok(Answer::Integer(i64::from(self.delete(key)))),
+            Command::Delete(key) => Ok(Answer::Integer(self.delete_as('g', "del", key).into())),
             Command::Expire { key, expiry } => self.expire(key, *expiry),
             Command::Increment { key, by } => self.increment(key, *by),
             Command::Clear { db } => Ok(self.clear(*db)?),
@@ -247,10 +247,22 @@ impl<'a> Execution<'a> {
             Command::SetRange { key, offset, value } => self.set_range(key, *offset, value),
             Command::IncrementFloat { key, by } => self.increment_float(key, by),
             Command::ExpireOnly { key, expiry, only } => self.expire_only(key, *expiry, *only),
-            Command::Rename { from, to, replace } => self.rename(from, to, *replace),
-            Command::Copy { from, to, replace } => self.copy(from, to, *replace),
+            Command::Rename { from, to, replace } => self.copy(from, to, *replace, true),
+            Command::Copy { from, to, replace } => self.copy(from, to, *replace, false),
             Command::Many(many) => Ok(self.execute_many(many)?),
             Command::When { tests, then } => self.execute_if(tests, then, false).transpose()?,
+            // This shape marks an eviction. It has the effect and the answer of any other chain.
+            Command::Chain { tests, then }
+                if let ([Test { key, condition }], [Command::Delete(victim)]) =
+                    (&tests[..], &then[..])
+                    && let Condition::IfVersion(version @ 1..) = *condition
+                    && key == victim =>
+            {
+                let is_gone =
+                    self.view().version(key) == version && self.delete_as('e', "evicted", key);
+                self.work_bytes += 2 * COMMAND_COST_BYTES;
+                Ok(Answer::Nested(is_gone.then(|| vec![Answer::Integer(1)])))
+            }
             Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
             Command::Get(_)
             | Command::Exists(_)
@@ -278,9 +290,12 @@ impl<'a> Execution<'a> {
             return Ok(Answer::NotStored { version: self.view().version(key) });
         }
         if deadline_ms > self.now_ms {
-            self.put(key, value, deadline_ms);
+            self.put(key, value, deadline_ms, "set");
+            if deadline_ms != NEVER && expiry != Expiry::Keep {
+                self.store.notify('g', "expire", key);
+            }
         } else {
-            self.delete(key);
+            self.delete_as('g', "del", key);
         }
         Ok(Answer::Stored { version: self.index })
     }
@@ -306,7 +321,9 @@ impl<'a> Execution<'a> {
         result
     }
 
-    pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64) {
+    /// Stores a string. `event` names the keyspace notification.
+    pub(super) fn put(&mut self, key: &Key, value: &[u8], deadline_ms: u64, event: &'static str) {
+        let old = self.notified_kind(key);
         let new_item = NewItem {
             name: &key.name,
             value,
@@ -315,6 +332,12 @@ impl<'a> Execution<'a> {
             ..NewItem::default()
         };
         self.write(key.db, |store| store.put(key.db, &new_item));
+        match old {
+            None => self.store.notify('n', "new", key),
+            Some(_) if event == "set" => self.notify_replaced(old, key),
+            Some(_) => {}
+        }
+        self.store.notify('$', event, key);
         // The caller counts these bytes as the size of the entry, but they bring a pause nearer.
         self.max_work_bytes = self.max_work_bytes.saturating_sub(key.name.len() + value.len());
     }
@@ -337,9 +360,14 @@ impl<'a> Execution<'a> {
             }
             _ if deadline_ms > self.now_ms => {
                 self.store.set_deadline(key, deadline_ms, self.index);
+                self.store.notify(
+                    'g',
+                    if deadline_ms == NEVER { "persist" } else { "expire" },
+                    key,
+                );
             }
             _ => {
-                self.delete(key);
+                self.delete_as('g', "del", key);
             }
         }
         Ok(Answer::Integer(1))
@@ -376,7 +404,7 @@ impl<'a> Execution<'a> {
             None => (0, NEVER),
         };
         let new = old.checked_add(by).ok_or(Failure::Overflow)?;
-        self.put(key, new.to_string().as_bytes(), deadline_ms);
+        self.put(key, new.to_string().as_bytes(), deadline_ms, "incrby");
         Ok(Answer::Integer(new))
     }
 

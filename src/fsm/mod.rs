@@ -54,6 +54,7 @@
 //! | [`call`], `objects` | runs the commands of the value types, long ones as jobs; opens and stores their keys |
 //! | [`preview`] | the keys at the end of the leader's log, on which scripts run |
 //! | [`operation`] | runs the commands that `request::operation` declares |
+//! | `notify` | keyspace notifications |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
 //! | [`store`] | the sixteen databases, with their totals |
@@ -85,6 +86,7 @@ pub mod item;
 pub mod key_hash;
 pub mod limits;
 pub mod memory;
+mod notify;
 mod objects;
 pub mod operation;
 pub mod origin;

@@ -79,6 +79,7 @@ impl Store {
                 removed += count;
             }
             self.put_object(&key, object, version);
+            self.notify('h', "hexpired", &key);
         }
         removed
     }

@@ -6,7 +6,7 @@
 
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use super::execute::{Execution, View};
-use super::item::NEVER;
+use super::item::{Item, NEVER};
 use super::limits::{ENTRY_WORK_BYTES, GROWN_VALUE_BYTES};
 use crate::request::operation::{Scope, Stored};
 use crate::request::syntax::{CommandError, WRONG_TYPE, failed};
@@ -65,14 +65,21 @@ impl Execution<'_> {
         }
         // A value that is read and written again counts once, as it does for APPEND.
         self.spend(written_bytes.saturating_sub(scanned_bytes)).map_err(error)?;
+        // These are the events of INCREX, the only operation.
+        let is_float = matches!(value.elements().next(), Some(Value::Double(_)));
+        let event = if is_float { "incrbyfloat" } else { "incrby" };
         for (key, stored) in writes {
             let key = &operation.keys()[key];
             match stored {
                 Some(Stored { value, deadline_ms }) => {
-                    let deadline_ms = deadline_ms.map(|ms| to_log_ms(ms, self.offset_ms));
-                    self.put(key, &value, deadline_ms.unwrap_or(NEVER));
+                    let old_ms = self.view().find_live(key).map_or(NEVER, Item::deadline_ms);
+                    let new_ms = deadline_ms.map_or(NEVER, |ms| to_log_ms(ms, self.offset_ms));
+                    self.put(key, &value, new_ms, event);
+                    if new_ms != old_ms {
+                        self.store.notify('g', deadline_ms.map_or("persist", |_| "expire"), key);
+                    }
                 }
-                None => _ = self.delete(key),
+                None => _ = self.delete_as('g', "del", key),
             }
         }
         Ok(value)

@@ -25,6 +25,8 @@ use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
 use crate::format::Format;
 use crate::request::event::{Event, Events};
+use crate::request::key::HIDDEN;
+use crate::request::notification::{Classes, SETTING};
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
@@ -156,6 +158,10 @@ pub struct Store {
     /// Whether no listener needs [`Event::Changed`].
     pub(super) omits_changes: bool,
     pub(super) events: Events,
+    /// A copy of the hidden setting for keyspace notifications.
+    pub(super) classes: Classes,
+    /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
+    pub(super) due_ms: u64,
 }
 
 impl Store {
@@ -195,6 +201,11 @@ impl Store {
 
     /// Stores an item, which replaces an item with the same name.
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
+        if db == HIDDEN && new_item.name == SETTING.as_bytes() {
+            self.classes = Classes::parse(new_item.value).unwrap_or_default();
+        } else if self.notifies() {
+            self.notify_if_due(db, new_item.name);
+        }
         self.end_oversized_walk();
         if usize::from(db) >= self.databases.len() {
             self.databases.resize_with(usize::from(db) + 1, || None);
@@ -219,6 +230,9 @@ impl Store {
 
     /// Deletes a key. Returns whether it existed.
     pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
+        if self.notifies() {
+            self.notify_if_due(db, name);
+        }
         self.end_oversized_walk();
         let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
         let key_hash = database.slots.key_hash(name);
@@ -300,6 +314,7 @@ impl Store {
     /// Removes keys whose deadline is not after `now_ms`, at most `limit`. The order is that of
     /// deadline, database, key hash and name. Returns the number of removed keys.
     pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
+        self.due_ms = now_ms;
         for removed in 0..limit {
             let first =
                 self.first_due(|it| &it.expiry).filter(|(due, _)| due.deadline_ms <= now_ms);

@@ -35,6 +35,8 @@ pub struct Counts {
     pub format: Format,
     /// The shortest election timeout that it uses.
     pub election_timeout: Duration,
+    /// The keyspace notifications that the cluster sends.
+    pub notified: crate::request::notification::Classes,
     /// The largest size that its data set has had, in bytes.
     pub peak_memory_bytes: u64,
     /// Number of expired keys that it has deleted.

@@ -32,6 +32,8 @@ pub struct NodeInfo {
     pub format: Format,
     /// The shortest election timeout.
     pub election_timeout: Duration,
+    /// The keyspace notifications that the cluster sends.
+    pub notified: crate::request::notification::Classes,
     /// Seconds since the start.
     pub uptime_s: u64,
     /// The largest number of connected clients.

@@ -36,6 +36,7 @@ mod hash;
 mod hyperloglog;
 mod list;
 mod members;
+mod notices;
 pub mod pubsub;
 mod reply;
 pub(crate) mod scripts;
@@ -89,6 +90,7 @@ fn all() -> impl Iterator<Item = &'static Definition> {
         list::COMMANDS,
         pubsub::COMMANDS,
         scripts::COMMANDS,
+        notices::COMMANDS,
         set::COMMANDS,
         sort::COMMANDS,
         sorted_set::COMMANDS,
@@ -233,6 +235,9 @@ impl Call {
             Code::Change(change) => change(words, &mut data),
             Code::Script(()) => Err("ERR only the leader runs scripts".into()),
         });
+        if result.is_ok() {
+            notices::record(&mut data, self.declaration().name, self.keys());
+        }
         let reply = result.map_or_else(|error| Value::Error(error.0.into_owned()), Value::packed);
         data.finish(reply, budget)
     }

@@ -22,6 +22,7 @@
 //! | [`many`] | one command on up to a million keys |
 //! | [`call`], [`value`] | the commands of the value types, their replies, and **how to add one** |
 //! | [`event`] | what applied entries have done, for waiters and subscribers |
+//! | [`notification`] | the keyspace notifications among these events |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
@@ -49,6 +50,7 @@ pub mod glob;
 mod health;
 pub(crate) mod key;
 pub mod many;
+pub mod notification;
 pub mod operation;
 mod rule;
 pub mod security;

@@ -283,7 +283,8 @@ impl Evictions {
         let delete = |victim: &Candidate| {
             let (key, condition) = (victim.key.clone(), Condition::IfVersion(victim.version));
             let then = vec![Command::Delete(key.clone())];
-            Command::When { tests: vec![Test { key, condition }], then }
+            // Unlike a `When`, which a client would send, this notifies `evicted`.
+            Command::Chain { tests: vec![Test { key, condition }], then }
         };
         let commands: Vec<Command> = self.chosen.iter().map(delete).collect();
         (!commands.is_empty()).then_some(Batch::all(commands))

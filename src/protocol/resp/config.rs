@@ -1,19 +1,23 @@
 //! CONFIG: the settings, under the names that Redis gives them.
 //!
-//! A change applies only to this node, and only until it restarts. The memory settings and the
-//! election timeout are exceptions: they belong to the cluster, so changing them takes a request.
+//! A change applies only to this node, and only until it restarts. The memory settings, the
+//! election timeout and the notifications belong to the cluster, so changing them takes a request.
 
 use std::time::Duration;
 
-use super::call::{Call, Continuation, Plan, PlanResult, commands};
+use super::call::{Call, Continuation, Plan, PlanResult, batch_request, commands};
 use super::settings;
+use crate::acl::Calls;
 use crate::encoding::parse_i64;
+use crate::format::Format;
 use crate::protocol::node_context::{ClientSettings, NodeContext};
 use crate::protocol::slow_log::LatencySettings;
+use crate::request::call as calls;
+use crate::request::notification::{Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{
-    DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES, SettingsChange,
-    glob::Pattern,
+    Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
+    SettingsChange, glob::Pattern,
 };
 use crate::units;
 
@@ -61,8 +65,9 @@ fn settings(call: &Call<'_>) -> Vec<(&'static str, String)> {
         ("tcp-keepalive", keepalive_s.to_string()),
         ("timeout", idle_timeout_s.to_string()),
     ];
-    let ignored = settings::ignored().map(|(name, default)| {
-        (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned()))
+    let ignored = settings::ignored().map(|(name, default)| match name {
+        SETTING if node_info.format >= Format::V3 => (name, node_info.notified.to_string()),
+        _ => (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())),
     });
     let fixed = settings::fixed().map(|(name, value)| (name, value.to_owned()));
     effective.into_iter().chain(fixed).chain(ignored).collect()
@@ -96,8 +101,15 @@ fn config_get(call: &mut Call<'_>) -> PlanResult {
 }
 
 fn config_set(call: &mut Call<'_>) -> PlanResult {
-    let (change, apply) = check_changes(call)?;
-    if change != SettingsChange::default() {
+    let (Changeable { cluster: change, .. }, apply) = check_changes(call)?;
+    let commands = commands_of(call);
+    // A transaction has executed these commands with its others.
+    if !commands.is_empty() && matches!(call.session.calls, Calls::One(_)) {
+        // Even an empty change makes the node catch up before the next CONFIG GET.
+        let second = (Request::Configure(change), Continuation::Configure(Box::new(apply)));
+        let first = batch_request(commands, call.session.settings.consistency);
+        return Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))));
+    } else if change != SettingsChange::default() {
         let continuation = Continuation::Configure(Box::new(apply));
         return Ok(Plan::Request((Request::Configure(change), continuation)));
     }
@@ -107,21 +119,31 @@ fn config_set(call: &mut Call<'_>) -> PlanResult {
 
 /// What a call changes of the cluster's settings; `None` unless it is a valid CONFIG SET.
 pub(super) fn cluster_change(call: &Call<'_>) -> Option<SettingsChange> {
-    if call.name == "config|set" { Some(check_changes(call).ok()?.0) } else { None }
+    if call.name == "config|set" { Some(check_changes(call).ok()?.0.cluster) } else { None }
 }
 
-/// Checks a CONFIG SET. Returns its change of the cluster's settings, and a function that makes the
-/// other changes.
+/// The commands by which a call changes the settings in the hidden database.
+pub(super) fn commands_of(call: &Call<'_>) -> Vec<Command> {
+    let command = || {
+        let classes = check_changes(call).ok()?.0.notified?.to_string();
+        let words = calls::Words::of(["_notify", &classes].into_iter().map(str::as_bytes));
+        calls::Call::new(0, false, words).ok().map(Command::Call)
+    };
+    (call.name == "config|set").then(command).flatten().into_iter().collect()
+}
+
+/// Checks a CONFIG SET. Returns the new settings, and a function that changes those of the node.
 fn check_changes(
     call: &Call<'_>,
-) -> Result<(SettingsChange, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
+) -> Result<(Changeable, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
     call.check_word_limit()?;
     if call.count() % 2 == 1 {
         return Err(SYNTAX);
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
     let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
-    let mut changed = Changeable { cluster: SettingsChange::default(), latency, clients };
+    let mut changed =
+        Changeable { cluster: SettingsChange::default(), notified: None, latency, clients };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let (word, value) = (call.text(i), call.text(i + 1));
@@ -133,7 +155,12 @@ fn check_changes(
             let what = "Unknown option or number of arguments for CONFIG SET";
             return Err(format!("ERR {what} - '{word}'").into());
         };
-        if settings::ignored().any(|(ignored, _)| ignored == *name) {
+        if *name == SETTING && call.node.node_info().format >= Format::V3 {
+            let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
+            changed.notified = Some(Classes::parse(call.get(i + 1)).ok_or_else(wrong)?);
+            // This ends the warning about a value from before the upgrade.
+            ignored.push((*name, String::new()));
+        } else if settings::ignored().any(|(ignored, _)| ignored == *name) {
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
@@ -145,7 +172,7 @@ fn check_changes(
             return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
         }
     }
-    Ok((changed.cluster, move |node: &mut dyn NodeContext| {
+    Ok((changed, move |node: &mut dyn NodeContext| {
         for (name, value) in ignored {
             node.set_ignored_setting(name, value);
         }
@@ -165,16 +192,19 @@ const MAX_SETTING_BYTES: usize = 256;
 const MAX_SLOWLOG_LENGTH: i64 = 1024;
 
 /// The settings that can be changed and have an effect.
+#[derive(Clone, Copy)]
 struct Changeable {
     cluster: SettingsChange,
+    notified: Option<Classes>,
     latency: LatencySettings,
     clients: ClientSettings,
 }
 
 /// Changes a setting. Returns false if it can't be changed.
 fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
-    let Changeable { cluster: SettingsChange { memory, election_timeout }, latency, clients } =
-        settings;
+    let Changeable {
+        cluster: SettingsChange { memory, election_timeout }, latency, clients, ..
+    } = settings;
     let number = |least, most| match parse_i64(value.as_bytes()) {
         Some(number) if (least..=most).contains(&number) => Ok(number),
         Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),

@@ -27,7 +27,8 @@ pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
         }
         flags::NODE => {
             // INFO also shows the number of keys, which only the state machine knows.
-            let counts = if spec.name == "info" { info::count_keys() } else { Vec::new() };
+            let counts =
+                if spec.name == "info" { info::count_keys() } else { config::commands_of(call) };
             let queued = Queued::AtExec(call.words.copied(), counts.len());
             (counts, queued)
         }

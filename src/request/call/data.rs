@@ -13,6 +13,7 @@ use crate::collection::{Kind, Rows, joined};
 use crate::encoding::digest;
 use crate::request::event::{Event, Events};
 use crate::request::key::{Key, to_log_ms, to_wall_ms};
+use crate::request::notification::Classes;
 use crate::request::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::request::value::Value;
 
@@ -57,6 +58,25 @@ pub struct Slot {
     pub is_changed: bool,
 }
 
+impl Slot {
+    /// The type of the value, or `None` if the key is absent or about to be deleted.
+    pub(super) fn kind(&self) -> Option<Kind> {
+        match &self.object.as_ref()?.content {
+            Content::String(_) => Some(Kind::String),
+            Content::Rows(kind, rows) => (!rows.is_empty()).then_some(*kind),
+        }
+    }
+}
+
+/// The facts from which the keyspace notifications of a call are made.
+pub(super) struct Notices {
+    pub classes: Classes,
+    /// The type of each slot before the call.
+    pub kinds: Vec<Option<Kind>>,
+    /// The events that the function has named, each after the position of its slot.
+    pub named: Vec<(usize, &'static str)>,
+}
+
 /// Finds any key of the call's database by its name.
 pub type OtherKeys<'a> = &'a dyn Fn(&[u8]) -> Option<Object>;
 
@@ -69,6 +89,8 @@ pub struct Context {
     pub offset_ms: i64,
     /// The seed for random choices.
     pub seed: u64,
+    /// The chosen keyspace notifications.
+    pub classes: Classes,
 }
 
 /// What the calls of one batch may still use.
@@ -108,12 +130,13 @@ impl Default for Budget {
 /// The keys of a call, and its surroundings.
 pub struct Data<'a> {
     /// Sorted by key.
-    slots: &'a mut [Slot],
+    pub(super) slots: &'a mut [Slot],
     others: Option<OtherKeys<'a>>,
     /// Takes an edit of a key that the declaration doesn't name, so that this mistake stops no node.
     undeclared: Option<Object>,
     has_edited: bool,
-    events: &'a mut Events,
+    pub(super) events: &'a mut Events,
+    pub(super) notices: Option<Notices>,
     /// The log time. Deadlines of keys and fields are the only log times in the data.
     pub now_ms: u64,
     offset_ms: i64,
@@ -129,7 +152,7 @@ impl<'a> Data<'a> {
     pub(super) fn new(
         slots: &'a mut [Slot],
         others: Option<OtherKeys<'a>>,
-        Context { now_ms, offset_ms, seed }: Context,
+        Context { now_ms, offset_ms, seed, classes }: Context,
         mut budget: Budget,
         resp3: bool,
         events: &'a mut Events,
@@ -138,7 +161,13 @@ impl<'a> Data<'a> {
             (budget.rows, budget.short_rows) = (budget.rows.min(budget.in_place_rows), usize::MAX);
         }
         let (chance, spent, undeclared, has_edited) = (seed.into(), 0.into(), None, false);
+        let notices = classes.are_wanted(events).then(|| Notices {
+            classes,
+            kinds: slots.iter().map(Slot::kind).collect(),
+            named: Vec::new(),
+        });
         Self {
+            notices,
             slots,
             others,
             undeclared,
@@ -227,6 +256,17 @@ impl<'a> Data<'a> {
     pub fn emit(&mut self, event: impl FnOnce() -> Event) {
         self.has_edited = true;
         self.events.emit(event);
+    }
+
+    /// Names a keyspace notification, in place of the usual one. A repetition counts once, and an
+    /// error cancels them all.
+    pub fn notify(&mut self, key: &[u8], event: &'static str) {
+        if self.notices.is_some()
+            && let (Some(at), Some(Notices { named, .. })) = (self.position(key), &mut self.notices)
+            && named.last() != Some(&(at, event))
+        {
+            named.push((at, event));
+        }
     }
 
     fn position(&self, key: &[u8]) -> Option<usize> {

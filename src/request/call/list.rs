@@ -147,6 +147,7 @@ fn pop_one(data: &mut Data, key: &[u8], end: End) -> Outcome {
     let Some(row) = end.row(data.get(key, List)?) else { return Ok(Value::Null) };
     let (reply, position) = (data.bulk(Some(row.value))?, position(row));
     data.edit(key, List).remove(name(position));
+    data.notify(key, if end == Left { "lpop" } else { "rpop" });
     Ok(reply)
 }
 
@@ -159,6 +160,7 @@ fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Opt
     let reply = data.list(end.walk(list.iter()).take(wanted).map(|row| row.value))?;
     if wanted > 0 {
         end.remove(data.edit(key, List), wanted);
+        data.notify(key, if end == Left { "lpop" } else { "rpop" });
     }
     Ok(Some(reply))
 }
@@ -185,6 +187,7 @@ fn lmpop(words: &Words, data: &mut Data, counter: usize) -> Outcome {
 fn lmove(words: &Words, data: &mut Data, from: End, to: End) -> Outcome {
     if !data.get(&words[1], List)?.is_empty() {
         data.get(&words[2], List)?;
+        data.notify(&words[2], if to == Left { "lpush" } else { "rpush" });
     }
     let reply = pop_one(data, &words[1], from)?;
     if let Value::Bytes(element) = &reply {
@@ -231,6 +234,7 @@ fn ltrim(words: &Words, data: &mut Data) -> Outcome {
         Left.remove(list, kept.start);
         Right.remove(list, len - kept.end);
     }
+    data.notify(&words[1], "ltrim");
     Ok(ok())
 }
 

@@ -114,9 +114,11 @@ fn smove(words: &Words, data: &mut Data) -> Outcome {
     let (is_member, is_new) = (has(source, member), !has(data.get(to, Set)?, member));
     if is_member && from != to {
         data.edit(from, Set).remove(Name::member(member));
+        data.notify(from, "srem");
     }
     if is_member && is_new {
         insert(data.edit(to, Set), member);
+        data.notify(to, "sadd");
     }
     Ok(count(is_member))
 }

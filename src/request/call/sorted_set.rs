@@ -303,6 +303,7 @@ impl Add {
             }
             let is_new = replace(data.edit(key, SortedSet), member, old, score);
             changes += usize::from(is_new || self.counts_changes);
+            data.notify(key, if self.increments { "zincr" } else { "zadd" });
         }
         Ok(if self.increments { double(new) } else { count(changes) })
     }
@@ -369,6 +370,9 @@ fn pop(
     let set = data.get(key, SortedSet)?;
     let ranks = order.limit(0..len(set), 0, wanted);
     let reply = reply(data, &mut order.walk(slice(set, ranks.clone())).map(printed))?;
+    if !ranks.is_empty() {
+        data.notify(key, if order == Ascending { "zpopmin" } else { "zpopmax" });
+    }
     remove_ranks(data, key, ranks)?;
     Ok(reply)
 }

@@ -213,6 +213,10 @@ fn xadd(words: &Words, data: &mut Data) -> Outcome {
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     Entry::insert(stream, id, fields);
     Entry::remove_oldest(stream, excess);
+    if excess > 0 {
+        data.notify(&words[1], "xadd");
+        data.notify(&words[1], "xtrim");
+    }
     Ok(id.reply())
 }
 

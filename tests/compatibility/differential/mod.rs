@@ -9,6 +9,7 @@
 
 mod acl;
 mod declared;
+mod notifications;
 mod scripts;
 mod stream;
 mod values;

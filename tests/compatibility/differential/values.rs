@@ -14,10 +14,10 @@ use crate::templates::{self, Template};
 const UNWATCHED: &str = "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XSETID LTRIM PFCOUNT HSETEX";
 
 /// The mark of a template, and the words of a command.
-type Drawn<'a> = (&'a str, Vec<String>);
+pub type Drawn<'a> = (&'a str, Vec<String>);
 
 /// Draws a command that both servers can get.
-fn draw<'a>(from: &'a [Template], rng: &mut SmallRng, odd: f64) -> Drawn<'a> {
+pub fn draw<'a>(from: &'a [Template], rng: &mut SmallRng, odd: f64) -> Drawn<'a> {
     loop {
         let template = from.choose(rng).unwrap();
         let words = template.draw(rng, odd);
@@ -99,7 +99,7 @@ fn is_same(mark: &str, ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-fn pipeline(client: &mut RespClient, commands: &[Drawn<'_>]) -> Vec<Reply> {
+pub fn pipeline(client: &mut RespClient, commands: &[Drawn<'_>]) -> Vec<Reply> {
     let encode = |(_, words): &Drawn<'_>| {
         command(&words.iter().map(|word| word.clone().into_bytes()).collect::<Vec<_>>())
     };
@@ -107,7 +107,7 @@ fn pipeline(client: &mut RespClient, commands: &[Drawn<'_>]) -> Vec<Reply> {
     commands.iter().map(|_| client.receive()).collect()
 }
 
-fn exact(line: &str) -> Drawn<'static> {
+pub fn exact(line: &str) -> Drawn<'static> {
     ("", line.split(' ').map(String::from).collect())
 }
 

@@ -495,8 +495,6 @@ fn consoles_and_scripts_get_the_replies_that_they_expect() {
         let found = ask(wire, words);
         assert!(found.contains(reply), "{words}: {found}");
     }
-    cluster.nodes[0].wait_warning("sends no events");
-    cluster.nodes[0].wait_log("sends no events");
     let saved_at_s: u64 = ask(wire, "LASTSAVE")[1..].parse().expect("a number");
     assert!(UNIX_EPOCH.elapsed().expect("a clock").as_secs().abs_diff(saved_at_s) < 600);
     let info = ask(wire, "INFO memory");

@@ -9,6 +9,7 @@ mod io_threads;
 mod large_requests;
 pub mod many_nodes;
 mod memory;
+mod notifications;
 mod one_node;
 mod pubsub;
 pub mod text_and_http;

@@ -102,10 +102,12 @@ fn set_deadlines(
         if let Some(reply) = refusal(old.deadline_ms) {
             Some(reply)
         } else if deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms) {
+            data.notify(key, "hdel");
             remove(data.edit(key, Hash), name, now_ms).then_some(DELETED)
         } else {
             let value = &old.value.to_vec();
             put(data.edit(key, Hash), Field { name, value, deadline_ms }, now_ms);
+            data.notify(key, if deadline_ms.is_some() { "hexpire" } else { "hpersist" });
             Some(CHANGED)
         }
     };
@@ -128,6 +130,10 @@ pub fn hsetex(words: &Words, data: &mut Data) -> Outcome {
         }
     } else if live > 0 {
         pairs.for_each(|(name, _)| _ = remove(data.edit(&words[1], Hash), name, now_ms));
+    }
+    data.notify(&words[1], "hset");
+    if let Some(new_ms) = new_ms {
+        data.notify(&words[1], if new_ms > now_ms { "hexpire" } else { "hdel" });
     }
     Ok(count(true))
 }

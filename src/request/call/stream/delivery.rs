@@ -183,6 +183,13 @@ impl<'a> Delivery<'a> {
         }))
     }
 
+    fn save(&self, data: &mut Data, key: &[u8]) {
+        if Consumer::find(data.edit(key, Stream), self.group.serial, self.consumer).is_none() {
+            data.notify(key, "xgroup-createconsumer");
+        }
+        self.apply(data.edit(key, Stream));
+    }
+
     fn apply(&self, stream: &mut Rows) {
         let group = self.group.serial;
         let active_ms = (!self.given.is_empty() && !self.is_repeat).then_some(self.now_ms);
@@ -218,7 +225,7 @@ pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
     for (key, (copy, deliveries)) in deliveries {
         // Without this, the edit would copy the nodes that it shares with the copy.
         drop(copy);
-        deliveries.iter().for_each(|delivery| delivery.apply(data.edit(key, Stream)));
+        deliveries.iter().for_each(|delivery| delivery.save(data, key));
     }
     Ok(reply)
 }
@@ -285,7 +292,7 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
         claimed.push(entry);
     }
     let reply = claim_reply(data, claimed, only_ids)?;
-    delivery.apply(data.edit(&words[1], Stream));
+    delivery.save(data, &words[1]);
     Ok(reply)
 }
 
@@ -324,6 +331,6 @@ pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
     }
     let gone = data.list(delivery.gone.iter().map(|id| id.reply()))?;
     let reply = data.list([cursor.reply(), claim_reply(data, claimed, only_ids)?, gone])?;
-    delivery.apply(data.edit(&words[1], Stream));
+    delivery.save(data, &words[1]);
     Ok(reply)
 }
