@@ -27,6 +27,7 @@ use crate::protocol::node_context::{
 use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
 use crate::request::call::Unblock;
+use crate::request::tracking::Note;
 use crate::request::{Availability, Health, Security, Status};
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -184,6 +185,7 @@ impl NodeContext for Context<'_> {
             process_id: std::process::id(),
             format: counts.format,
             notified: counts.notified,
+            tracked: counts.tracked,
             election_timeout: counts.election_timeout,
             uptime_s: (self.now - self.shared.started_at).as_secs(),
             port: common.port,
@@ -333,6 +335,10 @@ impl NodeContext for Context<'_> {
         let mut was_blocked = false;
         self.visit_all(|common| was_blocked |= common.unblock(client, how));
         was_blocked
+    }
+
+    fn track(&mut self, note: Note) {
+        self.common.inputs.push(crate::group::Input::Track(self.id, note));
     }
 
     fn pause(&mut self, pause: Option<Pause>) {

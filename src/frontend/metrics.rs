@@ -288,6 +288,9 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         ("pubsub_channels", "Channels of these clients", subscribers.channels),
         ("pubsub_patterns", "Patterns of these clients", subscribers.patterns),
         ("pubsub_shard_channels", "Shard channels of these clients", subscribers.shard_channels),
+        ("tracking_clients", "Clients with CLIENT TRACKING", node_info.tracked.clients),
+        ("tracking_keys", "Keys that are tracked for them", node_info.tracked.keys),
+        ("tracking_prefixes", "Prefixes that are tracked for them", node_info.tracked.prefixes),
         ("uptime_seconds", "Time since the process started", node_info.uptime_s),
         (
             "warnings",

@@ -211,6 +211,10 @@ impl Fsm {
         self.last_expired_count = self.store.remove_due(self.log_time_ms, MAX_EXPIRED_PER_ENTRY);
         let (now_ms, index) = (self.log_time_ms, self.applied + 1);
         let members = self.store.remove_due_members(now_ms, index, MAX_EXPIRED_PER_ENTRY);
+        // This comes only now, because the client of the entry hasn't caused these removals.
+        if let writer @ Some(_) = self.store.writer {
+            self.store.events.emit(|| Event::Writer(writer));
+        }
         self.last_work_bytes = (self.last_expired_count + members) * COMMAND_COST_BYTES;
         self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
     }

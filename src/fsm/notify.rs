@@ -8,12 +8,21 @@ use super::item::Item;
 use super::store::Store;
 use crate::collection::Kind;
 use crate::request::Key;
+use crate::request::event::Event;
 use crate::request::notification::Classes;
+use crate::request::tracking::Writer;
 
 impl Fsm {
     /// The keyspace notifications that the cluster sends.
     pub fn notified_classes(&self) -> Classes {
         self.store.classes
+    }
+
+    /// Names the client of the next entry in the events.
+    pub fn set_writer(&mut self, writer: Option<Writer>) {
+        if std::mem::replace(&mut self.store.writer, writer).is_some() {
+            self.store.events.emit(|| Event::Writer(None));
+        }
     }
 }
 

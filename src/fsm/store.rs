@@ -27,6 +27,7 @@ use crate::format::Format;
 use crate::request::event::{Event, Events};
 use crate::request::key::HIDDEN;
 use crate::request::notification::{Classes, SETTING};
+use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
@@ -162,6 +163,8 @@ pub struct Store {
     pub(super) classes: Classes,
     /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
     pub(super) due_ms: u64,
+    /// The client of the current entry.
+    pub(super) writer: Option<Writer>,
 }
 
 impl Store {

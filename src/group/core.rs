@@ -21,6 +21,8 @@ use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
+use crate::request::notification::Classes;
+use crate::request::tracking::Tracked;
 use crate::request::{ErrorKind, Reply};
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
@@ -36,7 +38,9 @@ pub struct Counts {
     /// The shortest election timeout that it uses.
     pub election_timeout: Duration,
     /// The keyspace notifications that the cluster sends.
-    pub notified: crate::request::notification::Classes,
+    pub notified: Classes,
+    /// The counts about CLIENT TRACKING.
+    pub tracked: Tracked,
     /// The largest size that its data set has had, in bytes.
     pub peak_memory_bytes: u64,
     /// Number of expired keys that it has deleted.

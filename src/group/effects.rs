@@ -13,6 +13,7 @@ use crate::format::Program;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
 use crate::request::event::Push;
+use crate::request::tracking::Note;
 use crate::request::{MemoryLimit, Reply, Request};
 
 /// An event that a replica has to handle.
@@ -41,6 +42,8 @@ pub enum Input {
     },
     /// The blocking command of the connection with this number has to end, if it has one.
     Unblock(u64, crate::request::call::Unblock),
+    /// The connection with this number has news for CLIENT TRACKING.
+    Track(u64, Note),
     /// A message has arrived from another node.
     Peer {
         /// The sender. The link has verified it.

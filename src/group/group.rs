@@ -97,7 +97,7 @@ impl Group {
     pub(crate) fn step(&mut self, now: Now, input: Input) {
         let core = &mut self.core;
         match input {
-            Input::Request { .. } | Input::CatchUp { .. } => {
+            Input::Request { .. } | Input::CatchUp { .. } | Input::Track(..) => {
                 unreachable!("the router submits requests")
             }
             Input::ConnectionClosed { connection } => {

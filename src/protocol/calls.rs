@@ -32,6 +32,7 @@ pub fn needs_resp(command: &Declaration) -> bool {
         ["auth", "client|reply", "hello", "quit", "readonly", "readwrite", "reset", "select"];
     command.is_in(Category::Transaction)
         || command.name.ends_with("subscribe")
+        || command.name == "client|tracking"
         || NAMES.contains(&command.name)
 }
 

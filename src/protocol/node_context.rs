@@ -16,7 +16,9 @@ use crate::acl::{Denial, User, Users};
 use crate::format::Format;
 use crate::request::call::Unblock;
 use crate::request::event::SubscriberCounts;
+use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
+use crate::request::tracking::{Note, Tracked};
 use crate::request::{Availability, Health, MemoryLimit, Status};
 
 /// State of a node that isn't in its [`Status`]: counters and settings, most of them for INFO.
@@ -33,7 +35,9 @@ pub struct NodeInfo {
     /// The shortest election timeout.
     pub election_timeout: Duration,
     /// The keyspace notifications that the cluster sends.
-    pub notified: crate::request::notification::Classes,
+    pub notified: Classes,
+    /// The counts about CLIENT TRACKING.
+    pub tracked: Tracked,
     /// Seconds since the start.
     pub uptime_s: u64,
     /// The largest number of connected clients.
@@ -195,6 +199,8 @@ pub struct ClientDescription {
     pub queued_bytes: usize,
     /// Number of keys that it watches.
     pub watched: usize,
+    /// With CLIENT TRACKING, the connection to which it redirects, or else 0.
+    pub redirect: Option<u64>,
     /// The numbers of its channels, patterns and shard channels.
     pub subscriptions: [usize; 3],
 }
@@ -335,6 +341,9 @@ pub trait NodeContext {
     fn unblock(&mut self, _client: u64, _how: Unblock) -> bool {
         false
     }
+
+    /// Passes a note of this connection to the router, ahead of its next request.
+    fn track(&mut self, _note: Note) {}
 
     /// Begins a CLIENT PAUSE, or ends it with `None`.
     fn pause(&mut self, _pause: Option<Pause>) {}

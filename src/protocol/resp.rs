@@ -18,7 +18,7 @@
 //! | `lcs`, `format` | the state machine's answers as replies |
 //! | `scripts`, `session` | the known scripts; the state of a connection |
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
-//! | `subscriptions` | `SUBSCRIBE` and its relatives |
+//! | `subscriptions`, `tracking` | `SUBSCRIBE`, `CLIENT TRACKING` and their relatives |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
 //! | `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
@@ -55,6 +55,7 @@ mod subscriptions;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tracking;
 mod transaction;
 mod unknown;
 mod write;
@@ -70,6 +71,7 @@ use super::{Codec, Decoded, Limits, ProtocolError, PushForm};
 use crate::acl::{Calls, User};
 use crate::request::call::pubsub::TopicKind;
 use crate::request::syntax::CommandError;
+use crate::request::tracking::Note;
 use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 pub use in_script::interpreter;
@@ -109,6 +111,8 @@ struct PendingReply {
     continuation: Continuation,
     resp3: bool,
     wants_reply: bool,
+    /// The number under which the request was announced for tracking.
+    read: Option<u64>,
     /// The size of the command in [`PendingCommands`].
     shown_length: Length,
 }
@@ -195,6 +199,7 @@ impl RespCodec {
             _ if call.session.only_listens() => found.and_then(subscriptions::check_allowed),
             _ => found,
         };
+        let tracked = call.session.tracking.as_ref().and(permitted.as_ref().ok().copied());
         let plan = match permitted {
             Ok(spec) if call.session.is_in_transaction() && spec.flags != flags::IMMEDIATE => {
                 transaction::queue(spec, &mut call).unwrap_or_else(error_reply)
@@ -212,6 +217,7 @@ impl RespCodec {
             }
             Err(error) => error_reply(transaction::reject(&mut call, error)),
         };
+        let read = tracked.and_then(|spec| tracking::announce(spec, &plan, &mut call));
         let wants_reply = !matches!(plan, Plan::Pending) && self.session.wants_reply();
         let resp3 = self.session.resp3;
         let (request, continuation) = match plan {
@@ -242,7 +248,7 @@ impl RespCodec {
             }
             _ => self.pending_commands.push(words),
         };
-        let pending = PendingReply { name, continuation, resp3, wants_reply, shown_length };
+        let pending = PendingReply { name, continuation, resp3, wants_reply, read, shown_length };
         self.pending.push_back(pending);
         Some(Decoded::Request(request))
     }
@@ -405,7 +411,7 @@ impl Codec for RespCodec {
         node: &mut dyn NodeContext,
     ) -> Option<Request> {
         let pending = self.pending.pop_front().expect("each reply has a pending request");
-        let PendingReply { name, continuation, resp3, wants_reply, shown_length } = pending;
+        let PendingReply { name, continuation, resp3, wants_reply, read, shown_length } = pending;
         let start = output.len();
         let mut out = Writer { bytes: output, resp3 };
         if let Some((request, continuation)) = self.write(name, continuation, reply, &mut out, node)
@@ -414,6 +420,7 @@ impl Codec for RespCodec {
             return Some(request);
         }
         self.forget(shown_length);
+        read.inspect(|&number| node.track(Note::Replied(number)));
         if output.len() - start > transaction::max_encoded_bytes(&self.limits) {
             output.truncate(start);
             Writer { bytes: output, resp3 }.error(REPLY_TOO_LARGE);

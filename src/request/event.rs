@@ -9,12 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::key::Key;
+use super::tracking::Writer;
 
 /// Something that has happened in the order of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A key was written or removed, or has a new deadline.
     Changed(Key),
+    /// The next changes are made by this client, or by none of this node.
+    Writer(Option<Writer>),
     /// One database was cleared, or all.
     Flushed(Option<u8>),
     /// A message for the subscribers of this node.

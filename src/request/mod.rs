@@ -22,7 +22,7 @@
 //! | [`many`] | one command on up to a million keys |
 //! | [`call`], [`value`] | the commands of the value types, their replies, and **how to add one** |
 //! | [`event`] | what applied entries have done, for waiters and subscribers |
-//! | [`notification`] | the keyspace notifications among these events |
+//! | [`notification`], [`tracking`] | keyspace notifications; the notes of CLIENT TRACKING |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
@@ -56,6 +56,7 @@ mod rule;
 pub mod security;
 pub mod settings;
 pub mod syntax;
+pub mod tracking;
 pub mod value;
 
 use std::time::Duration;

@@ -6,6 +6,7 @@ use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
 use super::receipts::Receipts;
+use super::trackers::Trackers;
 use super::waiters::Waiters;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
@@ -18,6 +19,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 pub struct Clients {
     pub queue: RequestQueue,
     pub waiters: Waiters,
+    pub trackers: Trackers,
     pub received: ReceivedForwards,
     pub receipts: Receipts,
     pub peers: Peers,

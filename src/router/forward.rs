@@ -156,6 +156,9 @@ impl Forwarding {
             self.last_id_in_format_1 = id;
         }
         let is_traced = has_author && is_one_entry(&request);
+        if is_traced {
+            clients.trackers.note_forward(id, connection);
+        }
         self.total += 1;
         let forwarded = self.connections.entry(connection).or_default();
         forwarded.count += 1;

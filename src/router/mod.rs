@@ -75,6 +75,7 @@
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
 //! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
+//! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `waiters` | clients in a blocking command, and their attempts |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
@@ -94,6 +95,7 @@ mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
 mod subscribers;
+mod trackers;
 mod waiters;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};

@@ -64,7 +64,8 @@ impl Router {
     pub fn counts(&self) -> Counts {
         let counts = self.group.counts(self.forwarding.total);
         let (waiters, blocking_keys) = self.clients.waiters.counts();
-        Counts { waiters, blocking_keys, subscribers: self.subscribers.counts(), ..counts }
+        let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
+        Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
     }
 
     /// Whether clients should use this node.
@@ -114,7 +115,8 @@ impl Router {
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
-        self.group.listen(self.subscribers.listens(), !self.clients.waiters.is_empty());
+        let Clients { waiters, trackers, .. } = &self.clients;
+        self.group.listen(self.subscribers.listens(), !waiters.is_empty() || trackers.listens());
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.pass_on_events(now.time);
         self.expire(now.time);
@@ -154,6 +156,9 @@ impl Router {
         let mut events = self.group.take_events();
         self.subscribers.find_gaps(&self.group, now, &mut events);
         self.clients.waiters.on_events(&events);
+        let Clients { trackers, pushes, closed, .. } = &mut self.clients;
+        trackers.on_events(&events, closed);
+        trackers.send(|connection| self.subscribers.is_subscriber(connection), pushes, closed);
         self.subscribers.take_events(events);
     }
 
@@ -213,12 +218,14 @@ impl Router {
                 self.on_request(now, ticket, request, claim)
             }
             Input::Unblock(connection, how) => self.clients.waiters.unblock(connection, how),
+            Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
                 self.clients.queue.take(|pending| pending.ticket.connection == connection);
                 self.clients.waiters.remove(connection, self.group.applied());
+                self.clients.trackers.close(connection);
                 self.forwarding.close(connection);
                 self.subscribers.close(connection);
                 self.remove_subscriptions(now);

@@ -18,6 +18,7 @@ use crate::group::integrity::state_check::Agreement;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Entry, EntryId, Index, Payload, Time};
+use crate::request::tracking::Writer;
 use crate::request::{Command, ElectionTimeout, Expected, Reply};
 
 /// The limit of a turn grows to 1/32 of the log in memory, but at most by this factor: to about as
@@ -211,6 +212,10 @@ fn begin(
     if let Some(reclaimed) = own.and_then(|origin| reclaim(origin.number)) {
         streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
     }
+    let local = || Some(Writer::Connection(core.writes.get(id)?.ticket.connection));
+    let writer = || own.map(|origin| Writer::Forward(origin.number)).or_else(local);
+    let writer = core.listens.then(writer).flatten();
+    core.fsm.set_writer(writer);
     Some(proposal)
 }
 

@@ -74,7 +74,9 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
         &client.description;
     let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
     let [sub, psub, ssub] = client.description.subscriptions;
-    let flags = [('P', client.description.is_subscriber()), ('x', queued.is_some())];
+    let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
+    let flags =
+        [('P', client.description.is_subscriber()), ('x', queued.is_some()), ('t', redirect >= 0)];
     let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
     let flags = if flags.is_empty() { "N" } else { &flags };
     let multi = queued.map_or(-1, |count| count as i64);
@@ -87,7 +89,7 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
          multi={multi} watch={watched} \
          qbuf={input_bytes} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
          oll=0 omem={output_bytes} tot-mem={total_bytes} events={events} cmd={command} \
-         user={user} redir=-1 resp={resp} lib-name={} lib-ver={}",
+         user={user} redir={redirect} resp={resp} lib-name={} lib-ver={}",
         client.description.library, client.description.library_version,
     )
 }

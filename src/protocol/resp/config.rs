@@ -15,6 +15,7 @@ use crate::protocol::slow_log::LatencySettings;
 use crate::request::call as calls;
 use crate::request::notification::{Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::tracking::Note;
 use crate::request::{
     Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
     SettingsChange, glob::Pattern,
@@ -142,8 +143,13 @@ fn check_changes(
     }
     let (mut ignored, settings) = (Vec::new(), settings(call));
     let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
-    let mut changed =
-        Changeable { cluster: SettingsChange::default(), notified: None, latency, clients };
+    let mut changed = Changeable {
+        cluster: SettingsChange::default(),
+        notified: None,
+        tracked_keys: None,
+        latency,
+        clients,
+    };
     // First all settings are checked, so that either all of them change or none does.
     for i in (2..call.count()).step_by(2) {
         let (word, value) = (call.text(i), call.text(i + 1));
@@ -164,6 +170,7 @@ fn check_changes(
             if value.len() > MAX_SETTING_BYTES {
                 return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
             }
+            change(name, &value, &mut changed).map_err(|why| failed(&why))?;
             ignored.push((*name, value.into_owned()));
         } else if !change(name, &value, &mut changed).map_err(|why| failed(&why))?
             && !call.is(i + 1, old)
@@ -175,6 +182,9 @@ fn check_changes(
     Ok((changed, move |node: &mut dyn NodeContext| {
         for (name, value) in ignored {
             node.set_ignored_setting(name, value);
+        }
+        if let Some(keys) = changed.tracked_keys {
+            node.track(Note::Limit(keys));
         }
         if changed.clients != clients {
             node.set_client_settings(changed.clients);
@@ -196,6 +206,7 @@ const MAX_SLOWLOG_LENGTH: i64 = 1024;
 struct Changeable {
     cluster: SettingsChange,
     notified: Option<Classes>,
+    tracked_keys: Option<usize>,
     latency: LatencySettings,
     clients: ClientSettings,
 }
@@ -236,6 +247,7 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
         "latency-monitor-threshold" => {
             latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
         }
+        "tracking-table-max-keys" => settings.tracked_keys = Some(number(0, i64::MAX)? as usize),
         "timeout" => clients.idle_timeout_s = number(0, i32::MAX.into())? as u32,
         "client-output-buffer-limit" => set_output_limit(value, clients)?,
         _ => return Ok(false),

@@ -127,12 +127,12 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("connected_clients", &counts.clients),
         ("maxclients", &node.clients_limit),
+        ("tracking_clients", &node.tracked.clients),
         ("pubsub_clients", &node.subscribers.clients),
         ("total_blocking_keys", &counts.blocking_keys),
         ("blocked_clients", &counts.blocked_clients),
     ];
     put(text, fields);
-    put_zeros(text, "tracking_clients");
 }
 
 fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
@@ -188,6 +188,9 @@ fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
         ("expired_keys", &node.expired),
         ("evicted_keys", &node.evicted),
         ("evicted_clients", &counts.evicted_clients),
+        ("tracking_total_keys", &node.tracked.keys),
+        ("tracking_total_items", &node.tracked.items),
+        ("tracking_total_prefixes", &node.tracked.prefixes),
         ("pubsub_channels", &node.subscribers.channels),
         ("pubsub_patterns", &node.subscribers.patterns),
         ("pubsubshard_channels", &node.subscribers.shard_channels),

@@ -11,6 +11,7 @@ use super::scripts::LoadedTexts;
 use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
 use crate::request::call::pubsub::Topic;
+use crate::request::tracking::Mode;
 use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
 
 /// The version of Redis that this node reports, and whose replies it gives.
@@ -81,6 +82,18 @@ pub(super) struct ConnectionSettings {
     pub(super) consistency: Consistency,
 }
 
+/// The state of CLIENT TRACKING while it is on.
+#[derive(Default)]
+pub(super) struct Tracking {
+    pub(super) mode: Mode,
+    pub(super) opts_in: bool,
+    pub(super) opts_out: bool,
+    /// Whether CLIENT CACHING applies to the next command or transaction.
+    pub(super) has_opted: bool,
+    /// The keys that the queued commands will read.
+    pub(super) keys: Vec<Bytes>,
+}
+
 /// The state of a connection.
 pub(super) struct Session {
     /// The number of the connection.
@@ -92,6 +105,9 @@ pub(super) struct Session {
     pub(super) transaction: Option<Transaction>,
     /// The keys that WATCH has read, with their versions.
     pub(super) watched: Vec<Guard>,
+    pub(super) tracking: Option<Box<Tracking>>,
+    /// The number of reads that were announced for tracking.
+    pub(super) tracked_reads: u64,
     pub(super) subscriptions: BTreeSet<Topic>,
     /// The number of subscriptions of each kind.
     pub(super) subscription_counts: [usize; 3],
@@ -115,6 +131,8 @@ impl Session {
             reply_mode: ReplyMode::On,
             transaction: None,
             watched: Vec::new(),
+            tracking: None,
+            tracked_reads: 0,
             subscriptions: BTreeSet::new(),
             subscription_counts: [0; 3],
             scripts: LoadedTexts::default(),
@@ -158,6 +176,7 @@ impl Session {
             queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
             queued_bytes: self.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
             watched: self.watched.len(),
+            redirect: self.tracking.as_ref().map(|it| it.mode.redirect.unwrap_or(0)),
             subscriptions: self.subscription_counts,
         });
     }

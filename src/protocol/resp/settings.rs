@@ -3,7 +3,7 @@
 //! Charts, frameworks and consoles read and set them, and some give up if a name is unknown.
 
 /// Settings that only tune Redis, with its defaults. A client can set them, and reads back what it
-/// has set.
+/// has set. `config` gives an effect to those for notifications and tracking.
 const IGNORED: &str = "\
     acllog-max-len=128 active-defrag-cycle-max=25 active-defrag-cycle-min=1 \
     active-defrag-ignore-bytes=104857600 active-defrag-max-scan-fields=1000 \

@@ -61,6 +61,7 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     let on_node = [server::COMMANDS, info::COMMANDS, config::COMMANDS, slow::COMMANDS].concat();
     let mut all = [&on_keys, &on_node, connection::COMMANDS, clients::COMMANDS, COMMANDS].concat();
     all.extend(acl::COMMANDS);
+    all.extend(super::tracking::COMMANDS);
     all.extend(subscriptions::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
     all.extend(calls::definitions().map(of_call));

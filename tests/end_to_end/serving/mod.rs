@@ -13,3 +13,4 @@ mod notifications;
 mod one_node;
 mod pubsub;
 pub mod text_and_http;
+mod tracking;
