@@ -26,6 +26,8 @@ pub struct Client {
     pub buffers: Buffers,
     /// The name, library and state of the client.
     pub description: ClientDescription,
+    /// Whether it has sent MONITOR.
+    pub is_monitor: bool,
     /// The login of the client.
     pub gate: Gate,
     /// Whether CLIENT KILL has named the client, so that the next round closes its connection.
@@ -46,6 +48,7 @@ impl Client {
             is_blocked: false,
             buffers: Buffers::default(),
             description: ClientDescription::default(),
+            is_monitor: false,
             gate: Gate::default(),
             is_killed: false,
         }
@@ -63,6 +66,7 @@ impl Client {
             idle_s: (now - self.last_active_at).as_secs(),
             command: self.command,
             is_blocked: self.is_blocked,
+            is_monitor: self.is_monitor,
             user: users.get(self.gate.login.user).map(|user| user.name.clone()).unwrap_or_default(),
             description: self.description.clone(),
         }

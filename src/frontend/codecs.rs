@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use super::context::Context;
+use super::monitors::show_batch;
 use crate::acl::{Calls, User};
 use crate::address::has_password;
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
@@ -67,6 +68,10 @@ pub fn judge(request: &Request, calls: &Calls, cx: &mut Context) -> Poll<Option<
         (Ok(()), _) if names_password(request) => {
             let reason = "a name or an address has no login: write NAME or HOST:PORT";
             Some(Reply::Error(ErrorKind::Invalid, reason.to_owned()))
+        }
+        (Ok(()), Request::Run { batch, .. }) if cx.shared.monitors.are_any() => {
+            show_batch(batch, cx);
+            None
         }
         (Ok(()), _) => None,
     })

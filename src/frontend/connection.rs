@@ -397,6 +397,7 @@ impl Connection {
         let is_idle = !limits.idle_timeout.is_zero()
             && pipeline.is_idle()
             && !has_unsent
+            && !cx.common.clients[&cx.id].is_monitor
             && !cx.common.clients[&cx.id].description.is_subscriber();
         // While the connection waits for a new budget, the client isn't to blame.
         let is_served = cx.has_budget() || !self.has_work(cx);

@@ -28,6 +28,7 @@ use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
 use crate::request::call::Unblock;
 use crate::request::tracking::Note;
+use crate::request::sentinel::Directory;
 use crate::request::{Availability, Health, Security, Status};
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -221,6 +222,10 @@ impl NodeContext for Context<'_> {
         self.host.health()
     }
 
+    fn directory(&self) -> Arc<Directory> {
+        self.host.directory()
+    }
+
     fn wall_time_s(&self) -> Option<u64> {
         Some(now_s())
     }
@@ -378,8 +383,23 @@ impl NodeContext for Context<'_> {
         self.client().description = description;
     }
 
-    fn note_command(&mut self, name: &'static str) {
+    fn note_command(&mut self, name: &'static str) -> bool {
         self.client().command = name;
+        self.shared.monitors.are_any()
+    }
+
+    fn set_monitor(&mut self, is_wanted: bool) -> bool {
+        if is_wanted != self.client().is_monitor {
+            let wake = is_wanted.then_some(&self.shared.members[self.position].wake);
+            self.client().is_monitor = self.shared.monitors.set(self.id, wake);
+        }
+        self.client().is_monitor
+    }
+
+    fn show_to_monitors(&mut self, db: u8, words: &mut dyn Iterator<Item = &[u8]>) {
+        let address = self.client().address;
+        // Quoting a byte takes several times as long as sending it.
+        self.spend(1, 4 * self.shared.monitors.show(db, address, words));
     }
 
     fn ignored_setting(&self, name: &str) -> Option<String> {

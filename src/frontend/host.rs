@@ -1,10 +1,12 @@
 //! What a front end needs of the thread on which it runs.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use crate::acl::Claim;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
+use crate::request::sentinel::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 
 /// The services that a front end borrows from the thread on which it runs.
@@ -40,6 +42,11 @@ pub trait Host {
     /// What the node knows about the other members.
     fn health(&self) -> Health {
         Health::default()
+    }
+
+    /// The cluster as SENTINEL shows it.
+    fn directory(&self) -> Arc<Directory> {
+        Arc::default()
     }
 
     /// Serves a read of a connection without a turn, or returns `None` if it has to wait for

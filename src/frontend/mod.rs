@@ -42,6 +42,7 @@
 //! | `host` | says what the front end needs of its thread |
 //! | `client` | holds what is known about a client, for CLIENT LIST |
 //! | `common` | holds what the connections of a front end have in common |
+//! | `monitors` | implements MONITOR |
 //! | `shared` | holds what the front ends of a node share |
 //! | `context` | answers what codecs ask about the node, for INFO, CLIENT LIST and SLOWLOG |
 //! | `codecs` | creates the codec of a connection |
@@ -64,6 +65,7 @@ mod host;
 mod limits;
 mod listener;
 mod metrics;
+mod monitors;
 mod pause;
 mod pipeline;
 mod refusal;
@@ -274,6 +276,7 @@ impl<S: Sockets> Frontend<S> {
                 }
             }
         }
+        shared.monitors.fetch(&mut common);
         common.woken.append(&mut self.ready);
         let now = host.now();
         let mut cx = Context { id: 0, now, common, position, shared, host };

@@ -13,6 +13,7 @@ use super::shared::Shared;
 use crate::acl::Users;
 use crate::group::{Input, Ticket};
 use crate::protocol::Protocol;
+use crate::protocol::node_context::NodeContext;
 use crate::request::Reply;
 use crate::request::event::Push;
 
@@ -225,6 +226,7 @@ impl Connections {
         }
         set_timer(&mut self.timers, id, connection, None);
         cx.common.buffered_bytes -= connection.buffered_bytes;
+        cx.set_monitor(false);
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });
         self.ended.push_back(self.open.remove(&id)?.end());

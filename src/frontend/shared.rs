@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use super::common::Common;
 use super::metrics::Durations;
+use super::monitors::Monitors;
 use super::sockets::Wake;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
@@ -47,6 +48,7 @@ pub struct Shared {
     /// While the buffers exceed their total: the time at which a pause is no longer enough.
     pub(super) overflow_ends_at: Mutex<Option<Instant>>,
     pub(super) started_at: Instant,
+    pub(super) monitors: Monitors,
     /// The durations that `/metrics` shows.
     pub durations: Durations,
     pub(super) slow_log: Mutex<SlowLog>,
@@ -67,6 +69,7 @@ impl Shared {
             visit: Mutex::default(),
             overflow_ends_at: Mutex::default(),
             started_at: Instant::now(),
+            monitors: Monitors::default(),
             durations: Durations::default(),
             slow_log: Mutex::default(),
             denials: Mutex::default(),

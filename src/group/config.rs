@@ -17,6 +17,8 @@ pub struct Config {
     pub program: Program,
     /// The name that users gave this node.
     pub name: String,
+    /// The name under which clients of Sentinel ask for the cluster.
+    pub sentinel_name: String,
     /// The node's cluster; `None` until it has joined one.
     pub cluster: Option<ClusterId>,
     /// How long a request can take before its client gets an error.
@@ -75,6 +77,7 @@ impl Config {
         Self {
             program: Program::current(),
             name: name.into(),
+            sentinel_name: crate::request::sentinel::DEFAULT_NAME.to_owned(),
             cluster: None,
             credentials: None,
             has_certificate: false,

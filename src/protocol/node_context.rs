@@ -19,7 +19,11 @@ use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::tracking::{Note, Tracked};
+use crate::request::sentinel::Directory;
 use crate::request::{Availability, Health, MemoryLimit, Status};
+
+/// The maximum number of connections of a node that have sent MONITOR.
+pub(crate) const MAX_MONITORS: usize = 8;
 
 /// State of a node that isn't in its [`Status`]: counters and settings, most of them for INFO.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -174,6 +178,8 @@ pub struct ClientInfo {
     pub is_blocked: bool,
     /// Name of its last command, empty before the first.
     pub command: &'static str,
+    /// Whether it has sent MONITOR.
+    pub is_monitor: bool,
     /// The name of its user.
     pub user: String,
     /// Name, library and state of the client.
@@ -266,6 +272,11 @@ pub trait NodeContext {
     /// What the node knows about the other members.
     fn health(&self) -> Health {
         Health::default()
+    }
+
+    /// The cluster as SENTINEL shows it.
+    fn directory(&self) -> Arc<Directory> {
+        Arc::default()
     }
 
     /// The node's wall clock in seconds since 1970, if it has one.
@@ -372,8 +383,19 @@ pub trait NodeContext {
     /// Updates what CLIENT LIST shows about the client of this connection.
     fn set_description(&mut self, _description: ClientDescription) {}
 
-    /// Updates the last command of this client, as CLIENT LIST shows it.
-    fn note_command(&mut self, _name: &'static str) {}
+    /// Updates the last command of this client, as CLIENT LIST shows it. Returns whether the node
+    /// has a monitor.
+    fn note_command(&mut self, _name: &'static str) -> bool {
+        false
+    }
+
+    /// Begins or ends MONITOR on this connection. Returns whether it is a monitor now.
+    fn set_monitor(&mut self, _is_wanted: bool) -> bool {
+        false
+    }
+
+    /// Shows a command of this client to the monitors.
+    fn show_to_monitors(&mut self, _db: u8, _words: &mut dyn Iterator<Item = &[u8]>) {}
 
     /// The value of a Redis setting that has no effect here, if a client has set it.
     fn ignored_setting(&self, _name: &str) -> Option<String> {

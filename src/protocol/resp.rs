@@ -20,7 +20,7 @@
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
 //! | `subscriptions`, `tracking` | `SUBSCRIBE`, `CLIENT TRACKING` and their relatives |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
-//! | `server`, `info`, `settings`, `config`, `slow` | commands about the node |
+//! | `sentinel`, `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `in_script` | runs the commands that a script calls |
@@ -46,6 +46,7 @@ mod lcs;
 mod parse;
 mod pending_commands;
 mod scripts;
+mod sentinel;
 mod server;
 mod session;
 mod settings;
@@ -191,7 +192,7 @@ impl RespCodec {
     fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Option<Decoded> {
         let found = self.look_up(words);
         let name = found.as_ref().map_or("", |spec| spec.declaration.name);
-        node.note_command(name);
+        let is_monitored = node.note_command(name);
         let mut call = Call { words, session: &mut self.session, node, limits: &self.limits, name };
         let permitted = match found.as_ref().map(|spec| acl::authorize(spec, &mut call)) {
             Ok(Poll::Pending) => return None,
@@ -200,6 +201,7 @@ impl RespCodec {
             _ => found,
         };
         let tracked = call.session.tracking.as_ref().and(permitted.as_ref().ok().copied());
+        let monitored = permitted.as_ref().ok().copied().filter(|_| is_monitored);
         let plan = match permitted {
             Ok(spec) if call.session.is_in_transaction() && spec.flags != flags::IMMEDIATE => {
                 transaction::queue(spec, &mut call).unwrap_or_else(error_reply)
@@ -218,6 +220,9 @@ impl RespCodec {
             Err(error) => error_reply(transaction::reject(&mut call, error)),
         };
         let read = tracked.and_then(|spec| tracking::announce(spec, &plan, &mut call));
+        if let Some(spec) = monitored.filter(|_| !matches!(plan, Plan::Pending)) {
+            slow::show_to_monitors(spec, &mut call);
+        }
         let wants_reply = !matches!(plan, Plan::Pending) && self.session.wants_reply();
         let resp3 = self.session.resp3;
         let (request, continuation) = match plan {

@@ -54,6 +54,7 @@ pub mod notification;
 pub mod operation;
 mod rule;
 pub mod security;
+pub(crate) mod sentinel;
 pub mod settings;
 pub mod syntax;
 pub mod tracking;

@@ -79,6 +79,7 @@
 //! | `waiters` | clients in a blocking command, and their attempts |
 //! | `queue` | requests that wait for a leader |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
+//! | `sentinel` | which node SENTINEL names to clients |
 //! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
 //! | `peers` | the addresses of other nodes, and which of them can't be reached |
 
@@ -94,6 +95,7 @@ mod queue;
 mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
+mod sentinel;
 mod subscribers;
 mod trackers;
 mod waiters;

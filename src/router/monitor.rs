@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::path::Path;
 use super::peers::Peers;
-use super::problems::{Problems, about};
+use super::problems::{Problems, unheard};
 use crate::group::{Group, PeerMessage};
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Message, NodeId, Raft, Term, Time};
@@ -132,9 +132,7 @@ impl Monitor {
         let mut all = self.problems.all(group, now);
         // What a node without a leader can't reach may work for all others.
         let silent = group.raft().leader().and_then(|_| self.silent(group, peers, now));
-        let absent =
-            |node| about(group.raft(), node, Severity::Absent, "isn't heard by the leader");
-        all.extend(silent.into_iter().flatten().map(absent));
+        all.extend(silent.into_iter().flatten().map(|node| unheard(group.raft(), node)));
         all.sort();
         all.dedup();
         all

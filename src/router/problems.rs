@@ -27,6 +27,11 @@ pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
     about(raft, node, Severity::Broken, "stores nothing, or lags far behind: check its disk")
 }
 
+/// The problem of a member that doesn't answer.
+pub fn unheard(raft: &Raft, node: NodeId) -> Problem {
+    about(raft, node, Severity::Absent, "isn't heard by the leader")
+}
+
 /// A problem of one member. The text continues its name.
 pub fn about(raft: &Raft, node: NodeId, severity: Severity, text: &str) -> Problem {
     Problem::new([node.0; 2], severity, &format!("{} {text}", raft.name_of(node)))
@@ -37,6 +42,8 @@ pub fn about(raft: &Raft, node: NodeId, severity: Severity, text: &str) -> Probl
 pub struct Problems {
     /// The results of the server's checks.
     pub checked: Vec<Problem>,
+    /// The followers of this node whose links are broken, and that have stopped answering.
+    pub gone: Vec<NodeId>,
     /// For each member that this node watches: an entry that it has to store, and since when.
     awaited: BTreeMap<NodeId, (Index, Time)>,
     /// The last report of each member, and its time.
@@ -95,7 +102,13 @@ impl Problems {
                 return None;
             })
         };
-        self.awaited.iter().filter_map(judge).chain(self.checked.iter().cloned()).collect()
+        let gone = self.gone.iter().map(|&node| unheard(raft, node));
+        self.awaited
+            .iter()
+            .filter_map(judge)
+            .chain(gone)
+            .chain(self.checked.iter().cloned())
+            .collect()
     }
 
     /// All known problems of the present members. Several nodes may have reported the same one.

@@ -5,6 +5,7 @@
 //! process were then paused, the turn could serve a read as of a time before it arrived, under a
 //! lease that has expired since.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::clients::{Clients, no_leader};
@@ -12,6 +13,7 @@ use super::forward::Forwarding;
 use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
+use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::{Waiters, blocking_call};
 use crate::acl::Claim;
@@ -22,6 +24,7 @@ use crate::group::{
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
 use crate::request::call::pubsub::changes_of;
+use crate::request::sentinel::Directory;
 use crate::request::{
     Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
 };
@@ -36,6 +39,7 @@ pub struct Router {
     clients: Clients,
     forwarding: Forwarding,
     pathfinder: Pathfinder,
+    sentinel: Sentinel,
     inbox: Vec<Input>,
     monitor: Monitor,
     subscribers: Subscribers,
@@ -49,6 +53,7 @@ impl Router {
             clients: Clients { waiters: Waiters::new(group.raft().seed()), ..Clients::default() },
             group,
             pathfinder: Pathfinder::default(),
+            sentinel: Sentinel::default(),
             inbox: Vec::new(),
             monitor: Monitor::default(),
             subscribers: Subscribers::default(),
@@ -76,6 +81,11 @@ impl Router {
     /// What this node knows about the other members.
     pub fn health(&self, now: Time) -> Health {
         self.monitor.health(&self.group, &self.clients.peers, now)
+    }
+
+    /// The cluster as SENTINEL shows it.
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.sentinel.directory)
     }
 
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
@@ -159,6 +169,8 @@ impl Router {
         let Clients { trackers, pushes, closed, .. } = &mut self.clients;
         trackers.on_events(&events, closed);
         trackers.send(|connection| self.subscribers.is_subscriber(connection), pushes, closed);
+        let Self { sentinel, group, monitor, clients, .. } = self;
+        events.append(&mut sentinel.advance(group, monitor, &clients.peers, now));
         self.subscribers.take_events(events);
     }
 

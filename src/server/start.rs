@@ -146,8 +146,10 @@ pub(super) fn first_replica(
 /// The settings of the group.
 pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
+    let defaults = group::Config::new(config.name.clone(), config.memory.bytes);
     group::Config {
         cluster,
+        sentinel_name: Extras::of(&config.data_dir).sentinel_name.unwrap_or(defaults.sentinel_name),
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
@@ -161,7 +163,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         interpreter: Some(crate::protocol::resp::interpreter(Some(super::system::uptime))),
-        ..group::Config::new(config.name.clone(), config.memory.bytes)
+        ..defaults
     }
 }
 

@@ -82,6 +82,7 @@ pub(super) fn client_line(client: &ClientInfo) -> String {
     let multi = queued.map_or(-1, |count| count as i64);
     let events = if output_bytes > 0 { "rw" } else { "r" };
     let flags = if client.is_blocked { "b" } else { flags };
+    let flags = if client.is_monitor { "O" } else { flags };
     let command = if client.command.is_empty() { "NULL" } else { client.command };
     format!(
         "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \

@@ -96,6 +96,7 @@ commands! {
         let plan = subscriptions::end_all(call.session, Bytes::from_static(b"+RESET\r\n"));
         call.session.discard();
         call.node.log_out();
+        call.node.set_monitor(false);
         call.session.resp3 = false;
         call.session.settings = Default::default();
         call.session.reply_mode = ReplyMode::On;

@@ -4,10 +4,10 @@ use std::fmt::{self, Display, Write as _};
 
 use super::call::{Call, Continuation, Plan, PlanResult, commands};
 use super::format::integer;
-use super::server::host_and_port;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
 use crate::protocol::node_context::{ClientCounts, NodeInfo};
+use crate::request::sentinel::host_and_port;
 use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status};
 

@@ -7,6 +7,7 @@ use super::clients;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
 use crate::protocol::node_context::NodeContext;
+use crate::request::sentinel::host_and_port;
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::{Answer, Request, Status};
 
@@ -104,12 +105,6 @@ fn write_role(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
         let (host, port) = host_and_port(&replica.client_address);
         out.list(&[host, port, &replica.durable.to_string()]);
     }
-}
-
-/// Splits an address as Redis shows it: an IPv6 address has no brackets.
-pub(super) fn host_and_port(address: &str) -> (&str, &str) {
-    let (host, port) = address.rsplit_once(':').unwrap_or_default();
-    (host.trim_matches(['[', ']']), port)
 }
 
 fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {

@@ -1,4 +1,4 @@
-//! SLOWLOG, LATENCY and DEBUG.
+//! SLOWLOG, LATENCY, MONITOR and DEBUG.
 //!
 //! The duration of a request is the time from its arrival to its reply. It includes the network
 //! between the nodes and their disks, because the client waits for them. Redis measures only the
@@ -6,10 +6,12 @@
 
 use std::time::Duration;
 
-use super::call::{Call, Plan, PlanResult, commands};
+use super::call::{Call, Plan, PlanResult, Spec, commands};
 use super::pending_commands::shown_words;
 use crate::encoding::parse_i64;
+use crate::protocol::node_context::MAX_MONITORS;
 use crate::protocol::slow_log::{LatencyEvent, SlowRequest};
+use crate::request::Category;
 
 commands! {
     group "server"
@@ -50,6 +52,11 @@ commands! {
         let forgotten = before - events.len();
         call.reply(|out| out.integer(forgotten as i64))
     };
+    /// Shows the commands that the clients of this node send from now on.
+    "monitor" 1 NO_MULTI [Admin] => |call| match call.node.set_monitor(true) {
+        true => call.ok(),
+        false => Err(format!("ERR a node has at most {MAX_MONITORS} monitors: close one").into()),
+    };
     /// Returns the latest slow requests.
     "slowlog|get" -2 NODE [Admin] => slowlog_get;
     /// Counts the recorded slow requests.
@@ -62,6 +69,21 @@ commands! {
         call.node.slow_log().requests.clear();
         call.ok()
     };
+}
+
+/// Shows a call to the monitors, without logins. As in Redis, they don't see the commands of
+/// administrators, some of which have passwords.
+#[cold]
+pub(super) fn show_to_monitors(spec: &Spec, call: &mut Call<'_>) {
+    let words = call.words;
+    let shown = match spec.name {
+        _ if spec.is_in(Category::Admin) => return,
+        "auth" => 1,
+        "hello" => 2 + usize::from(call.count() > 2 && call.is(2, "AUTH")),
+        _ => words.count(),
+    };
+    let word = |i| if i < shown { words.get(i) } else { b"(redacted)" };
+    call.node.show_to_monitors(call.session.settings.db, &mut (0..words.count()).map(word));
 }
 
 /// The number of requests that SLOWLOG GET returns by default.

@@ -63,6 +63,7 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     all.extend(acl::COMMANDS);
     all.extend(super::tracking::COMMANDS);
     all.extend(subscriptions::COMMANDS);
+    all.extend(super::sentinel::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
     all.extend(calls::definitions().map(of_call));
     let first_word = |spec: &Spec| spec.declaration.name.split('|').next();

@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 
 use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
+use crate::request::sentinel::DEFAULT_NAME;
 
 /// The largest number of I/O threads that a node chooses by itself. With more, the ordering thread
 /// is the limit.
@@ -50,6 +51,18 @@ pub struct ClientFlags {
     #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,
+
+    /// The master's name for clients of Sentinel.
+    ///
+    /// Give all nodes the same.
+    #[arg(long, env = "CACHED_SENTINEL_NAME", default_value = DEFAULT_NAME, value_name = "NAME",
+          value_parser = one_word)]
+    pub(super) sentinel_name: String,
+}
+
+fn one_word(text: &str) -> Result<String, &'static str> {
+    let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+    is_word.then(|| text.to_owned()).ok_or("write one word in ASCII, such as mymaster")
 }
 
 /// The default of `--io-threads`. It leaves a core each to the ordering thread and to the disk.

@@ -21,15 +21,18 @@ pub struct Extras {
     pub files: Vec<PathBuf>,
     /// The sign that the node was meant to get a password, if it has got none.
     pub missing_password: Option<&'static str>,
+    /// The value of `--sentinel-name`.
+    pub sentinel_name: Option<String>,
 }
 
 impl Extras {
     /// Takes the settings from the flags of a node.
-    pub fn of_flags(Flags { tls, credentials, log_file, .. }: &Flags) -> Self {
+    pub fn of_flags(Flags { tls, credentials, log_file, clients, .. }: &Flags) -> Self {
         let files =
             [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
         let files = files.into_iter().flatten().cloned().collect();
-        Self { files, missing_password: credentials.missing_password() }
+        let sentinel_name = Some(clients.sentinel_name.clone());
+        Self { files, missing_password: credentials.missing_password(), sentinel_name }
     }
 
     /// Takes the files from the variables, for a subcommand, which doesn't get the node's flags.
@@ -38,7 +41,7 @@ impl Extras {
         let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|it| it == ["FILE"]);
         let names = command.get_arguments().filter(is_file).filter_map(Arg::get_env);
         let files = names.filter_map(std::env::var_os).map(PathBuf::from).collect();
-        Self { files, missing_password: None }
+        Self { files, ..Self::default() }
     }
 
     /// Makes these the settings of the node with this data directory.

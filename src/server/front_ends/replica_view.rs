@@ -7,6 +7,7 @@ use crate::acl::Claim;
 use crate::frontend::Host;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
+use crate::request::sentinel::Directory;
 use crate::request::{Availability, Expected, Health, MemoryLimit, Reply, Request};
 use crate::router::Router;
 use crate::server::system::{logging, memory, os};
@@ -43,6 +44,10 @@ impl Host for Router {
         self.health(os::now().time)
     }
 
+    fn directory(&self) -> Arc<Directory> {
+        self.directory()
+    }
+
     fn read(
         &mut self,
         permit: &mut ReadPermit,
@@ -68,6 +73,7 @@ pub struct View {
     counts: Counts,
     memory: MemoryLimit,
     availability: Availability,
+    directory: Arc<Directory>,
     health: Arc<Health>,
     /// The time at which `health` was found out. `None` before the first turn.
     checked_at: Option<Instant>,
@@ -83,7 +89,7 @@ impl View {
             (self.health, self.checked_at) = (Arc::new(Host::health(router)), Some(now));
         }
         (self.counts, self.memory) = (router.counts(), router.memory_limit());
-        self.availability = availability;
+        (self.availability, self.directory) = (availability, router.directory());
         self.checked_at.unwrap_or(now) + VIEW_AGE
     }
 }
@@ -117,6 +123,10 @@ impl Host for View {
 
     fn health(&self) -> Health {
         Health::clone(&self.health)
+    }
+
+    fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory)
     }
 }
 

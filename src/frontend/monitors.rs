@@ -1,0 +1,119 @@
+//! MONITOR: a line for each command that a client of this node sends.
+//!
+//! Any front end adds lines, and the front end of a monitor fetches them at the start of a round.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::UNIX_EPOCH;
+
+use parking_lot::Mutex;
+
+use super::common::Common;
+use super::sockets::Wake;
+use crate::protocol::node_context::{MAX_MONITORS, NodeContext};
+use crate::request::{Batch, Command};
+
+/// A monitor is closed if more bytes wait here. Once fetched, they have the limit of all pushes.
+const MAX_UNFETCHED_BYTES: usize = 32 << 20;
+
+/// A line shows about this many bytes of a command. Quoting a large value would hold up the node.
+const SHOWN_BYTES: usize = 16 << 10;
+
+/// The monitors of a node.
+#[derive(Default)]
+pub struct Monitors {
+    /// Whether there is any. This is all that a command reads while there is none.
+    are_any: AtomicBool,
+    /// For each connection: the lines that aren't fetched yet, and how to wake its front end.
+    lines: Mutex<BTreeMap<u64, (Vec<u8>, Wake)>>,
+}
+
+impl Monitors {
+    #[inline]
+    pub fn are_any(&self) -> bool {
+        self.are_any.load(Relaxed)
+    }
+
+    /// Adds a monitor if there is room, or removes it with `None`. Returns whether it is one now.
+    pub fn set(&self, id: u64, wake: Option<&Wake>) -> bool {
+        let mut lines = self.lines.lock();
+        match wake {
+            Some(_) if lines.len() == MAX_MONITORS => {}
+            Some(wake) => _ = lines.entry(id).or_insert((Vec::new(), wake.clone())),
+            None => _ = lines.remove(&id),
+        }
+        self.are_any.store(!lines.is_empty(), Relaxed);
+        lines.contains_key(&id)
+    }
+
+    /// Adds the line of a command for all monitors, and returns the number of added bytes.
+    pub fn show(&self, db: u8, from: SocketAddr, words: &mut dyn Iterator<Item = &[u8]>) -> usize {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let mut line = format!("+{seconds}.{micros:06} [{db} {from}]").into_bytes();
+        for word in words {
+            let room = SHOWN_BYTES.saturating_sub(line.len());
+            quote(&word[..word.len().min(room)], &mut line);
+            if word.len() >= room {
+                quote(b"(truncated)", &mut line);
+                break;
+            }
+        }
+        line.extend(b"\r\n");
+        let mut all = self.lines.lock();
+        for (lines, wake) in all.values_mut().filter(|it| it.0.len() <= MAX_UNFETCHED_BYTES) {
+            if lines.is_empty() {
+                wake();
+            }
+            lines.extend(&line);
+        }
+        line.len() * all.len()
+    }
+
+    /// Pushes their lines to the monitors of one front end.
+    pub fn fetch(&self, common: &mut Common) {
+        if self.are_any() {
+            for (id, (lines, _)) in self.lines.lock().iter_mut() {
+                if lines.len() > MAX_UNFETCHED_BYTES {
+                    common.kill(*id);
+                } else if !lines.is_empty() && common.clients.contains_key(id) {
+                    common.push(*id, std::mem::take(lines).into());
+                }
+            }
+        }
+    }
+}
+
+/// Shows commands that didn't arrive as words by their names, keys and values.
+#[cold]
+pub fn show_batch(batch: &Batch, node: &mut dyn NodeContext) {
+    for command in batch.commands.iter().flat_map(Command::steps) {
+        if let Command::Call(call) = command {
+            node.show_to_monitors(call.db(), &mut call.words().from(0));
+            continue;
+        }
+        let (mut db, mut words) = (command.database(), vec![command.name().as_bytes()]);
+        command.each_key(&mut |key| {
+            db.get_or_insert(key.db);
+            words.push(&key.name);
+        });
+        command.each_value(&mut |value| words.push(value));
+        node.show_to_monitors(db.unwrap_or(0), &mut words.into_iter());
+    }
+}
+
+/// Appends a space, and a word with the quotes and escapes of Redis.
+fn quote(word: &[u8], line: &mut Vec<u8>) {
+    line.extend(b" \"");
+    for &byte in word {
+        match byte {
+            b'\'' => line.push(byte),
+            7 => line.extend(b"\\a"),
+            8 => line.extend(b"\\b"),
+            _ => line.extend(byte.escape_ascii()),
+        }
+    }
+    line.push(b'"');
+}

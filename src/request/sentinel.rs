@@ -1,0 +1,39 @@
+//! What a node tells the clients that use it as a sentinel of Redis.
+
+/// The name under which clients ask for the cluster, unless `--sentinel-name` gives another.
+pub const DEFAULT_NAME: &str = "mymaster";
+
+/// The channel that tells clients the address of their next node.
+pub const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The cluster as a sentinel shows it.
+#[derive(Debug, Default)]
+pub struct Directory {
+    /// The name under which clients ask for it.
+    pub name: String,
+    /// The node's term.
+    pub term: u64,
+    /// The voters.
+    pub nodes: Vec<Listed>,
+}
+
+/// A node in the directory.
+#[derive(Debug)]
+pub struct Listed {
+    /// Its incarnation.
+    pub node: u128,
+    /// Its address for clients.
+    pub address: String,
+    /// Whether clients are sent to it.
+    pub is_named: bool,
+    /// Whether it is the node that answers.
+    pub is_own: bool,
+    /// Whether it doesn't serve.
+    pub is_down: bool,
+}
+
+/// Splits an address as Redis shows it: an IPv6 address has no brackets.
+pub fn host_and_port(address: &str) -> (&str, &str) {
+    let (host, port) = address.rsplit_once(':').unwrap_or_default();
+    (host.trim_matches(['[', ']']), port)
+}
