@@ -7,7 +7,7 @@
 //! if it was never sent, if it is a read, or if it is a write with a stamp: the number of a session
 //! and the number of the write in it. The cluster executes each stamped write once.
 //! [`Client::with_session`] stamps all writes. Without a stamp, a write whose reply is lost fails
-//! with [`Error::Unknown`].
+//! with [`Error::Unknown`]. No session covers a script, so one that may write is never sent again.
 //!
 //! **Requests take effect in their order.** So a request isn't sent again if a later one may have
 //! taken effect; see [`Client::call_many`].
@@ -22,6 +22,7 @@ mod calls;
 mod connection;
 mod pending;
 pub(crate) mod sockets;
+mod subscription;
 
 use std::time::Duration;
 
@@ -30,6 +31,7 @@ use tokio::time::timeout;
 pub use calls::SetOutcome;
 use connection::Connection;
 use pending::{Frame, PendingCall, explain_loss, give_up_before_last_write, unsettled};
+pub use subscription::Subscription;
 
 use crate::protocol::Limits;
 use crate::request::security::Password;

@@ -9,15 +9,15 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 
 use super::sockets;
 use crate::protocol::binary::{Awaited, decode_reply, encode_call, encode_request};
-use crate::protocol::calls::Invocation;
+use crate::protocol::calls::{Invocation, refusal_of};
 use crate::protocol::{Limits, ProtocolError};
-use crate::request::{Reply, Request};
+use crate::request::{self, Reply, Request};
 use crate::tls::{Session, Trust};
 
 /// The text of the error at the end of the input.
@@ -28,6 +28,9 @@ const READ_BYTES: usize = 16 << 10;
 
 /// A connection that was idle for longer than this is checked before it is used again.
 const IDLE_TIME: Duration = Duration::from_millis(100);
+
+/// The strings in a flat reply of RESP, or its error.
+type Strings = std::result::Result<Vec<Bytes>, (request::ErrorKind, String)>;
 
 /// A connection, with unwritten requests and unread replies.
 #[derive(Debug)]
@@ -129,6 +132,28 @@ impl Connection {
         }
     }
 
+    /// Queues a command on a connection that speaks RESP.
+    pub(super) fn send_resp(&mut self, words: &[&[u8]]) {
+        self.output.extend(format!("*{}\r\n", words.len()).bytes());
+        for word in words {
+            self.output.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+    }
+
+    /// Returns its next reply or message. If the future is dropped, no data is lost.
+    pub(super) async fn receive_resp(&mut self, limits: &Limits) -> Result<Strings> {
+        loop {
+            let mut rest = &self.input[..];
+            if let Some(strings) = take_strings(&mut rest) {
+                self.input.advance(self.input.len() - rest.len());
+                return Ok(strings);
+            } else if self.input.len() > limits.reply_bytes {
+                return Err(Error::new(ErrorKind::InvalidData, "a message is too large"));
+            }
+            self.exchange().await?;
+        }
+    }
+
     /// Writes what the socket accepts, and reads what has arrived.
     async fn exchange(&mut self) -> Result<()> {
         let mut output = &mut self.output;
@@ -161,6 +186,28 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Removes a reply from the front, or returns `None` if it is incomplete.
+fn take_strings(resp: &mut &[u8]) -> Option<Strings> {
+    let (mut strings, mut missing) = (Vec::new(), 1_usize);
+    while missing > 0 {
+        let line = resp.split_off(..=resp.iter().position(|&byte| byte == b'\n')?)?;
+        let text = String::from_utf8_lossy(line[1..].trim_ascii_end());
+        missing -= 1;
+        match (line[0], text.parse::<usize>()) {
+            (b'*', Ok(count)) => missing = count,
+            (b'$', Ok(length)) => {
+                strings.push(resp.split_off(..length.checked_add(2)?)?[..length].to_vec().into());
+            }
+            (b'+' | b':', _) => {}
+            _ => {
+                let other = (request::ErrorKind::Invalid, text.to_string());
+                return Some(Err(refusal_of(&text).unwrap_or(other)));
+            }
+        }
+    }
+    Some(Ok(strings))
 }
 
 /// Explains an input that is no reply. A port for nodes and a Redis server both send an error line,

@@ -3,7 +3,7 @@
 use super::Error;
 use super::connection::CLOSED;
 use crate::protocol::calls::{Effect, Invocation};
-use crate::request::{ErrorKind, Reply, Request, SessionStamp};
+use crate::request::{Command, ErrorKind, Reply, Request, SessionStamp};
 
 /// The content of a frame.
 #[derive(Debug)]
@@ -67,7 +67,11 @@ impl PendingCall {
     /// Whether it is a write that a session covers.
     pub fn takes_stamp(&self) -> bool {
         match &self.frame {
-            Frame::Request(request) => matches!(request, Request::Run { .. }) && self.is_write(),
+            Frame::Request(Request::Run { batch, .. }) => {
+                let is_script = |it: &Command| matches!(it, Command::Call(it) if it.is_script());
+                batch.is_write() && !batch.commands.iter().any(is_script)
+            }
+            Frame::Request(_) => false,
             Frame::Call(call) => call.allowed == Effect::Write,
         }
     }

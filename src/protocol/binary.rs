@@ -28,7 +28,7 @@ pub(crate) use encode::encode_call;
 pub use encode::{encode_classic, encode_request};
 pub use reply::{Awaited, Form, decode_reply};
 
-use super::calls::{Caller, Effect};
+use super::calls::Caller;
 use super::node_context::NodeContext;
 use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::Calls;
@@ -178,7 +178,7 @@ impl BinaryCodec {
     ) -> Result<Option<Decoded>, ProtocolError> {
         if !self.holds_call {
             let Some(call) = decode::decode_call(input, &self.limits)? else { return Ok(None) };
-            if Effect::of(&call.words) > Some(call.allowed) {
+            if call.exceeds_effect() {
                 let why = "the command has a greater effect than the request allows";
                 return Ok(Some(reply::refusal(status::GREATER_EFFECT, why)));
             } else if let Err(why) = self.caller.begin(&call) {

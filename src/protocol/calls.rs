@@ -28,12 +28,16 @@ pub fn declaration_of(words: &[Bytes]) -> Option<&'static Declaration> {
 
 /// Whether a command changes its connection, so that only clients of RESP can use it.
 pub fn needs_resp(command: &Declaration) -> bool {
-    const NAMES: [&str; 8] =
-        ["auth", "client|reply", "hello", "quit", "readonly", "readwrite", "reset", "select"];
+    let name = command.name;
     command.is_in(Category::Transaction)
-        || command.name.ends_with("subscribe")
-        || command.name == "client|tracking"
-        || NAMES.contains(&command.name)
+        || name.ends_with("subscribe")
+        || matches!(name, "auth" | "hello" | "quit" | "readonly" | "readwrite" | "reset" | "select")
+        || matches!(name, "client|caching" | "client|reply" | "client|tracking" | "monitor")
+}
+
+/// Whether a command is about scripts or functions, which have no sessions.
+fn is_scripting(command: &Declaration) -> bool {
+    command.is_in(Category::Scripting)
 }
 
 /// The most that a command does. This decides whether a client may send it again.
@@ -41,9 +45,9 @@ pub fn needs_resp(command: &Declaration) -> bool {
 pub enum Effect {
     /// It changes nothing.
     Read = 0,
-    /// It changes keys, and a session recognises a repetition.
+    /// It changes keys or publishes, and a session recognises a repetition.
     Write = 1,
-    /// It may change users, settings or connections, which no session covers.
+    /// It may run a script, or change users, settings or connections, which no session covers.
     Other = 2,
 }
 
@@ -52,8 +56,10 @@ impl Effect {
     pub fn of(words: &[Bytes]) -> Option<Self> {
         declaration_of(words).map(|command| match command.name {
             _ if command.is_in(Category::Admin) => Self::Other,
+            "eval" | "evalsha" | "fcall" => Self::Other,
+            _ if command.is_in(Category::Write) && is_scripting(command) => Self::Other,
             _ if command.is_in(Category::Write) => Self::Write,
-            "eval" | "evalsha" => Self::Write,
+            "publish" | "spublish" => Self::Write,
             _ => Self::Read,
         })
     }
@@ -68,6 +74,16 @@ pub(crate) struct Invocation {
     pub allowed: Effect,
     pub session: Option<SessionStamp>,
     pub words: Vec<Bytes>,
+}
+
+impl Invocation {
+    /// Whether the command does more than the client is prepared for. A write without a stamp is
+    /// never sent again, so it may be a script.
+    pub fn exceeds_effect(&self) -> bool {
+        let is_sent_once = self.allowed == Effect::Write && self.session.is_none();
+        Effect::of(&self.words) > Some(self.allowed)
+            && !(is_sent_once && declaration_of(&self.words).is_some_and(is_scripting))
+    }
 }
 
 /// Turns the invocations of one connection into requests, and their replies into values.
@@ -101,7 +117,8 @@ impl Caller {
 
     /// Accepts an invocation for [`Self::plan`], or returns the reason why it is invalid.
     pub fn begin(&mut self, call: &Invocation) -> Result<(), String> {
-        if let Some(command) = declaration_of(&call.words).filter(|it| needs_resp(it)) {
+        let command = declaration_of(&call.words);
+        if let Some(command) = command.filter(|it| needs_resp(it)) {
             let name = command.name;
             return Err(format!("'{name}' changes its connection: use a Redis client for it"));
         } else if call.words.is_empty() {
@@ -109,7 +126,7 @@ impl Caller {
         } else if call.db >= DATABASES {
             return Err("no such database".to_owned());
         }
-        self.stamp = call.session;
+        self.stamp = call.session.filter(|_| !command.is_some_and(is_scripting));
         self.resp().hold(call.db, call.consistency, &call.words).map_err(|it| it.to_string())
     }
 
@@ -176,13 +193,21 @@ fn reply_of(resp: &[u8]) -> Reply {
         Value::Error(text) => text,
         value => return one(value),
     };
-    // These errors are no result of the command, so they say nothing about an earlier attempt.
+    match refusal_of(&text) {
+        Some((kind, reason)) => Reply::Error(kind, reason),
+        None => one(Value::Error(text)),
+    }
+}
+
+/// Recognises the errors that are no result of a command. They say nothing about an earlier attempt.
+pub(crate) fn refusal_of(text: &str) -> Option<(ErrorKind, String)> {
     let (kind, reason) = match text.split_once(' ') {
         Some(("NOAUTH", reason)) => (ErrorKind::NoAuth, reason),
         Some(("NOPERM", reason)) => (ErrorKind::NoPermission, reason),
+        Some(("WRONGPASS", reason)) => (ErrorKind::WrongPassword, reason),
         Some(("UNKNOWN", reason)) => (ErrorKind::Unknown, reason),
         Some(("CLUSTERDOWN" | "LOADING" | "MASTERDOWN", reason)) => (ErrorKind::NoLeader, reason),
-        _ => return one(Value::Error(text)),
+        _ => return None,
     };
-    Reply::Error(kind, reason.to_owned())
+    Some((kind, reason.to_owned()))
 }

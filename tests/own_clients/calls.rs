@@ -1,7 +1,8 @@
 //! Sends commands of Redis to real nodes through the Rust client, `cachecli` and HTTP.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Command as Process, Stdio};
 
 use raftcache::client::Error;
 use raftcache::protocol::http::result_json;
@@ -9,6 +10,10 @@ use raftcache::request::*;
 
 use crate::logins::{add_closed_node, cli};
 use crate::support::processes::{Cluster, User};
+use crate::support::resp_client::RespClient;
+
+/// A script that counts its runs.
+pub const COUNTING_SCRIPT: &str = "return(redis.call('incr','runs'))";
 
 fn call(user: &mut User, line: &str) -> Result<Value, Error> {
     let words: Vec<_> = line.split_whitespace().collect();
@@ -69,8 +74,9 @@ fn a_follower_gives_the_same_results_in_frames_and_over_http() {
     assert!(replies.starts_with("\x01\x09\0\0\0\x04\x04\0\0\0PONG\x01\0\0\0\0\x14"), "{replies:?}");
 }
 
-/// Starts a proxy for one connection, which it closes when the reply to a call arrives.
-fn losing_proxy(address: &str) -> String {
+/// Starts a proxy for one connection, which it closes when a call has been executed.
+pub fn losing_proxy(address: &str) -> String {
+    const GREATER_EFFECT: u8 = 20;
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (own, mut node) = (listener.local_addr().unwrap(), TcpStream::connect(address).unwrap());
     let frame = |from: &mut TcpStream, head: usize| {
@@ -85,7 +91,7 @@ fn losing_proxy(address: &str) -> String {
             let request = frame(&mut client, 2);
             node.write_all(&request).unwrap();
             let reply = frame(&mut node, 1);
-            if request != b"\x1f\x01\0\0\0\0" {
+            if request != b"\x1f\x01\0\0\0\0" && reply[0] != GREATER_EFFECT {
                 break;
             }
             client.write_all(&reply).unwrap();
@@ -108,6 +114,67 @@ fn a_call_is_sent_again_only_if_it_cannot_take_effect_twice() {
     assert!(matches!(lose("append k x", false), Err(Error::Unknown(why)) if why.contains("0.2")));
     assert_eq!(lose("strlen k", false), Ok(Value::Integer(2)));
     assert!(matches!(lose("acl deluser app", true), Err(Error::Unknown(_))));
+
+    let mut subscriber = RespClient::to(address);
+    subscriber.ask(&["SUBSCRIBE", "news"]);
+    assert_eq!(lose("publish news 1", true), Ok(Value::Integer(1)));
+    assert_eq!(http(address, "POST /v1/commands/publish/news/2", ""), r#"200 {"result":1}"#);
+    for number in 1..=2 {
+        assert_eq!(subscriber.receive().text(), format!("*[$message $news ${number}]"));
+    }
+}
+
+#[test]
+fn a_script_whose_reply_is_lost_runs_once() {
+    let cluster = Cluster::one(&[]);
+    let (address, eval) = (&cluster.nodes[0].address, format!("eval {COUNTING_SCRIPT} 0"));
+    let with_session = |first: &String| {
+        let mut user = User::new([first, address]);
+        user.client = user.client.with_session();
+        user
+    };
+    let library =
+        format!("#!lua name=l\nredis.register_function('f',function(){COUNTING_SCRIPT}end)");
+    let words = ["function", "load", &library];
+    with_session(address).ask(async |it| it.run_call(0, &words).await).unwrap();
+    for line in [&eval, "fcall f 0"] {
+        let result = call(&mut with_session(&losing_proxy(address)), line);
+        assert!(matches!(result, Err(Error::Unknown(_))), "{line}: {result:?}");
+    }
+    cli(&cluster, &format!("--addr {},{address} {eval}", losing_proxy(address)), 5, "unknown");
+    let post = format!("POST /v1/commands/{}", eval.replace(' ', "/"));
+    assert_eq!(http(address, &post, ""), r#"200 {"result":4}"#);
+    let script = Command::Call(Call::parse(0, &["fcall", "f", "0"]).unwrap());
+    let reply = with_session(address).ask(async |it| it.call(Request::run(script)).await);
+    assert_eq!(reply, Ok(Reply::Answers(vec![Answer::Value(Value::Integer(5))])));
+}
+
+#[test]
+fn cachecli_prints_messages_until_its_node_dies() {
+    let mut cluster = Cluster::empty(&[]);
+    let (address, ca) = add_closed_node(&mut cluster, true);
+    let start = |line: &str| {
+        let mut command = Process::new(env!("CARGO_BIN_EXE_cachecli"));
+        command.env_clear().env("CACHECLI_PASSWORD", "secret").args(line.split(' '));
+        command.args(["--addr", &address, "--tls-ca", &ca]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let first = BufReader::new(child.stderr.as_mut().unwrap()).lines().next();
+        assert!(first.unwrap().unwrap().contains("subscribed"));
+        child
+    };
+    for (line, publish, expected) in [
+        ("subscribe a b", "publish b 1", "b\t1\n"),
+        ("ssubscribe c", "spublish c 2", "c\t2\n"),
+        ("psubscribe d* --output json", "publish de 3", "{\"channel\":\"de\",\"message\":\"3\"}\n"),
+    ] {
+        let child = start(&format!("{line} --count 1"));
+        cli(&cluster, &format!("CACHECLI_PASSWORD=secret {publish}"), 0, "1");
+        let output = child.wait_with_output().unwrap();
+        assert_eq!((output.status.code(), output.stdout), (Some(0), expected.into()));
+    }
+    let child = start("subscribe a");
+    cluster.nodes[0].kill9();
+    assert_eq!(child.wait_with_output().unwrap().status.code(), Some(3));
 }
 
 #[test]
@@ -147,6 +214,16 @@ fn cachecli_and_http_run_any_command_within_the_rights_of_their_user() {
         (admin, "sadd app:s -1 -- -inf", 0, "2"),
         (admin, "<lines", 0, "2\na b"),
         (admin, "call set k v GET --db 1", 1, "(missing)"),
+        (admin, "scan", 0, "app:s"),
+        (admin, "scan match app:* count 1 --output json", 0, r#"{"result":["app:s"]}"#),
+        ("", "subscribe news", 4, "NOAUTH"),
+        ("wrong", "subscribe news", 4, "WRONGPASS"),
+        (reader, "subscribe news", 4, "NOPERM"),
+        ("", "sentinel masters", 4, "NOAUTH"),
+        (admin, "sentinel masters", 0, "mymaster"),
+        (admin, "call subscribe news", 4, "changes its connection"),
+        (admin, "call monitor", 4, "changes its connection"),
+        (admin, "client tracking on", 4, "changes its connection"),
         (admin, "call multi", 4, "changes its connection"),
         (reader, "scard 6170703a73 --key-hex --output json", 0, r#"{"result":2}"#),
         (reader, "scard other", 4, "NOPERM"),

@@ -9,6 +9,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::calls::{COUNTING_SCRIPT, losing_proxy};
 use crate::logins;
 use crate::support::processes::Cluster;
 use crate::support::tools::skip;
@@ -90,11 +91,14 @@ impl Client {
         let (misnamed, _) = logins::add_closed_node(&mut cluster, false);
         let mut command = self.command(self.test);
         command.env("CLOSED_NODE", closed).env("CLOSED_NODE_CA", ca).env("MISNAMED_NODE", misnamed);
+        command.env("LOSING_PROXY", losing_proxy(&cluster.nodes[0].address));
+        command.env("COUNTING_SCRIPT", COUNTING_SCRIPT);
         let output =
             command.arg(&cluster.nodes[0].address).output().expect("the tool could be run before");
         let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
         assert!(output.status.success(), "{command:?}: {}\n{stdout}\n{stderr}", output.status);
         assert!(stdout.contains("logins: ok"), "{stdout}");
+        assert_eq!(cluster.user().get("runs"), Ok(Some("1".into())));
         println!("{stdout}");
     }
 }

@@ -268,7 +268,8 @@ pub enum Command {
     /// Run any command of Redis; `call` is optional: hset user:1 name Ada
     ///
     /// `command list` names the commands. Put -- before a word that looks like an option, such as
-    /// -inf.
+    /// -inf. `scan` without a cursor lists all keys. A script is never sent twice: if its reply is
+    /// lost, the exit code is 5.
     Call {
         /// The command and its arguments
         #[arg(required = true, allow_negative_numbers = true, value_parser = raw_bytes())]
@@ -277,6 +278,12 @@ pub enum Command {
         #[arg(long)]
         stale: bool,
     },
+    /// Print the messages of channels; `publish CHANNEL TEXT` sends one
+    Subscribe(Channels),
+    /// Print the messages of all channels that match patterns
+    Psubscribe(Channels),
+    /// Print the messages of shard channels
+    Ssubscribe(Channels),
     /// Show the state of every node
     Status,
     /// List the members
@@ -418,6 +425,15 @@ impl FromArgMatches for Words {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         Self::from_arg_matches(matches).map(|words| *self = words)
     }
+}
+
+#[derive(Debug, Clone, Group)]
+pub struct Channels {
+    #[arg(required = true, value_parser = raw_bytes())]
+    pub names: Vec<Bytes>,
+    /// End after this number of messages
+    #[arg(long)]
+    pub count: Option<u64>,
 }
 
 #[derive(Debug, Clone, Group)]

@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme};
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
-use crate::{backup, bench, can_stop, cert, diagnosis, load, login, passwd, seed, status, upgrade};
+use crate::{
+    backup, bench, can_stop, cert, diagnosis, load, login, passwd, seed, status, subscribe, upgrade,
+};
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -242,6 +244,10 @@ impl Session {
                 let number = self.client.increment(self.key(&key)?, by).await?;
                 Ok(Shown::text(number.to_string(), json!({ "value": number })))
             }
+            Command::Subscribe(it) => subscribe::run(&self.options, "subscribe", it).await,
+            Command::Psubscribe(it) => subscribe::run(&self.options, "psubscribe", it).await,
+            Command::Ssubscribe(it) => subscribe::run(&self.options, "ssubscribe", it).await,
+            Command::Call { words, stale } if lacks_cursor(&words) => self.scan(words, stale).await,
             Command::Call { words, stale } => {
                 let (db, words) = (self.options.db, self.with_keys(words)?);
                 let value = self.client.run_call_with(db, &words, consistency(stale)).await?;
@@ -367,6 +373,20 @@ impl Session {
         Ok(shown.exiting(u8::from(missing)))
     }
 
+    /// Follows the cursor of SCAN to its end.
+    async fn scan(&mut self, mut words: Vec<Bytes>, stale: bool) -> Outcome {
+        words.splice(1..1, ["0", "COUNT", "1000"].map(Bytes::from));
+        let (db, mut keys) = (self.options.db, Vec::new());
+        loop {
+            let page = self.client.run_call_with(db, &words, consistency(stale)).await?;
+            keys.extend(page.elements().flat_map(request::Value::elements).cloned());
+            match page.elements().next() {
+                Some(request::Value::Bytes(cursor)) if cursor != "0" => words[1] = cursor.clone(),
+                _ => return Ok(Shown::result(&request::Value::List(keys))),
+            }
+        }
+    }
+
     async fn del(&mut self, names: Vec<Bytes>) -> Outcome {
         let commands = self.keys(&names)?.into_iter().map(request::Command::Delete).collect();
         let batch = Batch::all(commands);
@@ -431,6 +451,12 @@ impl Options {
             None => client,
         }
     }
+}
+
+/// Whether these words are a SCAN with nothing but options.
+fn lacks_cursor(words: &[Bytes]) -> bool {
+    words[0].eq_ignore_ascii_case(b"scan")
+        && words.get(1).is_none_or(|word| word.iter().all(u8::is_ascii_alphabetic))
 }
 
 fn consistency(stale: bool) -> Consistency {

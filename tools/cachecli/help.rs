@@ -3,8 +3,13 @@
 use clap::Command;
 
 /// The headings, each with its first command. Commands are listed in the order of `args.rs`.
-const HEADINGS: [(&str, &str); 4] =
-    [("Keys", "set"), ("Cluster", "status"), ("Security", "passwd"), ("Trying it out", "bench")];
+const HEADINGS: [(&str, &str); 5] = [
+    ("Keys", "set"),
+    ("Messages", "subscribe"),
+    ("Cluster", "status"),
+    ("Security", "passwd"),
+    ("Trying it out", "bench"),
+];
 
 const SHORT_END: &str = "\
 Without a command, cachecli is an interactive prompt.
@@ -31,7 +36,7 @@ pub fn arrange(program: Command) -> Command {
         if let Some((heading, _)) = HEADINGS.iter().find(|(_, first)| *first == name) {
             template += &format!("\n{header}{heading}:{header:#}\n");
         }
-        template += &format!("  {literal}{name:<9}{literal:#} {about}\n");
+        template += &format!("  {literal}{name:<10}{literal:#} {about}\n");
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
     program.help_template(template).after_help(SHORT_END).after_long_help(LONG_END)

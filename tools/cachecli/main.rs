@@ -24,6 +24,7 @@ mod prompt;
 mod security;
 mod seed;
 mod status;
+mod subscribe;
 mod upgrade;
 
 use std::process::ExitCode;

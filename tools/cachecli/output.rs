@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::args::Output;
 
 /// The exit code if the result could not be written to standard output.
-const NOT_WRITTEN: u8 = 4;
+pub const NOT_WRITTEN: u8 = 4;
 
 /// A result in every format in which it can be printed.
 #[derive(Debug)]
@@ -23,7 +23,11 @@ pub struct Shown {
 impl Shown {
     /// A text, printed with a line end behind it.
     pub fn text(text: impl Into<String>, json: Value) -> Self {
-        let line = format!("{}\n", text.into()).into_bytes();
+        Self::line(format!("{}\n", text.into()).into_bytes(), json)
+    }
+
+    /// Bytes that have their line end already.
+    pub fn line(line: Vec<u8>, json: Value) -> Self {
         Self { table: line.clone(), raw: line, json: Some(json), exit: 0 }
     }
 
@@ -90,13 +94,15 @@ impl Shown {
 
     /// Prints the result and returns the exit code.
     pub fn print(&self, output: Output) -> u8 {
-        let written = write(|stdout| match output {
-            Output::Table if io::stdout().is_terminal() => {
-                stdout.write_all(&for_terminal(&self.table))
-            }
-            _ => stdout.write_all(&self.to_bytes(output)),
-        });
-        if written { self.exit } else { NOT_WRITTEN }
+        if write(|_| self.write(output)) { self.exit } else { NOT_WRITTEN }
+    }
+
+    /// Writes the result to standard output.
+    pub fn write(&self, output: Output) -> io::Result<()> {
+        io::stdout().write_all(&match output {
+            Output::Table if io::stdout().is_terminal() => for_terminal(&self.table),
+            _ => self.to_bytes(output),
+        })
     }
 }
 

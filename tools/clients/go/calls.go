@@ -78,6 +78,9 @@ func (c *Client) Batch(guards []Guard, commands ...*Request) ([]Outcome, error) 
 // RunCall executes any command of Redis in a database. The result is nil, an int64, a float64,
 // a []byte, a string such as "OK", a []any, or for a map a [][2]any. An error of the command
 // is a *Refused.
+//
+// A script whose reply is lost is never sent again, and returns an *OutcomeUnknown. One that
+// ends with an error keeps its earlier writes.
 func (c *Client) RunCall(db byte, name string, words ...string) (any, error) {
 	words, name = append([]string{name}, words...), strings.ToLower(name)
 	// A command counts as a read until a node has said that it does more.

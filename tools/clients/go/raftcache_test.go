@@ -471,3 +471,12 @@ func TestACallIsRepeatedOnlyIfASessionCoversIt(t *testing.T) {
 	expect(t, "a write", call(greater, sessionReply, hangUp), nil)
 	failsWith(t, call(greater, sessionReply, greater, hangUp), "outcome unknown")
 }
+
+func TestAScriptWhoseReplyIsLostIsNotSentAgain(t *testing.T) {
+	proxy := os.Getenv("LOSING_PROXY")
+	if proxy == "" {
+		t.Skip("LOSING_PROXY is not set")
+	}
+	_, err := New(Options{Session: true}, proxy, *liveAddress).RunCall(0, "EVAL", os.Getenv("COUNTING_SCRIPT"), "0")
+	failsWith(t, err, "outcome unknown")
+}

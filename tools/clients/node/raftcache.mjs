@@ -538,6 +538,9 @@ export class Client {
    * Executes any command of Redis. Options: db, stale. The result is null, a BigInt, a number, a Buffer, a string such
    * as 'OK', or an array; a map is one of pairs. An error of the command is thrown as Refused. Calls that are under
    * way together may take effect in any order; a pipeline of `request.command` keeps it.
+   *
+   * A script whose reply is lost is never sent again, and throws OutcomeUnknown. One that ends with an error keeps its
+   * earlier writes.
    */
   async runCall(words, options = {}) {
     const name = `${words[0]}`.toLowerCase();

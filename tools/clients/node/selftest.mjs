@@ -341,6 +341,10 @@ if (process.argv[2] === '--live') {
   await live(process.argv[3]);
   console.log('live: ok at', process.argv[3]);
 }
+if (process.env.LOSING_PROXY) {
+  const losing = new Client([process.env.LOSING_PROXY, process.argv[3]], { session: true });
+  await assert.rejects(losing.runCall(['EVAL', process.env.COUNTING_SCRIPT, 0]), OutcomeUnknown);
+}
 if (process.env.CLOSED_NODE) {
   await logins(process.env);
   console.log('logins: ok');

@@ -633,7 +633,10 @@ class Client:
     def run_call(self, name: Union[str, bytes], *words: Union[str, bytes, float],
                  db: int = 0, stale: bool = False) -> Any:  # fmt: skip
         """Executes any command of Redis. The result is None, an int, a float, bytes, a str such as
-        "OK", a list or a dict. An error of the command is raised as `Refused`."""
+        "OK", a list or a dict. An error of the command is raised as `Refused`.
+
+        A script whose reply is lost is never sent again, and raises `OutcomeUnknown`. One that
+        ends with an error keeps its earlier writes."""
         # A command counts as a read until a node has said that it does more.
         while True:
             effect = self._effects.get(name.lower(), 0)

@@ -364,6 +364,9 @@ if __name__ == "__main__":
     if sys.argv[1:2] == ["--live"]:
         live(sys.argv[2])
         print("live: ok at", sys.argv[2])
+    if "LOSING_PROXY" in os.environ:
+        losing = Client([os.environ["LOSING_PROXY"], sys.argv[2]], session=True)
+        expect("lost script", type(error_of(losing.run_call, "EVAL", os.environ["COUNTING_SCRIPT"], 0)), OutcomeUnknown)
     if "CLOSED_NODE" in os.environ:
         logins(os.environ["CLOSED_NODE"], os.environ["CLOSED_NODE_CA"])
         print("logins: ok")

@@ -1,0 +1,87 @@
+//! A connection that receives messages. It speaks RESP, because the binary protocol has no pushes.
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use super::connection::Connection;
+use super::{Client, Error};
+use crate::request::{ErrorKind, Request};
+
+/// The subscriptions of one connection.
+#[derive(Debug)]
+pub struct Subscription {
+    client: Client,
+    connection: Connection,
+}
+
+impl Client {
+    /// Sends `["SUBSCRIBE", "news"]`, or a PSUBSCRIBE or SSUBSCRIBE, to the first node that serves.
+    pub async fn subscribe(mut self, words: &[impl AsRef<[u8]>]) -> Result<Subscription, Error> {
+        let mut last = Error::Unreachable("no address".to_owned());
+        for _ in 0..self.addresses.len() {
+            match self.subscribe_here(words).await {
+                Ok(connection) => return Ok(Subscription { client: self, connection }),
+                Err(it @ (Error::Unreachable(_) | Error::Refused(ErrorKind::NoLeader, _))) => {
+                    last = it
+                }
+                Err(refusal) => return Err(refusal),
+            }
+            self.use_next_address();
+        }
+        Err(last)
+    }
+
+    async fn subscribe_here(&self, words: &[impl AsRef<[u8]>]) -> Result<Connection, Error> {
+        let mut connection = self.open().await.map_err(Error::Unreachable)?;
+        if let Some(Request::Login { user, password }) = &self.login {
+            self.ask(&mut connection, &[b"AUTH", user.as_bytes(), &password.0]).await?;
+        }
+        let words: Vec<_> = words.iter().map(AsRef::as_ref).collect();
+        self.ask(&mut connection, &words).await?;
+        Ok(connection)
+    }
+
+    async fn ask(&self, connection: &mut Connection, words: &[&[u8]]) -> Result<Vec<Bytes>, Error> {
+        connection.send_resp(words);
+        self.listen(connection).await.unwrap_or_else(|| {
+            let ms = self.timeout.as_millis();
+            Err(Error::Unreachable(format!("{}: no reply in {ms} ms", self.address())))
+        })
+    }
+
+    /// Returns the strings of the next reply or message, or `None` after the timeout.
+    async fn listen(&self, connection: &mut Connection) -> Option<Result<Vec<Bytes>, Error>> {
+        Some(match timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()? {
+            Ok(Ok(strings)) => Ok(strings),
+            Ok(Err((kind, reason))) if kind != ErrorKind::Unknown => {
+                Err(Error::Refused(kind, reason))
+            }
+            Ok(Err((_, reason))) => {
+                Err(Error::Unreachable(format!("{}: {reason}", self.address())))
+            }
+            Err(error) => Err(Error::Unreachable(format!("{}: {error}", self.address()))),
+        })
+    }
+}
+
+impl Subscription {
+    /// Waits for the next message, and returns its channel and its content. After an error,
+    /// messages may be missing, so it is left to the caller to subscribe again.
+    pub async fn receive(&mut self) -> Result<(Bytes, Bytes), Error> {
+        let Self { client, connection } = self;
+        loop {
+            let result = match client.listen(connection).await {
+                Some(result) => result,
+                // Any reply shows that the node is alive, even a refusal.
+                None => client.ask(connection, &[b"PING"]).await,
+            };
+            match result.as_deref() {
+                Ok([kind, .., channel, content]) if kind.ends_with(b"message") => {
+                    return Ok((channel.clone(), content.clone()));
+                }
+                Ok(_) | Err(Error::Refused(..)) => {}
+                Err(error) => return Err(error.clone()),
+            }
+        }
+    }
+}
