@@ -260,6 +260,7 @@ impl<S: Sockets> Frontend<S> {
     ) -> Instant {
         let (shared, position) = (&*self.shared, self.position);
         let mut common = shared.members[position].common.lock();
+        shared.monitors.fetch(&mut common);
         for output in
             std::mem::take(&mut common.pushes).into_iter().map(Output::Push).chain(outputs)
         {
@@ -276,7 +277,6 @@ impl<S: Sockets> Frontend<S> {
                 }
             }
         }
-        shared.monitors.fetch(&mut common);
         common.woken.append(&mut self.ready);
         let now = host.now();
         let mut cx = Context { id: 0, now, common, position, shared, host };

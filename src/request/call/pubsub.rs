@@ -24,6 +24,7 @@ use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::request::event::Event;
 use crate::request::glob::Pattern;
 use crate::request::key::{HIDDEN, Key};
+use crate::request::sentinel::SWITCH_CHANNEL;
 use crate::request::syntax::SYNTAX;
 use crate::request::{Command, Request};
 
@@ -237,6 +238,10 @@ fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
     let (channel, rows, is_shard) =
         (&words[1], data.get(KEY, Kind::Set)?, kind == TopicKind::Shard);
     kind.check(channel)?;
+    // Some clients would connect, and log in, to any address in such a message.
+    if channel == SWITCH_CHANNEL.as_bytes() {
+        return Err(format!("ERR only nodes publish to {SWITCH_CHANNEL}").into());
+    }
     let mut receivers = subscribers(rows, kind.row(channel));
     for row in rows.range(if is_shard { 0..0 } else { rows.section(PATTERNS) }) {
         data.spend_row(row.name.bytes.len() * channel.len())?;
