@@ -27,8 +27,8 @@ use crate::protocol::node_context::{
 use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
 use crate::request::call::Unblock;
-use crate::request::tracking::Note;
 use crate::request::sentinel::Directory;
+use crate::request::tracking::Note;
 use crate::request::{Availability, Health, Security, Status};
 
 /// Reading or writing this many bytes takes about as long as executing one command.

@@ -18,8 +18,8 @@ use crate::request::call::Unblock;
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
-use crate::request::tracking::{Note, Tracked};
 use crate::request::sentinel::Directory;
+use crate::request::tracking::{Note, Tracked};
 use crate::request::{Availability, Health, MemoryLimit, Status};
 
 /// The maximum number of connections of a node that have sent MONITOR.

@@ -169,8 +169,8 @@ impl Router {
         let Clients { trackers, pushes, closed, .. } = &mut self.clients;
         trackers.on_events(&events, closed);
         trackers.send(|connection| self.subscribers.is_subscriber(connection), pushes, closed);
-        let Self { sentinel, group, monitor, clients, .. } = self;
-        events.append(&mut sentinel.advance(group, monitor, &clients.peers, now));
+        let Self { sentinel, group, monitor, clients, subscribers, .. } = self;
+        sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
         self.subscribers.take_events(events);
     }
 

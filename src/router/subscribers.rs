@@ -64,7 +64,7 @@ struct Removal {
 pub struct Subscribers {
     /// The topics of each connection that has any, with those that it has only asked for.
     topics: BTreeMap<u64, BTreeSet<Topic>>,
-    audiences: Audiences,
+    pub audiences: Audiences,
     /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
     sequence: u64,
     pending: BTreeMap<u64, Pending>,

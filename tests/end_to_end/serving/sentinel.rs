@@ -53,7 +53,13 @@ fn the_named_node_changes_only_when_it_stops_serving() {
     assert_eq!(named_by(&cluster, other), Ok(named));
 
     cluster.nodes[named].kill9();
+    eventually("another node is named", || {
+        named_by(&cluster, other).ok().filter(|&it| it != named).ok_or_else(String::new)
+    });
+    let mut moved = RespClient::to(&cluster.nodes[other].address);
+    moved.ask(&["SUBSCRIBE", "+switch-master"]);
     expect_switch(&cluster, named, other, &mut subscriber);
+    assert_eq!(moved.ask(&["PING"]).text(), "*[$pong $]", "a client that has moved gets no switch");
     assert!(ask(&cluster, other, "REPLICAS jobs").contains("$flags $s_down,slave"));
 
     cluster.nodes[third].kill9();
