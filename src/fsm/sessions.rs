@@ -361,7 +361,10 @@ impl Sessions {
         }
         let own = self.shares.get(&user)?;
         let free_bytes = (FULL_SHARES * limits.total_bytes).saturating_sub(self.memory_bytes);
-        let has_too_much = own.memory_bytes > limits.total_bytes.min(free_bytes);
+        // The last part of the memory is kept for a few sessions of each possible user.
+        let (kept_bytes, least_bytes) = (limits.total_bytes / 8, limits.total_bytes / 8 / 1024);
+        let share_bytes = free_bytes.saturating_sub(kept_bytes).max(least_bytes.min(free_bytes));
+        let has_too_much = own.memory_bytes > limits.total_bytes.min(share_bytes);
         (has_too_much || own.by_use.len() > limits.count).then_some(&own.by_use)
     }
 

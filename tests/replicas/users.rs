@@ -224,6 +224,12 @@ fn the_full_sessions_of_many_users_fit_into_a_snapshot() {
     fsm.apply_format(1, Format::V3, None);
     let newest = [1, 2, 3, 4, 5].map(|user| open_sessions(&mut fsm, user, 270, 250_000)[269]);
     assert!(newest.iter().all(|&id| fsm.owner_of_session(id).is_some()));
+    // Further users take what is left, and still can't shut out the last one.
+    for (user, value_bytes) in (6..).zip([250_000, 10_000, 0].map(|it| [it; 12]).concat()) {
+        open_sessions(&mut fsm, user, 40, value_bytes);
+    }
+    let latest = open_sessions(&mut fsm, 99, 1, 0)[0];
+    assert_eq!(fsm.owner_of_session(latest), Some(99));
     let temp = tempfile::tempdir().unwrap();
     let (disk, last) = (StdDisk::open(temp.path()).unwrap(), EntryId::new(1, 1));
     let meta = SnapshotMeta { last, membership: Membership::default() };

@@ -67,7 +67,7 @@ const LAYERS: [(&str, &str); 15] = [
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
 /// unless its files are listed.
-const FOLDERS: [(&str, &str); 5] = [
+const FOLDERS: [(&str, &str); 6] = [
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
@@ -82,18 +82,20 @@ const FOLDERS: [(&str, &str); 5] = [
     ),
     (
         "router",
-        "peers path problems monitor queue waiters forward_ids receipts clients audiences subscribers forward router",
+        "peers path problems monitor queue waiters trackers forward_ids receipts clients audiences \
+         subscribers sentinel forward router",
     ),
     (
         "frontend",
         "limits metrics pause worker listener sockets refusal replies gate host client common \
-         shared context codecs pipeline encryption excess connection rounds",
+         monitors shared context codecs pipeline encryption excess connection rounds",
     ),
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
-         connection clients server info settings config slow acl table in_script transaction",
+         tracking connection clients sentinel server info settings config slow acl table in_script transaction",
     ),
+    ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
     ("protocol/resp/scripts", "lua reply known"),
 ];
 

@@ -107,7 +107,8 @@ fn flush(words: &Words, data: &mut Data) -> Outcome {
     scripts::flush(words, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 }
 
-/// `LOAD|APPEND|REPLACE|FLUSH [LIBRARY name digest text [FUNCTION name flags description]…]…`
+/// Word 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest text` that follows has a
+/// `FUNCTION name flags description` for each of its functions.
 fn put(words: &Words, data: &mut Data) -> Outcome {
     let mut rows =
         if words.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
