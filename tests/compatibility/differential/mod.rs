@@ -17,9 +17,6 @@ mod values;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use bytes::BytesMut;
-use raftcache::protocol::resp::RespCodec;
-use raftcache::protocol::{Codec, Decoded, Limits};
 use stream::Stream;
 
 use crate::support::processes::{Cluster, eventually};
