@@ -113,7 +113,12 @@ impl Common {
 
     /// Makes the next round send a client an encoded message.
     pub fn push(&mut self, id: u64, message: Bytes) {
-        self.pushes.push(Push { to: [id].into(), resp2: message.clone(), resp3: message });
+        self.pushes.push(Push {
+            to: [id].into(),
+            resp2: message.clone(),
+            resp3: message,
+            confirms: None,
+        });
         self.woken.push(id);
     }
 

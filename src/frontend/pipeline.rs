@@ -103,7 +103,8 @@ impl Pipeline {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
             }
             let decoded = self.decode_one(cx);
-            self.has_requests = decoded.is_some() && !self.input.is_empty();
+            self.has_requests =
+                if decoded.is_some() { !self.input.is_empty() } else { self.is_stalled() };
             let Some(decoded) = decoded else {
                 self.wait_for_more(cx);
                 break;
@@ -308,6 +309,9 @@ impl Pipeline {
     pub fn set_reply(&mut self, ticket: Ticket, reply: SlotReply, common: &mut Common) {
         let reply = self.end_blocking(ticket, reply, common);
         self.replies.set(ticket.number, reply);
+        if !self.replies.removals.is_empty() {
+            self.replies.removals.retain(|&number| number != ticket.number);
+        }
         // Only the last request of a client can block it.
         if ticket.number == self.replies.last_number() {
             common.blocked.remove(&ticket.connection);
@@ -316,12 +320,11 @@ impl Pipeline {
 
     /// Sends messages behind the replies to all decoded requests, but not behind a blocked one.
     pub fn push(&mut self, push: &Push, is_blocked: impl FnOnce() -> bool) {
-        let Some(form) = self.codec.as_ref().and_then(|it| it.1.push_form()) else { return };
-        let message = if form.resp3 { &push.resp3 } else { &push.resp2 };
+        let Some(resp3) = self.codec.as_ref().and_then(|it| it.1.pushes_resp3()) else { return };
+        let message = if resp3 { &push.resp3 } else { &push.resp2 };
+        while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}
         if !self.is_closing && !message.is_empty() {
-            self.replies.push(message.clone(), || {
-                form.is_before_last || self.blocking.is_some() || is_blocked()
-            });
+            self.replies.push(message.clone(), || self.blocking.is_some() || is_blocked());
         }
     }
 

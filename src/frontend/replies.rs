@@ -54,6 +54,8 @@ pub struct ReplyQueue {
     pushed: VecDeque<(u64, Bytes)>,
     /// Bytes of these messages.
     pub pushed_bytes: usize,
+    /// The requests that end subscriptions and have not taken effect. Messages pass their replies.
+    pub removals: VecDeque<u64>,
     /// The number of the request in the first slot.
     first_number: u64,
     /// Number of slots without a reply.
@@ -130,7 +132,7 @@ impl ReplyQueue {
         let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
         self.pushed_bytes += message.len();
         let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
-        self.pushed.push_back((before, message));
+        self.pushed.push_back((self.removals.front().copied().unwrap_or(before), message));
     }
 
     /// Makes the messages wait for one more slot, in which the last request goes on.

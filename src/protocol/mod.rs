@@ -131,15 +131,6 @@ pub enum Decoded {
     NoReply,
 }
 
-/// The way in which a connection takes a pushed message.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PushForm {
-    /// Whether the message is in RESP3.
-    pub resp3: bool,
-    /// Whether it comes before the reply to the last request, which ends subscriptions.
-    pub is_before_last: bool,
-}
-
 /// The server's side of one connection.
 pub trait Codec {
     /// Takes one request off the front of `input`, or returns `None` if it is incomplete or its
@@ -195,8 +186,8 @@ pub trait Codec {
         false
     }
 
-    /// How the connection takes a pushed message now; `None` if its protocol has none.
-    fn push_form(&self) -> Option<PushForm> {
+    /// Whether pushed messages have to be in RESP3; `None` if the protocol has none.
+    fn pushes_resp3(&self) -> Option<bool> {
         None
     }
 

@@ -68,7 +68,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use super::node_context::NodeContext;
-use super::{Codec, Decoded, Limits, ProtocolError, PushForm};
+use super::{Codec, Decoded, Limits, ProtocolError};
 use crate::acl::{Calls, User};
 use crate::request::call::pubsub::TopicKind;
 use crate::request::syntax::CommandError;
@@ -130,7 +130,7 @@ pub struct RespCodec {
     awaits_reply: bool,
     /// The last command. Most often the next one is the same, which saves a search.
     last_spec: Option<&'static Spec>,
-    /// The command whose verdict is pending.
+    /// The command that waits for its verdict, or for a change of subscriptions.
     held: Option<Words>,
 }
 
@@ -188,10 +188,17 @@ impl RespCodec {
     }
 
     /// Executes a command that needs no request, or returns its request. Returns `None` if the
-    /// verdict on it is pending.
+    /// command has to wait, as for its verdict.
     fn handle(&mut self, words: &Words, node: &mut dyn NodeContext) -> Option<Decoded> {
         let found = self.look_up(words);
         let name = found.as_ref().map_or("", |spec| spec.declaration.name);
+        // Changes of subscriptions share a commit, but take another way than other commands.
+        if self.pending.back().is_some_and(|it| matches!(it.continuation, Continuation::Confirm(_)))
+            && !(name.ends_with("subscribe") || self.session.only_listens())
+        {
+            self.awaits_reply = true;
+            return None;
+        }
         let is_monitored = node.note_command(name);
         let mut call = Call { words, session: &mut self.session, node, limits: &self.limits, name };
         let permitted = match found.as_ref().map(|spec| acl::authorize(spec, &mut call)) {
@@ -241,7 +248,7 @@ impl RespCodec {
         };
         let wants_reply = wants_reply || matches!(continuation, Continuation::Confirm(_));
         self.awaits_reply = match &continuation {
-            Continuation::Confirm(it) => it.only_removes() || !self.session.only_listens(),
+            Continuation::Confirm(_) => !name.ends_with("subscribe"),
             Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
             Continuation::Write(_) => request.blocking_call().is_some(),
             Continuation::Status(_) => false,
@@ -444,12 +451,11 @@ impl Codec for RespCodec {
         self.awaits_reply
     }
 
-    fn push_form(&self) -> Option<PushForm> {
-        let (resp3, is_before_last) = match self.pending.back().map(|it| &it.continuation) {
-            Some(Continuation::Confirm(it)) => (it.resp3, it.only_removes()),
-            _ => (self.session.resp3, false),
-        };
-        Some(PushForm { resp3, is_before_last })
+    fn pushes_resp3(&self) -> Option<bool> {
+        match self.pending.back().map(|it| &it.continuation) {
+            Some(Continuation::Confirm(it)) => Some(it.resp3),
+            _ => Some(self.session.resp3),
+        }
     }
 
     fn may_listen(&self, user: Option<&User>) -> bool {

@@ -46,7 +46,7 @@ pub enum Event {
 }
 
 /// Encoded messages that clients get without a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Push {
     /// The numbers of the connections.
     pub to: Arc<[u64]>,
@@ -54,6 +54,8 @@ pub struct Push {
     pub resp2: Bytes,
     /// The bytes for those that speak RESP3.
     pub resp3: Bytes,
+    /// The request whose change of subscriptions has taken effect at this place among the messages.
+    pub confirms: Option<u64>,
 }
 
 /// Appends a string to the bytes of a [`Push`].

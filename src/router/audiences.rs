@@ -90,6 +90,7 @@ impl<'a> Delivery<'a> {
 
     pub fn into_pushes(self) -> impl Iterator<Item = Push> {
         self.frames.into_iter().map(|Frames(to, [resp2, resp3])| Push {
+            confirms: None,
             to: to.iter().copied().collect(),
             resp2: resp2.into(),
             resp3: resp3.into(),

@@ -7,7 +7,7 @@
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
 //! repeated until the log has it. A connection that may have missed a message is closed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::audiences::Audiences;
@@ -16,7 +16,7 @@ use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::call::pubsub::{Changes, Owner, Topic, TopicKind, request_to_end};
-use crate::request::event::{Event, SubscriberCounts};
+use crate::request::event::{Event, Push, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 
 /// The stream of the requests that change subscriptions.
@@ -51,6 +51,13 @@ struct Pending {
     deadline: Time,
 }
 
+/// The last request of a connection that adds a topic.
+#[derive(Debug, Clone, Copy)]
+struct Asked {
+    number: u64,
+    is_confirmed: bool,
+}
+
 /// Subscriptions that have ended here, but may still be in the replicated state.
 #[derive(Debug, Default)]
 struct Removal {
@@ -63,7 +70,7 @@ struct Removal {
 #[derive(Debug, Default)]
 pub struct Subscribers {
     /// The topics of each connection that has any, with those that it has only asked for.
-    topics: BTreeMap<u64, BTreeSet<Topic>>,
+    topics: BTreeMap<u64, BTreeMap<Topic, Asked>>,
     pub audiences: Audiences,
     /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
     sequence: u64,
@@ -127,7 +134,8 @@ impl Subscribers {
     ) -> Option<(Ticket, Request)> {
         let (connection, mut replicated) = (ticket.connection, changes.clone());
         replicated.retain(|topic, _| is_replicated(topic));
-        let added = changes.iter().filter(|it| *it.1).map(|it| it.0.clone());
+        let asked = Asked { number: ticket.number, is_confirmed: false };
+        let added = changes.iter().filter(|it| *it.1).map(|it| (it.0.clone(), asked));
         self.topics.entry(connection).or_default().extend(added);
         let timeout =
             if adds(&changes) { group.config().request_timeout } else { UNSUBSCRIBE_TIMEOUT };
@@ -165,9 +173,15 @@ impl Subscribers {
         let connection = ticket.connection;
         let topics = self.topics.entry(connection).or_default();
         for (topic, is_on) in changes {
-            if is_on && reply == Reply::Done && topics.contains(&topic) {
+            let Some(asked) = topics.get_mut(&topic) else { continue };
+            if is_on && reply == Reply::Done {
+                asked.is_confirmed |= asked.number == ticket.number;
                 self.audiences.add(&topic, connection);
-            } else if topics.remove(&topic) {
+            } else if asked.number <= ticket.number {
+                topics.remove(&topic);
+                self.audiences.remove(&topic, connection);
+            } else if !asked.is_confirmed {
+                // A later request of the pipeline adds the topic again.
                 self.audiences.remove(&topic, connection);
             }
         }
@@ -194,8 +208,8 @@ impl Subscribers {
     /// Ends all subscriptions of a connection.
     pub fn close(&mut self, connection: u64) {
         let Some(topics) = self.topics.remove(&connection) else { return };
-        topics.iter().for_each(|topic| self.audiences.remove(topic, connection));
-        let topics = topics.into_iter().filter(is_replicated).collect();
+        topics.keys().for_each(|topic| self.audiences.remove(topic, connection));
+        let topics = topics.into_keys().filter(is_replicated).collect();
         self.queue(Removal { connection, sequence: u64::MAX, topics });
     }
 
@@ -303,6 +317,9 @@ impl Subscribers {
             match self.backlog.pop_front_if(|event| !matches!(event, Event::Message { .. })) {
                 Some(Event::Subscriptions { run, sequence }) if run == group.config().run.0 => {
                     if let Some(pending) = self.pending.remove(&sequence) {
+                        let Ticket { connection, number } = pending.ticket;
+                        let (to, confirms) = ([connection].into(), Some(number));
+                        clients.pushes.push(Push { to, confirms, ..Push::default() });
                         self.finish(pending, Reply::Done);
                     }
                 }
@@ -313,7 +330,7 @@ impl Subscribers {
     }
 
     fn disconnect_all(&mut self, group: &Group, clients: &mut Clients) {
-        let all = self.topics.iter().filter(|(_, topics)| topics.iter().any(is_replicated));
+        let all = self.topics.iter().filter(|(_, topics)| topics.keys().any(is_replicated));
         let all: Vec<u64> = all.map(|(&connection, _)| connection).collect();
         if let (name, count @ 1..) = (&group.config().name, all.len()) {
             log::warn!("{name} may miss messages, so it closes {count} connections of subscribers");

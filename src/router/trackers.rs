@@ -207,7 +207,7 @@ impl Trackers {
                     Some(target) if is_subscriber(target) => (target, resp2, resp3),
                     target => (target.unwrap_or(connection), Bytes::new(), resp3),
                 };
-                pushes.push(Push { to: [to].into(), resp2, resp3 });
+                pushes.push(Push { to: [to].into(), resp2, resp3, confirms: None });
             }
             if *held_bytes > MAX_HELD_BYTES {
                 closed.push(connection);

@@ -464,7 +464,7 @@ impl Cluster {
     }
 
     fn route(&mut self, id: NodeId, effects: Effects) {
-        for push in effects.pushes {
+        for push in effects.pushes.into_iter().filter(|push| push.confirms.is_none()) {
             push.to
                 .iter()
                 .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(&push.resp3));

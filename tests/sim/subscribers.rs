@@ -104,7 +104,7 @@ impl World {
                 _ => {}
             }
         }
-        for push in &effects.pushes {
+        for push in effects.pushes.iter().filter(|push| push.confirms.is_none()) {
             let lines = str::from_utf8(&push.resp3).unwrap().lines();
             let messages = lines.filter_map(|line| line.strip_prefix('#')?.parse::<u64>().ok());
             for connection in push.to.iter() {

@@ -11,10 +11,11 @@ use crate::frontend::replies::SlotReply;
 use crate::group::{Input, Ticket};
 use crate::protocol::Protocol;
 use crate::request::call::Unblock;
+use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
 
 impl Pipeline {
-    /// Queues a request for the ordering thread, and notes whether it may block.
+    /// Queues a request for the ordering thread, and notes whether messages may pass its reply.
     #[inline]
     pub(super) fn pass_on(
         &mut self,
@@ -25,6 +26,8 @@ impl Pipeline {
     ) {
         if request.blocking_call().is_some() && matches!(claim.calls, Calls::One(_)) {
             (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
+        } else if changes_of(&request).is_some_and(|it| it.values().all(|is_on| !is_on)) {
+            self.replies.removals.push_back(ticket.number);
         }
         cx.common.inputs.push(Input::Request { ticket, request, claim });
     }

@@ -14,7 +14,12 @@ fn push(connection: u64) -> Output {
 }
 
 fn push_of(connection: u64, message: bytes::Bytes) -> Output {
-    Output::Push(Push { to: [connection].into(), resp2: message.clone(), resp3: message })
+    Output::Push(Push {
+        to: [connection].into(),
+        resp2: message.clone(),
+        resp3: message,
+        confirms: None,
+    })
 }
 
 /// Sends a command that changes subscriptions. A message is pushed just before the router's reply.

@@ -143,11 +143,6 @@ impl Confirmation {
     pub(super) fn step(self) -> Step {
         (request_for(&self.changes), Continuation::Confirm(Box::new(self)))
     }
-
-    /// Whether it ends subscriptions, and adds none.
-    pub(super) fn only_removes(&self) -> bool {
-        !self.changes.is_empty() && self.changes.values().all(|is_on| !is_on)
-    }
 }
 
 /// A request, and what to do with its reply.
