@@ -17,6 +17,11 @@ use crate::request::Value;
 pub const MAX_MEMORY_BYTES: usize = 64 << 20;
 pub const NO_MEMORY: &str = "ERR the script needs more than 64 MiB of memory, and had no effect";
 
+/// A new block has room for the longest value of a key. This bounds the slowest instruction, which
+/// compares two strings of zero bytes. Lists grow beyond it, because they resize their block.
+const MAX_BLOCK_BYTES: usize = (16 << 20) + SMALL_BYTES;
+const TOO_LARGE: &str = "ERR the script needs a string or a table over 16 MiB, and had no effect";
+
 /// A block up to this size is never refused, because `mlua` allocates some without protection.
 const SMALL_BYTES: usize = 256;
 
@@ -113,6 +118,7 @@ impl Guarded {
 impl Drop for Guarded {
     fn drop(&mut self) {
         // Freeing a million tables takes long, so it is done while the allocator still ticks.
+        // Also, Lua must not be closed in the middle of a collection (CVE-2024-46981).
         self.lua.expire_registry_values();
         let _ = self.lua.gc_collect();
         // SAFETY: All blocks have come from this allocator.
@@ -206,6 +212,9 @@ unsafe extern "C" fn allocate(
         if new > SMALL_BYTES {
             return null_mut();
         }
+    } else if old == 0 && new > MAX_BLOCK_BYTES {
+        guard.halt(TOO_LARGE);
+        return null_mut();
     }
     guard.used_bytes.set(used);
     unsafe {

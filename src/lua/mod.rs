@@ -5,7 +5,6 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `stack.rs` | the stack on which a script can pause |
 //! | `stack.rs` | the stack on which a batch with scripts pauses |
 //! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled texts |
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |

@@ -173,6 +173,7 @@ fn memory_and_depth_are_limited_but_garbage_does_not_count() {
         local t = {} repeat t[#t + 1] = 1 until false
         pcall(function() repeat s = s .. s until false end)
         pcall(string.rep, s, 100)
+        pcall(string.rep, s, 17)
         coroutine.resume(coroutine.create(function() s:rep(100) end))
         local t = {} for i = 1, 99 do t[i] = s end redis.pcall(unpack(t))
         local t = {} for i = 1, 99 do t[i] = s end return t";
@@ -180,6 +181,7 @@ fn memory_and_depth_are_limited_but_garbage_does_not_count() {
         leader.check(&format!("local s = ('x'):rep(2^20) {script} => STOP ERR the …no effect"));
     }
     leader.check("local s = ('x'):rep(2^21) for i = 1, 99 do local _ = s .. i end => nil");
+    leader.check("return #('x'):rep(2^24) => 16777216");
     let recurse = || {
         for step in ["again()", "coroutine.wrap(again)()", "string.gsub('x', '.', again)"] {
             let script = format!("local function again() {step} end again()");
