@@ -93,6 +93,7 @@ fn is_allowed(spec: &Spec) -> bool {
     let name = spec.name.split('|').next().unwrap_or_default();
     (is_on_data && !spec.is_in(Category::Scripting))
         || matches!(name, "cluster" | "command" | "echo" | "info" | "ping" | "select" | "time")
+        || matches!(name, "wait" | "waitaof")
 }
 
 impl Script {
@@ -177,6 +178,9 @@ impl Host for Script {
             "info" => {
                 self.reply(spec, text(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n")))
             }
+            // No node has the script's writes before it ends.
+            "wait" => self.reply(spec, Value::Integer(0)),
+            "waitaof" => self.reply(spec, Value::List([0, 0].map(Value::Integer).into())),
             _ => match calls::Call::new(db, mode.resp3, words.clone()) {
                 Ok(call) => Ok(self
                     .submit(spec, Batch::of(Command::Call(call)))?
