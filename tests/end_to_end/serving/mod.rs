@@ -13,6 +13,7 @@ mod monitor;
 mod notifications;
 mod one_node;
 mod pubsub;
+mod scripts;
 mod sentinel;
 pub mod text_and_http;
 mod tracking;
