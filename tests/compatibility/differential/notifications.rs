@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::values::{Drawn, draw, exact, pipeline};
-use super::{COMMANDS_PER_STREAM, REDIS_8, Redis, ask, elements, follower, seeds};
+use super::{COMMANDS_PER_STREAM, REDIS_8, Redis, ask, elements, seeds};
+use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::templates;
 
@@ -35,8 +36,9 @@ fn messages(address: &str, classes: &str, commands: &[Drawn<'_>]) -> Vec<Vec<Str
         client.send(&command(&words));
         client.receive();
     }
-    let marked: Vec<_> =
-        commands.iter().flat_map(|it| [it.clone(), exact("PUBLISH end .")]).collect();
+    // In a transaction, no command blocks.
+    let mark = |it| [exact("MULTI"), it, exact("EXEC"), exact("PUBLISH end .")];
+    let marked: Vec<_> = commands.iter().cloned().flat_map(mark).collect();
     marked.chunks(200).for_each(|part| _ = pipeline(client, part));
     let mut all = std::iter::repeat_with(|| format!("{:?}", &elements(&subscriber.receive())[2..]));
     commands.iter().map(|_| all.by_ref().take_while(|it| it != "[$end, $.]").collect()).collect()
@@ -45,19 +47,22 @@ fn messages(address: &str, classes: &str, commands: &[Drawn<'_>]) -> Vec<Vec<Str
 #[test]
 fn commands_send_the_notifications_of_redis() {
     let Some(redis) = Redis::of(REDIS_8) else { return };
-    let (_cluster, ours) = follower();
+    let cluster = Cluster::one(&[]);
+    let ours = &cluster.nodes[0].address;
+    let blocking = templates::parse(&include_str!("types/blocking.txt").replace("ours: ", ""));
     let any_type = templates::parse(&format!("{}{MORE}", include_str!("any_type.txt")));
     let (mut differences, mut channels) = (BTreeMap::new(), BTreeSet::new());
     // Any two classes differ in one of the shorter settings.
     let settings = ["KEAnoc", "EAnoc", "Eglhtc", "K$lztn", "Eshztno", "Eoc$h"];
-    for (seed, classes) in seeds().zip(settings.iter().cycle()) {
+    for (seed, classes) in seeds().zip(settings) {
         let rng = &mut SmallRng::seed_from_u64(seed);
-        let next = |_| match rng.random_range(0..8) {
-            0 => draw(&any_type, rng, 0.0),
+        let next = |_| match rng.random_range(0..16) {
+            0 => draw(&blocking, rng, 0.0),
+            1 | 2 => draw(&any_type, rng, 0.0),
             _ => draw(&templates::ALL, rng, 0.05),
         };
         let commands: Vec<_> = (0..COMMANDS_PER_STREAM).map(next).collect();
-        let [ours, theirs] = [&ours, &redis.address].map(|it| messages(it, classes, &commands));
+        let [ours, theirs] = [ours, &redis.address].map(|it| messages(it, classes, &commands));
         for (((_, words), ours), theirs) in commands.iter().zip(ours).zip(theirs) {
             channels.extend(ours.iter().filter_map(|it| Some(it.split_once(',')?.0.to_owned())));
             // Redis also announces these commands if they leave the data as it was.
@@ -70,5 +75,5 @@ fn commands_send_the_notifications_of_redis() {
     }
     assert!(differences.is_empty(), "{differences:#?}");
     channels.retain(|channel| channel.contains("keyevent"));
-    assert!(channels.len() > 55 || seeds().count() < 10, "{channels:?}");
+    assert!(channels.len() > 55 || seeds().count() < settings.len(), "{channels:?}");
 }

@@ -26,10 +26,16 @@ pub fn check(clients: &mut [RespClient], script: &str) {
     }
 }
 
+/// Starts three nodes that keep their leader on a loaded machine.
+pub fn steady_cluster(io_threads: &str) -> Cluster {
+    let cluster = Cluster::of(3, &["--io-threads", io_threads]);
+    check(&mut connect(&cluster, [0]), "0 CONFIG SET election-timeout-ms 2000 => +OK");
+    cluster
+}
+
 #[test]
 fn every_node_announces_expired_and_evicted_keys() {
-    let flags = ["--max-memory-bytes", "8000000"];
-    let mut cluster = Cluster::of(3, &flags);
+    let mut cluster = steady_cluster("1");
     check(
         &mut connect(&cluster, [0, 1, 2]),
         "1 CONFIG SET notify-keyspace-events Q => Invalid event class
@@ -46,9 +52,9 @@ fn every_node_announces_expired_and_evicted_keys() {
          2 => :hexpired $hash]
          0 HPEXPIRE hash 1 FIELDS 1 b => :1
          2 => :hexpired $hash]
-         0 SETRANGE victim 5000000 x => :
+         0 SETRANGE victim 1100000 x => :
          0 EXPIRE victim 100000 => :1
-         0 CONFIG SET maxmemory 4000000 => +OK
+         0 CONFIG SET maxmemory 1mb => +OK
          2 => :evicted $victim]
          0 FLUSHALL => +OK",
     );

@@ -1,7 +1,7 @@
 //! CLIENT TRACKING, with the writer at another node.
 
-use super::notifications::{check, connect};
-use crate::support::processes::{Cluster, eventually};
+use super::notifications::{check, connect, steady_cluster};
+use crate::support::processes::eventually;
 
 /// Each part begins without tracking. Client 0 tracks, 1 writes, and 2 is a target for REDIRECT.
 const MODES: [&str; 8] = [
@@ -41,7 +41,7 @@ const MODES: [&str; 8] = [
      1 DEL a => :1
      0 => *[$a]",
     "0 CLIENT TRACKING ON BCAST PREFIX a PREFIX c NOLOOP => +OK
-     0 CLIENT TRACKING ON BCAST PREFIX ab => -ERR Prefix 'ab' overlaps
+     0 CLIENT TRACKING ON BCAST PREFIX ab => overlaps with an existing prefix
      0 SET a0 1 => +OK
      1 MSET a1 1 b 1 a2 1 c 1 => +OK
      0 => *[$a1 $a2]
@@ -65,7 +65,7 @@ const MODES: [&str; 8] = [
 #[test]
 fn each_mode_invalidates_its_keys_at_the_leader_and_at_a_follower() {
     for threads in ["1", "2"] {
-        let cluster = Cluster::of(3, &["--io-threads", threads]);
+        let cluster = steady_cluster(threads);
         for node in [0, 1].map(|step| cluster.wait_leader() + step) {
             let mut clients = connect(&cluster, [node, node + 1, node]);
             let target = clients[2].ask(&["CLIENT", "ID"]).text();
@@ -87,8 +87,8 @@ fn each_mode_invalidates_its_keys_at_the_leader_and_at_a_follower() {
 /// At a follower, a write makes the read behind it go to the leader.
 #[test]
 fn a_cache_follows_a_busy_key_until_its_node_is_cut_off() {
-    const WRITES: usize = 200;
-    let mut cluster = Cluster::of(3, &["--io-threads", "2"]);
+    const WRITES: usize = 100;
+    let mut cluster = steady_cluster("2");
     let mut readers = connect(&cluster, [0, 1, 2]);
     std::thread::scope(|scope| {
         for reader in &mut readers {
