@@ -20,6 +20,7 @@ use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::{Buffers, NodeContext};
+use crate::request::tracking::Note;
 
 /// Bytes that are read from one client, or written to it, before the next client is served.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -182,6 +183,10 @@ impl Connection {
                     true => FAREWELL_TIMEOUT,
                     false => cx.common.limits.partial_request_timeout,
                 };
+                let client = &cx.client().description;
+                if client.is_subscriber() || client.resp == 3 {
+                    cx.track(Note::Ended);
+                }
                 // This frees the buffers and the codec.
                 (self.pipeline, self.waits) = Default::default();
                 self.pipeline.is_closing = true;

@@ -24,6 +24,8 @@ pub enum Note {
     Read(u64, Option<Vec<Bytes>>),
     /// The replies to the reads up to this number are encoded.
     Replied(u64),
+    /// The connection sends no more messages, although its socket is still open.
+    Ended,
     /// The node tracks at most this many keys; 0 for any number.
     Limit(usize),
 }

@@ -113,6 +113,7 @@ impl Trackers {
                 }
                 self.all.entry(connection).or_default().mode = mode;
             }
+            (Note::Ended, _) => self.close(connection),
             (_, None) => {}
             (Note::Mode(None), Some(tracker)) => {
                 for prefix in mem::take(&mut tracker.mode.prefixes) {

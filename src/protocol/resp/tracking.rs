@@ -33,7 +33,7 @@ fn redirect_of(call: &Call<'_>) -> i64 {
 }
 
 fn exists(call: &mut Call<'_>, id: u64) -> bool {
-    call.node.clients().iter().any(|client| client.id == id)
+    call.node.clients().iter().any(|client| client.id == id && client.command != "quit")
 }
 
 fn set(call: &mut Call<'_>, tracking: Option<Tracking>) {

@@ -8,9 +8,9 @@ const MODES: [&str; 8] = [
     "0 CLIENT TRACKING ON => +OK
      0 MGET a b => *[_ _]
      0 HLEN h => :0
-     0 INFO => tracking_total_keys:3
      1 MSET c 1 a 1 a 2 => +OK
      0 => >[$invalidate *[$a]]
+     0 INFO => tracking_total_keys:2
      1 HSET h f 1 => :1
      0 => *[$h]
      0 SET b 1 => +OK
@@ -75,6 +75,8 @@ fn each_mode_invalidates_its_keys_at_the_leader_and_at_a_follower() {
                 check(&mut clients, &format!("{reset}\n{}", script.replace('#', &target[1..])));
             }
             check(&mut clients, "2 QUIT => +OK");
+            assert!(clients[2].is_closed());
+            check(&mut clients, "0 CLIENT TRACKINGINFO => $broken_redirect");
             eventually("the redirection is broken", || {
                 let reply = clients[0].ask(&["FLUSHALL"]).text();
                 reply.starts_with(">[$tracking-redir-broken").then_some(()).ok_or(reply)
