@@ -13,6 +13,7 @@ use crate::acl::Denial;
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
+use crate::request::call as calls;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use crate::request::{
@@ -262,6 +263,12 @@ impl Call<'_> {
             Verb::Set => Format::AllOk(commands.len()),
         };
         Ok(Plan::Execute(commands, format))
+    }
+
+    /// Makes one command of all words, which the state machine parses.
+    pub(super) fn as_command(&self) -> Result<Command, CommandError> {
+        let words = calls::Words::of((0..self.count()).map(|i| self.get(i)));
+        calls::Call::new(self.session.settings.db, self.session.resp3, words).map(Command::Call)
     }
 
     /// Returns a plan whose reply is written by `write`.

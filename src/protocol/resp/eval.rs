@@ -1,9 +1,11 @@
 //! The commands about scripts in a cluster below format 3, which has no Lua and no functions.
 
 use super::call::{Call, Plan, PlanResult};
+use super::format;
 use super::scripts::LoadedTexts;
 use crate::format::Format;
-use crate::request::Command;
+use crate::request::syntax::CommandError;
+use crate::request::{Answer, Command, Value};
 
 /// Plans a command about scripts, unless it has to become a call.
 pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {
@@ -16,10 +18,11 @@ pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {
     // Only this connection knows a text that it has loaded before the upgrade.
     let by_digest = call.name.starts_with("evalsha");
     if call.node.format() >= Format::V3 && !(by_digest && call.session.scripts.has(call.get(1))) {
-        return None;
+        return (call.name == "script|exists").then(|| stored_or_known(call));
     }
     Some(match call.name {
         _ if by_digest => known_by_digest(call),
+        "eval" | "eval_ro" if let Err(error) = key_count(call) => Err(error),
         "eval" | "eval_ro" => {
             let digest = call.session.scripts.load(call.words.get(1))?.digest.clone();
             eval(call, digest.as_bytes())
@@ -37,9 +40,29 @@ pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {
             })
         }),
         "script|flush" | "function|flush" if is_sync(call) => call.ok(),
+        "script|flush" => Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+        "function|flush" if call.count() == 3 => {
+            Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into())
+        }
+        "function|flush" => Err(call.invalid_subcommand()),
         "function|list" => call.reply(|out| out.array(0)),
         _ => return None,
     })
+}
+
+/// SCRIPT EXISTS in format 3, which also counts the digests that work without a stored text.
+fn stored_or_known(call: &Call<'_>) -> PlanResult {
+    let known =
+        Vec::from_iter((2..call.count()).map(|i| call.session.scripts.find(call.get(i)).is_some()));
+    let format = format::Format::of(move |answer, out| {
+        let Answer::Value(value) = answer else { return out.null() };
+        let Ok(Value::List(stored)) = value.clone().unpacked() else { return out.value(value) };
+        out.array(stored.len());
+        for (stored, &is_known) in stored.iter().zip(&known) {
+            out.integer((is_known || *stored == Value::Integer(1)).into());
+        }
+    });
+    Ok(Plan::Execute(vec![call.as_command()?], format))
 }
 
 pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -53,11 +76,7 @@ fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
     if digest.len() != 40 {
         return Err(NO_SCRIPT.into());
     }
-    let keys = match usize::try_from(call.integer(2)?) {
-        Ok(count) if count <= call.count() - 3 => count,
-        Ok(_) => return Err("ERR Number of keys can't be greater than number of args".into()),
-        Err(_) => return Err("ERR Number of keys can't be negative".into()),
-    };
+    let keys = key_count(call)?;
     let text = call.session.scripts.find(digest).ok_or(NO_SCRIPT)?;
     let values = (3 + keys..call.count()).map(|i| call.bytes(i)).collect();
     let (commands, format) =
@@ -67,4 +86,12 @@ fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
         return Err("ERR Write commands are not allowed from read-only scripts.".into());
     }
     Ok(Plan::Execute(commands, format))
+}
+
+fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
+    match usize::try_from(call.integer(2)?) {
+        Ok(count) if count <= call.count() - 3 => Ok(count),
+        Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
+        Err(_) => Err("ERR Number of keys can't be negative".into()),
+    }
 }

@@ -87,9 +87,7 @@ fn of_call(&calls::Definition { declaration, group, memory, .. }: &calls::Defini
 }
 
 fn plan_call(call: &mut Call<'_>) -> PlanResult {
-    let words = calls::Words::of((0..call.count()).map(|i| call.get(i)));
-    let call = calls::Call::new(call.session.settings.db, call.session.resp3, words)?;
-    execute(Command::Call(call), Format::Bulk)
+    execute(call.as_command()?, Format::Bulk)
 }
 
 /// Whether the words of a command stay together in one command of the state machine.

@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use stream::Stream;
 
+use raftcache::format::Format;
+
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient, command};
 use crate::support::tools::skip;
@@ -267,10 +269,12 @@ fn random_commands_get_the_replies_of_redis() {
 #[test]
 fn scripts_have_the_same_effect_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
-    let cluster = Cluster::of(3, &[]);
-    let leader = cluster.wait_leader();
-    let follower = (0..3).find(|&i| i != leader).unwrap();
-    scripts::compare(&cluster.nodes[follower].address, &redis.address);
+    for format in [Format::V2, Format::V3] {
+        let cluster = Cluster::in_format(format, 3, &[]);
+        let follower = (cluster.wait_leader() + 1) % 3;
+        RespClient::to(&redis.address).ask(&["FLUSHALL"]);
+        scripts::compare(&cluster.nodes[follower].address, &redis.address);
+    }
 }
 
 #[test]

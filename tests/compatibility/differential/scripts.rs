@@ -400,7 +400,7 @@ pub fn compare(node: &str, redis: &str) {
 #[test]
 fn every_recognized_script_is_compared() {
     let rows = TABLE.lines().filter(|line| line.starts_with("    \""));
-    let names: Vec<_> = rows.filter_map(|row| row.split('"').nth(3)).collect();
+    let names: Vec<_> = rows.filter_map(|row| row.split('"').nth(1)).collect();
     let compared: Vec<_> = SCRIPTS.iter().map(|(name, ..)| *name).collect();
     assert_eq!(names, compared);
 }
