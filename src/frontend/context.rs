@@ -277,7 +277,7 @@ impl NodeContext for Context<'_> {
         // The password may be newer than the snapshot that the node is loading.
         if let Poll::Ready(Err(denial)) = &mut verdict
             && self.client().gate.is_caught_up == Some(false)
-            && self.host.availability() == Availability::Loading
+            && self.host.counts().loads_snapshot
         {
             *denial = Denial::Loading;
         }

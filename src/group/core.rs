@@ -33,6 +33,8 @@ const SILENT_AFTER: Duration = Duration::from_secs(1);
 pub struct Counts {
     /// Whether it serves clients. It doesn't if it can't trust its own state.
     pub serves: bool,
+    /// Whether it is loading the keys of a snapshot from its leader.
+    pub loads_snapshot: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
     /// The shortest election timeout that it uses.

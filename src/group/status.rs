@@ -141,6 +141,7 @@ impl Group {
     pub(crate) fn counts(&self, forwarded: u64) -> Counts {
         Counts {
             serves: self.serves(),
+            loads_snapshot: self.core.raft.is_loading(),
             notified: self.core.fsm.notified_classes(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),

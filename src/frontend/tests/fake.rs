@@ -16,7 +16,7 @@ use crate::frontend::{
     Wake,
 };
 use crate::fsm::{self, Action, Fsm, Proposal};
-use crate::group::{Input, ReadPermit, Ticket};
+use crate::group::{Counts, Input, ReadPermit, Ticket};
 use crate::request::{
     Availability, Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request,
 };
@@ -190,6 +190,10 @@ impl Host for FakeHost {
 
     fn seed(&self) -> u64 {
         1
+    }
+
+    fn counts(&self) -> Counts {
+        Counts { loads_snapshot: self.availability == Availability::Loading, ..Counts::default() }
     }
 
     fn is_caught_up(&self) -> bool {
