@@ -348,7 +348,10 @@ impl Group {
     pub(crate) fn end_turn(&mut self, now: Now, Turn { ready, has_more_work }: Turn) -> Effects {
         let core = &mut self.core;
         let has_more_work = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN) || has_more_work;
-        let has_more_work = self.scripts.is_turn_full() || core.draft.end_turn() || has_more_work;
+        if self.scripts.is_turn_full() {
+            core.draft.keep();
+        }
+        let has_more_work = core.draft.end_turn() || has_more_work;
         let has_more_work = self.scripts.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
         core.out.work.extend(self.streams.long_calls.end_turn());
         if let Some(fault) = core.raft.fault() {

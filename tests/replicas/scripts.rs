@@ -142,6 +142,19 @@ fn the_time_limit_counts_the_long_commands_of_a_script() {
 }
 
 #[test]
+fn the_time_limit_does_not_count_the_wait_for_earlier_entries() {
+    let mut cluster = cluster();
+    let [leader, ..] = cluster.roles();
+    cluster.stuck_workers = true;
+    cluster.send(leader, 1, crate::collections::call(&format!("RPUSH l{}", " x".repeat(500))));
+    let asked = cluster.send(leader, 2, eval("return redis.call('LLEN', 'l')"));
+    cluster.run_ms(2000);
+    assert_eq!(cluster.reply(asked), None);
+    cluster.stuck_workers = false;
+    assert_eq!(shown(cluster.wait_for(asked)), "500");
+}
+
+#[test]
 fn a_client_whose_first_attempt_waits_for_a_script_can_be_unblocked() {
     let mut cluster = cluster();
     let [leader, ..] = cluster.roles();
@@ -162,10 +175,11 @@ fn scripts_do_not_starve_an_entry_that_is_prepared_in_several_turns() {
     let mut cluster = cluster();
     let [leader, ..] = cluster.roles();
     let names = Vec::from_iter((0..1000).map(|n| format!("{n:01000}")));
-    let many = Many::new(Verb::Delete, 0, names.iter().map(String::as_bytes)).unwrap();
+    let many =
+        Many::new(Verb::Delete, 0, names.iter().map(String::as_bytes).chain([&b"n"[..]])).unwrap();
     let scripts = [(); 5].map(|()| cluster.send(leader, 1, eval(SLOW_COUNT)));
-    assert_eq!(shown(cluster.call(leader, 2, Request::run(Command::Many(many)))), "0");
-    assert_eq!(cluster.reply(scripts[4]), None);
+    assert_eq!(shown(cluster.call(leader, 2, Request::run(Command::Many(many)))), "1");
+    assert_eq!(shown(cluster.wait_for(scripts[4])), "4");
 }
 
 #[test]

@@ -45,6 +45,11 @@ impl Draft {
         !self.has_all_of(list)
     }
 
+    /// Keeps the draft through a turn that had no time for its request.
+    pub fn keep(&mut self) {
+        self.has_grown = true;
+    }
+
     fn is_for(&self, list: &[u8]) -> bool {
         !list.is_empty() && std::ptr::eq(&self.list[..], list)
     }

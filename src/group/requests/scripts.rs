@@ -37,8 +37,9 @@ pub type Finished = Result<(Proposal, Growth), Reply>;
 struct Running {
     ticket: Ticket,
     is_full: bool,
-    began_at: Time,
-    /// The time that it has taken, with its waits for entries and jobs.
+    /// The time up to which `spent` counts; `None` while it waits for an entry.
+    ran_at: Option<Time>,
+    /// The time that it has taken, with its jobs. A slow commit is not its fault.
     spent: Duration,
     stamp_ms: u64,
     /// `None` unless the batch is on the stack.
@@ -143,8 +144,8 @@ impl Scripts {
             let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
             self.stack.insert(stack).slice.left.set(slice_of(core));
         }
-        let (ticket, began_at, spent) = (pending.ticket, now.time, Duration::ZERO);
-        self.running = Some(Running { ticket, is_full, began_at, spent, stamp_ms: 0, need: None });
+        let (ticket, ran_at, spent) = (pending.ticket, None, Duration::ZERO);
+        self.running = Some(Running { ticket, is_full, ran_at, spent, stamp_ms: 0, need: None });
         core.is_script_running = true;
 
         self.preview.release(&core.fsm);
@@ -168,14 +169,15 @@ impl Scripts {
             unreachable!("the batch is admitted")
         };
         let limit = core.config.request_timeout / 2;
-        if running.need.is_some() {
-            running.spent = running.spent.max(now.time.since(running.began_at));
+        if let Some(at) = running.ran_at.take() {
+            running.spent += now.time.since(at);
         }
         stack.slice.read();
         loop {
             let is_done = matches!(running.need, Some(Need::Batch(_)));
             if !is_done && stack.slice.is_over() {
                 running.spent += slice_of(core);
+                running.ran_at = Some(now.time + slice_of(core));
                 self.wants_turn = true;
                 return Ok(None);
             }
@@ -185,7 +187,7 @@ impl Scripts {
                     let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
                         return Ok(None);
                     };
-                    (running.stamp_ms, running.began_at) = (stamp_ms, now.time);
+                    running.stamp_ms = stamp_ms;
                     let setting = Setting {
                         users: core.users().clone(),
                         login: pending.claim.login,
@@ -211,9 +213,12 @@ impl Scripts {
                             Resume::With(Ok(reply))
                         }
                         Err(Delay::Pause) => continue,
-                        Err(Delay::Wait) => return Ok(None),
+                        Err(Delay::Wait) => {
+                            running.ran_at = self.is_worker_busy.then_some(now.time);
+                            return Ok(None);
+                        }
                         Err(Delay::Job(job)) => {
-                            self.job = Some(job);
+                            (self.job, running.ran_at) = (Some(job), Some(now.time));
                             return Ok(None);
                         }
                     }
