@@ -334,7 +334,9 @@ impl Process {
         let mut journal = JournalWorker::new(wal);
         journal.report_space(&mut |input| self.inbox.push(input));
         self.journal = Some(Thread::new(journal));
-        let config = SnapshotConfig { chunk_bytes: plan.chunk_bytes, ..SnapshotConfig::default() };
+        // Queues and scripts make the state several times as large, and each chunk takes a round trip.
+        let chunk_bytes = plan.chunk_bytes * if plan.has_queues() { 4 } else { 1 };
+        let config = SnapshotConfig { chunk_bytes, ..SnapshotConfig::default() };
         let snapshots = SnapshotWorker::with_config(disk, cluster, config);
         self.snapshots = Some(Thread::new(snapshots));
     }
