@@ -135,6 +135,8 @@ fn compare(seed: u64, addresses: [&str; 2], unseen: &mut BTreeSet<String>) -> Re
         let watched = commands[WATCHED].1.iter().find(|word| word.contains(':'));
         let watched =
             watched.filter(|_| !UNWATCHED.split(' ').any(|it| it == commands[WATCHED].1[0]));
+        // Redis lets a WATCH pass if an overflowing BITFIELD has only lengthened the string.
+        let watched = watched.filter(|_| !commands[WATCHED].1.iter().any(|it| it == "FAIL"));
         let watch = exact(&format!("WATCH {}", watched.map_or("absent", |key| key)));
         commands.insert(WATCHED + 1, exact("MULTI"));
         commands.insert(WATCHED, watch);
