@@ -17,7 +17,7 @@ use super::shebang;
 use crate::request::call::Words;
 use crate::request::call::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
 use crate::request::call::scripts::{Digest, NO_SCRIPT, parse_digest};
-use crate::request::syntax::NOT_AN_INTEGER;
+use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 
 /// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
@@ -94,7 +94,7 @@ impl Interpreter {
 
     fn check_memory(&self) -> Result<()> {
         if self.sandbox.guard().ask(|host| Ok(host.is_full()))? {
-            return refuse("OOM command not allowed when used memory > 'maxmemory'.");
+            return refuse(OUT_OF_MEMORY);
         }
         Ok(())
     }

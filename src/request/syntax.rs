@@ -35,6 +35,9 @@ pub const WRONG_TYPE: CommandError = CommandError(Cow::Borrowed(
     "WRONGTYPE Operation against a key holding the wrong kind of value",
 ));
 
+/// The error for a command that needs memory when there is none.
+pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
 /// Parses the cursor of a scan as C's `strtoul` does: an empty text is 0, and a sign is allowed.
 pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     let number = |digits| std::str::from_utf8(digits).ok()?.parse::<u64>().ok();

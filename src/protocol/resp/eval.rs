@@ -4,6 +4,7 @@ use super::call::{Call, Plan, PlanResult};
 use super::format;
 use super::scripts::LoadedTexts;
 use crate::format::Format;
+pub(super) use crate::request::call::scripts::NO_SCRIPT;
 use crate::request::syntax::CommandError;
 use crate::request::{Answer, Command, Value};
 
@@ -65,7 +66,7 @@ fn stored_or_known(call: &Call<'_>) -> PlanResult {
     Ok(Plan::Execute(vec![call.as_command()?], format))
 }
 
-pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+pub(super) const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 
 /// Executes the known script whose digest is word 1.
 pub(super) fn known_by_digest(call: &mut Call<'_>) -> PlanResult {
@@ -83,7 +84,7 @@ fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
         text.translate((3..3 + keys).map(|i| call.key(i)).collect(), values)?;
     // EVAL_RO and EVALSHA_RO don't execute scripts that write.
     if call.name.ends_with("_ro") && commands.iter().any(Command::is_write) {
-        return Err("ERR Write commands are not allowed from read-only scripts.".into());
+        return Err(READ_ONLY.into());
     }
     Ok(Plan::Execute(commands, format))
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::lcs::Lcs;
 use super::write::Writer;
-use crate::request::syntax::{WRONG_TYPE, failed};
+use crate::request::syntax::{OUT_OF_MEMORY, WRONG_TYPE, failed};
 use crate::request::{Answer, ErrorKind, Failure, Reply, Ttl};
 
 /// How the answers to a command become its reply.
@@ -192,7 +192,7 @@ pub(super) fn write_error(reply: &Reply, out: &mut Writer<'_>) {
         ErrorKind::NoLeader | ErrorKind::NotServing => "CLUSTERDOWN",
         ErrorKind::Unknown => "UNKNOWN",
         ErrorKind::OutOfMemory => {
-            return out.error("OOM command not allowed when used memory > 'maxmemory'.");
+            return out.error(OUT_OF_MEMORY);
         }
         ErrorKind::NoAuth | ErrorKind::WrongPassword | ErrorKind::NoPermission => {
             return out.error(&kind.with_word(reason));

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use parking_lot::MutexGuard;
 
 use super::call::{Call, Continuation, Plan, Spec, batch_request, flags};
-use super::eval::{NO_SCRIPT, known_by_digest};
+use super::eval::{NO_SCRIPT, READ_ONLY, known_by_digest};
 use super::format::write_error;
 use super::parse::Words;
 use super::session::{REDIS_VERSION, Session};
@@ -21,10 +21,8 @@ use crate::protocol::Limits;
 use crate::protocol::node_context::{NoNode, NodeContext};
 use crate::protocol::slow_log::SlowLog;
 use crate::request::call as calls;
-use crate::request::syntax::CommandError;
+use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Category, Command, Consistency, Reply, Request, Value};
-
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 
 /// Returns what a replica needs to run scripts. With no `clock`, their time is counted in steps.
 pub fn interpreter(clock: Option<fn() -> Duration>) -> Interpreter {
@@ -165,7 +163,7 @@ impl Host for Script {
         if !mode.may_write && (writes || spec.name.ends_with("publish")) {
             return error(READ_ONLY);
         } else if lacks_memory && spec.flags == flags::GROWS {
-            return error("OOM command not allowed when used memory > 'maxmemory'.");
+            return error(OUT_OF_MEMORY);
         }
         self.has_written.update(|has| has || writes);
         let (unix_ms, db) = (self.run.setting.unix_ms, self.session.borrow().settings.db);
