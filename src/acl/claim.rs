@@ -4,12 +4,13 @@
 //! commands with the same effect. The keys are always taken from the batch that will be executed.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::user::{Denial, User};
 use super::users::{Login, Users};
 use crate::request::operation::definitions;
 use crate::request::security::{KeyAccess, SecurityChange};
-use crate::request::{Access, Batch, Category, Command, Declaration, Expiry, Request, Verb};
+use crate::request::{Access, Batch, Call, Category, Command, Declaration, Expiry, Request, Verb};
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,6 +38,12 @@ pub enum Calls {
 impl Claim {
     /// The claim of a request that a node makes itself.
     pub const OF_NODE: Self = Self { login: Login::ANONYMOUS, calls: Calls::Exempt };
+
+    /// The call and the timeout of a request that may block. A transaction never does.
+    #[inline]
+    pub(crate) fn blocking_call<'a>(&self, request: &'a Request) -> Option<(&'a Call, Duration)> {
+        request.blocking_call().filter(|_| matches!(self.calls, Calls::One(_)))
+    }
 
     /// Checks that the sender may make a request.
     #[inline]

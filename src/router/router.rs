@@ -15,7 +15,7 @@ use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
-use super::waiters::{Waiters, blocking_call};
+use super::waiters::Waiters;
 use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{
@@ -192,7 +192,7 @@ impl Router {
         claim: &Claim,
         read_clock: impl FnOnce() -> Now,
     ) -> Option<Reply> {
-        let batch = reads_of(request).filter(|_| blocking_call(request, claim).is_none())?;
+        let batch = reads_of(request).filter(|_| claim.blocking_call(request).is_none())?;
         if matches!(permit, ReadPermit::NotChecked) {
             *permit = self.group.read_permit(read_clock());
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use crate::acl::{Calls, Claim};
+use crate::acl::Claim;
 use crate::group::requests::pending::NO_LEADER;
 use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
@@ -119,12 +119,6 @@ pub struct Waiters {
     bytes: usize,
 }
 
-/// The call and the timeout of a request that may block. A transaction never does.
-#[inline]
-pub fn blocking_call<'a>(request: &'a Request, claim: &Claim) -> Option<(&'a Call, Duration)> {
-    request.blocking_call().filter(|_| matches!(claim.calls, Calls::One(_)))
-}
-
 fn key_of(query: &Call) -> &Key {
     &query.keys()[0].0
 }
@@ -157,7 +151,7 @@ impl Waiters {
     /// no further request before the reply.
     #[inline]
     pub fn add(&mut self, ticket: Ticket, request: &Request, claim: &Claim) -> Option<Request> {
-        let (call, timeout) = blocking_call(request, claim)?;
+        let (call, timeout) = claim.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
         let competes =
             call.is_write() && call.keys().iter().any(|it| self.queues.contains_key(&it.0));

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::Pipeline;
-use crate::acl::{Calls, Claim};
+use crate::acl::Claim;
 use crate::frontend::common::Common;
 use crate::frontend::context::Context;
 use crate::frontend::replies::SlotReply;
@@ -24,7 +24,7 @@ impl Pipeline {
         claim: Claim,
         cx: &mut Context,
     ) {
-        if request.blocking_call().is_some() && matches!(claim.calls, Calls::One(_)) {
+        if claim.blocking_call(&request).is_some() {
             (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
         } else if changes_of(&request).is_some_and(|it| it.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);
