@@ -7,7 +7,8 @@
 //! if it was never sent, if it is a read, or if it is a write with a stamp: the number of a session
 //! and the number of the write in it. The cluster executes each stamped write once.
 //! [`Client::with_session`] stamps all writes. Without a stamp, a write whose reply is lost fails
-//! with [`Error::Unknown`]. No session covers a script, so one that may write is never sent again.
+//! with [`Error::Unknown`]. No session covers a script that may write or a blocking pop, so they
+//! are never sent again.
 //!
 //! **Requests take effect in their order.** So a request isn't sent again if a later one may have
 //! taken effect; see [`Client::call_many`].
@@ -108,7 +109,7 @@ impl Client {
 
     /// Sets the maximum time for a connection and for each reply. The default is 5 seconds, which
     /// is longer than a node needs to reply that it can't execute a request. The lookup of a host
-    /// name has 30 seconds of its own.
+    /// name has 30 seconds of its own, and a blocking command has its own timeout in addition.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -296,7 +297,7 @@ impl Client {
         let (mut failure, mut needs_login) = (None, false);
         for call in unsettled(calls) {
             if failure.is_none() {
-                match self.receive_from(connection).await {
+                match self.receive_from(connection, call.wait()).await {
                     Ok(reply) => {
                         needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
                         call.note_reply(reply);
@@ -311,11 +312,16 @@ impl Client {
         failure.is_none() && !needs_login
     }
 
-    async fn receive_from(&self, connection: &mut Connection) -> Result<Reply, String> {
-        let reason = match timeout(self.timeout, connection.receive(&self.limits)).await {
+    async fn receive_from(
+        &self,
+        connection: &mut Connection,
+        wait: Duration,
+    ) -> Result<Reply, String> {
+        let limit = self.timeout.saturating_add(wait);
+        let reason = match timeout(limit, connection.receive(&self.limits)).await {
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no reply in {} ms", self.timeout.as_millis()),
+            Err(_) => format!("no reply in {} ms", limit.as_millis()),
         };
         Err(format!("{}: {reason}", self.address()))
     }
@@ -349,7 +355,7 @@ impl Client {
         let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
         let sent = connection.send(login, &self.limits);
         sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))?;
-        match self.receive_from(connection).await {
+        match self.receive_from(connection, Duration::ZERO).await {
             Ok(Reply::Error(kind @ ErrorKind::WrongPassword, reason)) => {
                 Err(Error::Refused(kind, format!("cannot log in as {user:?}: {reason}")))
             }
@@ -395,7 +401,8 @@ impl Client {
         let Some(mut connection) = self.connection.take() else {
             return Err(Error::Unknown("the connection was lost".to_owned()));
         };
-        let reply = self.receive_from(&mut connection).await.map_err(Error::Unknown)?;
+        let reply =
+            self.receive_from(&mut connection, Duration::ZERO).await.map_err(Error::Unknown)?;
         self.connection = Some(connection);
         match reply {
             Reply::Error(ErrorKind::Unknown, reason) => Err(Error::Unknown(reason)),

@@ -187,8 +187,8 @@ impl Client {
     /// Executes any command of Redis in database `db`, such as `["HSET", "user:1", "name", "Ada"]`.
     /// The reply has the shape of RESP3, and an error reply becomes [`Error::Refused`].
     ///
-    /// A script whose reply is lost is never sent again, and ends with [`Error::Unknown`]. One that
-    /// raises an error keeps its earlier writes.
+    /// A script or a blocking pop whose reply is lost is never sent again, and ends with
+    /// [`Error::Unknown`]. A script that raises an error keeps its earlier writes.
     pub async fn run_call(&mut self, db: u8, words: &[impl AsRef<[u8]>]) -> Result<Value, Error> {
         self.run_call_with(db, words, Consistency::Linearizable).await
     }

@@ -1,8 +1,10 @@
 //! The attempts to execute a request, and whether it may be sent again.
 
+use std::time::Duration;
+
 use super::Error;
 use super::connection::CLOSED;
-use crate::protocol::calls::{Effect, Invocation};
+use crate::protocol::calls::{Effect, Invocation, wait_of};
 use crate::request::{Command, ErrorKind, Reply, Request, SessionStamp};
 
 /// The content of a frame.
@@ -55,6 +57,12 @@ impl PendingCall {
             | Request::AwaitDurable { .. }
             | Request::Usage(_) => false,
         }
+    }
+
+    /// The time for which a node may hold it back, because it is a blocking command.
+    pub fn wait(&self) -> Duration {
+        let Frame::Call(call) = &self.frame else { return Duration::ZERO };
+        wait_of(&call.words).unwrap_or_default()
     }
 
     pub fn is_stamped(&self) -> bool {

@@ -4,6 +4,7 @@
 //! Its reply becomes a [`Value`]. So a new command needs no code here.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -13,8 +14,8 @@ use super::resp::{RespCodec, find_declaration, value_of};
 use super::{Codec, Decoded, Limits};
 use crate::acl::Calls;
 use crate::request::{
-    Answer, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request, SessionStamp,
-    Value,
+    Answer, Call, Category, Consistency, DATABASES, Declaration, ErrorKind, Reply, Request,
+    SessionStamp, Value,
 };
 
 /// Finds the command or the subcommand that these words call.
@@ -40,6 +41,12 @@ fn is_scripting(command: &Declaration) -> bool {
     command.is_in(Category::Scripting)
 }
 
+/// The time for which these words may block, if they block at all.
+pub(crate) fn wait_of(words: &[Bytes]) -> Option<Duration> {
+    declaration_of(words).filter(|command| command.is_in(Category::Blocking))?;
+    Call::parse(0, words).ok()?.timeout()
+}
+
 /// The most that a command does. This decides whether a client may send it again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
@@ -47,7 +54,8 @@ pub enum Effect {
     Read = 0,
     /// It changes keys or publishes, and a session recognises a repetition.
     Write = 1,
-    /// It may run a script, or change users, settings or connections, which no session covers.
+    /// No session covers it: it runs a script, waits for an element to take, or changes users,
+    /// settings or connections.
     Other = 2,
 }
 
@@ -57,8 +65,10 @@ impl Effect {
         declaration_of(words).map(|command| match command.name {
             _ if command.is_in(Category::Admin) => Self::Other,
             "eval" | "evalsha" | "fcall" => Self::Other,
-            _ if command.is_in(Category::Write) && is_scripting(command) => Self::Other,
-            _ if command.is_in(Category::Write) => Self::Write,
+            _ if command.is_in(Category::Write) => {
+                let is_covered = !is_scripting(command) && wait_of(words).is_none();
+                if is_covered { Self::Write } else { Self::Other }
+            }
             "publish" | "spublish" => Self::Write,
             _ => Self::Read,
         })
@@ -78,11 +88,12 @@ pub(crate) struct Invocation {
 
 impl Invocation {
     /// Whether the command does more than the client is prepared for. A write without a stamp is
-    /// never sent again, so it may be a script.
+    /// never sent again, so it may be a script or a blocking pop.
     pub fn exceeds_effect(&self) -> bool {
         let is_sent_once = self.allowed == Effect::Write && self.session.is_none();
+        let is_on_keys = |it: &Declaration| is_scripting(it) || it.is_in(Category::Blocking);
         Effect::of(&self.words) > Some(self.allowed)
-            && !(is_sent_once && declaration_of(&self.words).is_some_and(is_scripting))
+            && !(is_sent_once && declaration_of(&self.words).is_some_and(is_on_keys))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command as Process, Stdio};
+use std::time::Duration;
 
 use raftcache::client::Error;
 use raftcache::protocol::http::result_json;
@@ -147,6 +148,29 @@ fn a_script_whose_reply_is_lost_runs_once() {
     let script = Command::Call(Call::parse(0, &["fcall", "f", "0"]).unwrap());
     let reply = with_session(address).ask(async |it| it.call(Request::run(script)).await);
     assert_eq!(reply, Ok(Reply::Answers(vec![Answer::Value(Value::Integer(5))])));
+}
+
+#[test]
+fn a_blocking_pop_waits_longer_than_the_timeout_of_a_client_with_a_session() {
+    let cluster = Cluster::one(&[]);
+    let address = &cluster.nodes[0].address;
+    let (mut worker, mut producer) = (cluster.user(), cluster.user());
+    worker.client = worker.client.with_session().with_timeout(Duration::from_secs(2));
+    assert_eq!(call(&mut worker, "blpop jobs 2.1"), Ok(Value::Null));
+    let pop = std::thread::spawn(move || call(&mut worker, "brpoplpush jobs taken 0"));
+    let mut observer = RespClient::to(address);
+    while !observer.ask(&["INFO", "clients"]).text().contains("blocked_clients:1") {
+        assert!(!pop.is_finished(), "{:?}", pop.join());
+    }
+    call(&mut producer, "rpush jobs a b c").unwrap();
+    assert_eq!(pop.join().unwrap(), Ok(Value::Bytes("c".into())));
+    cli(
+        &cluster,
+        &format!("--addr {},{address} blpop jobs 0", losing_proxy(address)),
+        5,
+        "unknown",
+    );
+    assert_eq!(call(&mut producer, "llen jobs"), Ok(Value::Integer(1)));
 }
 
 #[test]
