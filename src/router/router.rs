@@ -479,8 +479,13 @@ impl Router {
         group.expire(now);
         clients.take_outputs(group);
         forwarding.expire(group, clients, now);
-        for pending in clients.queue.take_expired(now) {
-            clients.tell(pending.ticket, Outcome::Overtaken, group.applied());
+        for PendingRequest { ticket, .. } in clients.queue.take_expired(now) {
+            if group.is_busy_with_scripts() && !clients.waiters.has(ticket) {
+                let reason = "the leader is running scripts, not applied: retry later";
+                clients.reply(group, ticket, Reply::Error(ErrorKind::Busy, reason.to_owned()));
+            } else {
+                clients.tell(ticket, Outcome::Overtaken, group.applied());
+            }
         }
     }
 }

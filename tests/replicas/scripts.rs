@@ -155,6 +155,18 @@ fn the_time_limit_does_not_count_the_wait_for_earlier_entries() {
 }
 
 #[test]
+fn a_write_that_expires_behind_scripts_is_told_that_the_leader_is_busy() {
+    let mut cluster = cluster();
+    let [leader, ..] = cluster.roles();
+    for _ in 0..3 {
+        cluster.send(leader, 1, eval("while true do end"));
+    }
+    let reply = shown(cluster.call(leader, 1, add(1)));
+    assert!(reply.starts_with("Error(Busy"), "{reply}");
+    assert_eq!(shown(cluster.call(leader, 1, add(1))), "1");
+}
+
+#[test]
 fn a_client_whose_first_attempt_waits_for_a_script_can_be_unblocked() {
     let mut cluster = cluster();
     let [leader, ..] = cluster.roles();
