@@ -37,7 +37,7 @@ pub unsafe fn string_at<'a>(state: *mut lua_State, index: c_int) -> &'a [u8] {
     }
 }
 
-unsafe fn push_string(state: *mut lua_State, bytes: &[u8]) {
+pub unsafe fn push_string(state: *mut lua_State, bytes: &[u8]) {
     unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
 }
 

@@ -24,12 +24,13 @@ use mlua::Lua;
 /// about 20 µs of work, and pass its error on.
 pub(super) fn install(lua: &Lua, tick: Rc<dyn Fn() -> mlua::Result<()>>) -> mlua::Result<()> {
     let context = call::Context::new(lua, tick.clone())?;
-    stack::install(lua, &lua.create_function(move |_, ()| tick())?)?;
+    let tick = lua.create_function(move |_, ()| tick())?;
+    stack::install(lua, &tick)?;
     strings::install(lua, &context)?;
     let settings = Rc::new(Cell::new(json::DEFAULTS));
     let globals = lua.globals();
     globals.raw_set("cjson", json::library(lua, &context, &settings)?)?;
-    globals.raw_set("cmsgpack", message_pack::library(lua, &context)?)?;
+    globals.raw_set("cmsgpack", message_pack::library(lua, &context, &tick)?)?;
     globals.raw_set("bit", context.library(lua, bit::FUNCTIONS)?)?;
     globals.raw_set("struct", context.library(lua, structs::FUNCTIONS)?)?;
     lua.set_app_data(settings);

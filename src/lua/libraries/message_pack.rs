@@ -1,25 +1,25 @@
 //! The library `cmsgpack`. As in Redis, it knows neither binary values nor extensions.
 
+use std::ffi::{CStr, c_int};
 use std::rc::Rc;
 
-use mlua::{Lua, MultiValue, Table, Value};
+use mlua::ffi::*;
+use mlua::{Function, Lua, Table, Value};
 
-use super::call::{
-    Buffer, Call, Context, Functions, MAX_DEPTH, Result, VALUE_STEPS, add_result, fail,
-};
+use super::call::{Buffer, Call, Context, MAX_DEPTH, Result, VALUE_STEPS, fail};
+use super::stack::{MAX_VALUES, STEPS_PER_TICK, closure, tick};
+use crate::lua::convert::{push_string, string_at};
 
 /// Tables at this depth are packed as nil, which also ends cycles.
 const MAX_PACKED_DEPTH: usize = 16;
 
-const FUNCTIONS: Functions = &[
-    ("pack", pack),
-    ("unpack", |call| unpack(call, 0, 0)),
-    ("unpack_one", |call| unpack(call, 1, call.integer_or(2, 0)?)),
-    ("unpack_limit", |call| unpack(call, call.number(2)? as i64, call.integer_or(3, 0)?)),
-];
-
-pub fn library(lua: &Lua, context: &Rc<Context>) -> mlua::Result<Table> {
-    let library = context.library(lua, FUNCTIONS)?;
+pub fn library(lua: &Lua, context: &Rc<Context>, tick: &Function) -> mlua::Result<Table> {
+    let library = context.library(lua, &[("pack", pack)])?;
+    let readers: [(_, lua_CFunction); _] =
+        [("unpack", unpack_all), ("unpack_one", unpack_one), ("unpack_limit", unpack_limit)];
+    for (name, body) in readers {
+        library.set(name, closure(lua, body, (Value::Nil, tick))?)?;
+    }
     library.set("_NAME", "cmsgpack")?;
     library.set("_VERSION", "lua-cmsgpack 0.4.0")?;
     Ok(library)
@@ -89,83 +89,140 @@ fn put_integer(out: &mut Buffer, mut tag: u8, mut bytes: usize, number: i64) -> 
 
 /// Returns the next offset, or -1 at the end, and up to `limit` values. If `limit` and `offset`
 /// are both 0, it returns all values and no offset.
-fn unpack(call: &Call, limit: i64, offset: i64) -> Result {
-    let data = call.string(1)?.as_bytes();
-    if limit < 0 || offset < 0 {
-        let request = format!("offset of {offset} and limit of {limit}");
-        return fail(format!("Invalid request to unpack with {request}."));
+unsafe fn unpack(state: *mut lua_State, limit: i64, offset: i64) -> c_int {
+    // SAFETY: The string stays on the stack, and the reader has no destructor.
+    unsafe {
+        luaL_checkstring(state, 1);
+        let data = string_at(state, 1);
+        if limit < 0 || offset < 0 {
+            let text = c"Invalid request to unpack with offset of %f and limit of %f.";
+            return luaL_error(state, text.as_ptr(), offset as f64, limit as f64);
+        }
+        let Some(rest) = data.get(offset as usize..) else {
+            let text = c"Start offset %f greater than input length %d.";
+            return luaL_error(state, text.as_ptr(), offset as f64, data.len() as c_int);
+        };
+        let all = limit == 0 && offset == 0;
+        let (mut reader, mut count) = (Reader { state, rest, steps: 0 }, 0);
+        while !reader.rest.is_empty() && (all || i64::from(count) < limit) {
+            reader.push(0);
+            count += 1;
+            if count as usize > MAX_VALUES {
+                reader.fail(c"stack overflow (too many results)");
+            }
+        }
+        let read = data.len() - reader.rest.len();
+        lua_pushnumber(state, if reader.rest.is_empty() { -1.0 } else { read as f64 });
+        lua_insert(state, -count - 1);
+        count + c_int::from(!all)
     }
-    let Some(rest) = data.get(offset as usize..) else {
-        return fail(format!("Start offset {offset} greater than input length {}.", data.len()));
-    };
-    let all = limit == 0 && offset == 0;
-    let (mut reader, mut results) = (Reader { call, rest }, MultiValue::new());
-    while !reader.rest.is_empty() && (all || results.len() < limit as usize) {
-        add_result(&mut results, reader.value(0)?)?;
-    }
-    let next = if reader.rest.is_empty() { -1 } else { (data.len() - reader.rest.len()) as i64 };
-    if all { Ok(results) } else { call.results((next, results)) }
 }
 
+unsafe extern "C-unwind" fn unpack_all(state: *mut lua_State) -> c_int {
+    unsafe { unpack(state, 0, 0) }
+}
+
+unsafe extern "C-unwind" fn unpack_one(state: *mut lua_State) -> c_int {
+    unsafe { unpack(state, 1, luaL_optnumber(state, 2, 0.0) as i64) }
+}
+
+unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
+    unsafe {
+        unpack(state, luaL_checknumber(state, 2) as i64, luaL_optnumber(state, 3, 0.0) as i64)
+    }
+}
+
+/// Pushes values straight onto the stack of a running function, by the rules of [`super::stack`].
+/// `mlua` would make a protected call for each value, which takes ten times as long.
 struct Reader<'a> {
-    call: &'a Call<'a>,
+    state: *mut lua_State,
     rest: &'a [u8],
+    steps: usize,
 }
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: u64) -> Result<&'a [u8]> {
-        self.rest.split_off(..bytes as usize).map_or_else(|| fail("Missing bytes in input."), Ok)
+    fn fail(&self, text: &CStr) -> ! {
+        // SAFETY: No caller owns a value with a destructor, and the text has no `%`.
+        unsafe { luaL_error(self.state, text.as_ptr()) };
+        unreachable!("Lua has left the function")
     }
 
-    fn unsigned(&mut self, bytes: u64) -> Result<u64> {
-        Ok(self.take(bytes)?.iter().fold(0, |number, &byte| (number << 8) | u64::from(byte)))
+    fn take(&mut self, bytes: u64) -> &'a [u8] {
+        let taken = self.rest.split_off(..bytes as usize);
+        taken.unwrap_or_else(|| self.fail(c"Missing bytes in input."))
     }
 
-    fn value(&mut self, depth: i64) -> Result<Value> {
-        self.call.spend(VALUE_STEPS)?;
-        let tag = self.take(1)?[0];
+    fn unsigned(&mut self, bytes: u64) -> u64 {
+        self.take(bytes).iter().fold(0, |number, &byte| (number << 8) | u64::from(byte))
+    }
+
+    unsafe fn push(&mut self, depth: i64) {
+        let (state, tag) = (self.state, self.take(1)[0]);
         // The tag holds a number or a length, or says how many bytes do.
         let number = match tag {
-            0x80..=0x9f => Ok((tag & 15).into()),
+            0x80..=0x9f => (tag & 15).into(),
             0xca | 0xcb => self.unsigned(4 << (tag & 1)),
             0xcc..=0xd3 => self.unsigned(1 << (tag & 3)),
             0xd9..=0xdb => self.unsigned(1 << (tag - 0xd9)),
             0xdc..=0xdf => self.unsigned(2 << (tag & 1)),
-            _ => Ok((tag & 31).into()),
-        }?;
-        Ok(Value::Number(match tag {
-            ..=0x7f | 0xe0.. => (tag as i8).into(),
-            0xca => f32::from_bits(number as u32).into(),
-            0xcb => f64::from_bits(number),
-            0xcc..=0xce => number as f64,
-            0xd0 => (number as i8).into(),
-            0xd1 => (number as i16).into(),
-            0xd2 => (number as i32).into(),
-            // Redis takes all integers of 64 bits as signed.
-            0xcf | 0xd3 => number as i64 as f64,
-            0xc0 => return Ok(Value::Nil),
-            0xc2 | 0xc3 => return Ok(Value::Boolean(tag == 0xc3)),
-            0xa0..=0xbf | 0xd9..=0xdb => return self.call.new_string(self.take(number)?),
-            0x80..=0x8f | 0xde | 0xdf => return self.table(number, true, depth),
-            0x90..=0x9f | 0xdc | 0xdd => return self.table(number, false, depth),
-            _ => return fail("Bad data format in input."),
-        }))
+            _ => (tag & 31).into(),
+        };
+        // SAFETY: The stack has room for this value, and for a tick or an error behind it.
+        unsafe {
+            luaL_checkstack(state, 4, c"too many results".as_ptr());
+            self.steps += VALUE_STEPS;
+            if self.steps >= STEPS_PER_TICK {
+                self.steps = 0;
+                tick(state);
+            }
+            let number = match tag {
+                ..=0x7f | 0xe0.. => (tag as i8).into(),
+                0xca => f32::from_bits(number as u32).into(),
+                0xcb => f64::from_bits(number),
+                0xcc..=0xce => number as f64,
+                0xd0 => (number as i8).into(),
+                0xd1 => (number as i16).into(),
+                0xd2 => (number as i32).into(),
+                // Redis takes all integers of 64 bits as signed.
+                0xcf | 0xd3 => number as i64 as f64,
+                0xc0 => return lua_pushnil(state),
+                0xc2 | 0xc3 => return lua_pushboolean(state, (tag == 0xc3).into()),
+                0xa0..=0xbf | 0xd9..=0xdb => {
+                    self.steps += number as usize / 32;
+                    return push_string(state, self.take(number));
+                }
+                0x80..=0x8f | 0xde | 0xdf => return self.push_table(number, true, depth),
+                0x90..=0x9f | 0xdc | 0xdd => return self.push_table(number, false, depth),
+                _ => self.fail(c"Bad data format in input."),
+            };
+            lua_pushnumber(state, number);
+        }
     }
 
-    fn table(&mut self, count: u64, is_map: bool, depth: i64) -> Result<Value> {
+    unsafe fn push_table(&mut self, count: u64, is_map: bool, depth: i64) {
+        let state = self.state;
         if depth == MAX_DEPTH {
-            return fail("stack overflow (too many nested tables)");
+            self.fail(c"stack overflow (too many nested tables)");
         }
-        // The table grows by itself, as in Redis: a capacity would change `#` of one with holes.
-        let table = self.call.lua.create_table()?;
-        for index in 1..=count {
-            let key = if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };
-            match (key, self.value(depth + 1)?) {
-                (Value::Nil, _) => return fail("table index is nil"),
-                (Value::Number(key), _) if key.is_nan() => return fail("table index is NaN"),
-                (key, value) => table.raw_set(key, value)?,
+        // SAFETY: The caller has made room for the table and a key.
+        unsafe {
+            // The table grows by itself, as in Redis: a capacity would change `#` of one with holes.
+            lua_createtable(state, 0, 0);
+            for index in 1..=count {
+                if is_map {
+                    self.push(depth + 1)
+                } else {
+                    lua_pushnumber(state, index as f64)
+                }
+                self.push(depth + 1);
+                match lua_type(state, -2) {
+                    LUA_TNIL => self.fail(c"table index is nil"),
+                    LUA_TNUMBER if lua_tonumber(state, -2).is_nan() => {
+                        self.fail(c"table index is NaN")
+                    }
+                    _ => lua_rawset(state, -3),
+                }
             }
         }
-        Ok(Value::Table(table))
     }
 }

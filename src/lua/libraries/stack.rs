@@ -45,7 +45,12 @@ pub fn raising(lua: &Lua, function: &Function, bound: Option<Table>) -> mlua::Re
     closure(lua, call_and_raise, (function, bound))
 }
 
-fn closure(lua: &Lua, body: lua_CFunction, upvalues: impl IntoLuaMulti) -> mlua::Result<Function> {
+/// Makes a function of the C API. One that calls [`tick`] has that function as its second upvalue.
+pub fn closure(
+    lua: &Lua,
+    body: lua_CFunction,
+    upvalues: impl IntoLuaMulti,
+) -> mlua::Result<Function> {
     // SAFETY: The call is protected, and its stack holds only the upvalues.
     unsafe { lua.exec_raw(upvalues, |state| lua_pushcclosure(state, body, lua_gettop(state))) }
 }
@@ -88,7 +93,7 @@ unsafe fn length(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe fn tick(state: *mut lua_State) {
+pub unsafe fn tick(state: *mut lua_State) {
     // SAFETY: The caller follows the rules of this module.
     unsafe {
         lua_pushvalue(state, TICK);
