@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::row::{Name, Row};
+use super::row::{Name, Row, split_head};
 
 /// A leaf has at most this size, or else a single row.
 pub const LEAF_BYTES: usize = 4096;
@@ -74,10 +74,14 @@ impl Leaf {
 
     /// The positions of the rows with this name: one, or none at the place where it belongs.
     pub fn find(&self, name: Name) -> Range<usize> {
-        let (mut low, mut high) = (0, self.len());
+        let offsets = &self.0.as_chunks().0[..self.len()];
+        let (mut low, mut high) = (0, offsets.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.row(middle).name.cmp(&name) {
+            let encoded = &self.0[u16::from_le_bytes(offsets[middle]).into()..];
+            let (head, _) = split_head(encoded).expect("a leaf was written or checked here");
+            let by_bytes = || self.row(middle).name.bytes.cmp(name.bytes);
+            match head.cmp(&(name.section, name.number)).then_with(by_bytes) {
                 Ordering::Less => low = middle + 1,
                 Ordering::Equal => return middle..middle + 1,
                 Ordering::Greater => high = middle,

@@ -86,13 +86,23 @@ impl<'a> Row<'a> {
     /// Reads what [`Row::encode`] wrote.
     #[inline]
     pub fn decode(encoded: &'a [u8]) -> Option<Self> {
-        let (&head, rest) = encoded.split_first()?;
-        let (number, mut rest) = rest.split_at_checked(usize::from(head & 15))?;
-        let number = number.iter().rfold(0, |number, &byte| number << 8 | u64::from(byte));
+        let ((section, number), mut rest) = split_head(encoded)?;
         let length = usize::try_from(take_varint(&mut rest)).ok()?;
         let (bytes, value) = rest.split_at_checked(length)?;
-        Some(Self { name: Name::new(head >> 4, number, bytes), value })
+        Some(Self { name: Name::new(section, number, bytes), value })
     }
+}
+
+/// Returns the section and the number with which an encoded row begins, and the bytes after them.
+#[inline]
+pub fn split_head(encoded: &[u8]) -> Option<((u8, u64), &[u8])> {
+    let (&head, after) = encoded.split_first()?;
+    let (digits, rest) = after.split_at_checked(usize::from(head & 15))?;
+    let number = match after.first_chunk() {
+        Some(&word) => u64::from_le_bytes(word) & !u64::MAX.unbounded_shl(8 * digits.len() as u32),
+        None => digits.iter().rfold(0, |number, &byte| number << 8 | u64::from(byte)),
+    };
+    Some(((head >> 4, number), rest))
 }
 
 /// Appends a number in groups of seven bits, the lowest first.
