@@ -12,9 +12,11 @@
 //! Nothing expires in the scratch store. That changes no result, because commands don't see what has
 //! expired.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
 
 use super::Fsm;
 use super::call::{Job, LongCall, ROW_COST_BYTES};
@@ -38,8 +40,10 @@ pub(super) struct Use {
     is_known: bool,
 }
 
+type Uses = HashMap<Key, Use, FixedState>;
+
 /// The real store, and the keys that must not be read from it.
-pub(super) type Beneath<'a> = (&'a Store, &'a BTreeMap<Key, Use>);
+pub(super) type Beneath<'a> = (&'a Store, &'a Uses);
 
 /// The reason why a batch has no reply yet. [`Preview::run`] has to be called again with it.
 #[derive(Debug)]
@@ -71,7 +75,7 @@ pub struct Changes {
 #[derive(Debug, Default)]
 pub struct Preview {
     store: Store,
-    keys: BTreeMap<Key, Use>,
+    keys: Uses,
     /// The last entry that is accounted for.
     seen: u64,
     /// All keys are unknown until this entry is applied.
@@ -109,16 +113,24 @@ impl Preview {
         }
         if self.keys.is_empty() {
             self.emptied_at = fsm.applied;
+            let hasher = fsm.store.hasher();
+            if self.store.hasher().secret() != hasher.secret() {
+                self.store.set_hasher(*hasher);
+                // The secret keeps clients from choosing keys whose hashes collide.
+                self.keys = Uses::with_hasher(FixedState::with_seed(hasher.name_hash(b"")));
+            }
         }
         self.seen = self.seen.max(fsm.applied);
     }
 
     fn drop_keys_until(&mut self, index: u64) {
         let events = std::mem::take(&mut self.store.events);
-        for (key, _) in self.keys.extract_if(.., |_, last| last.index <= index) {
+        for (key, _) in self.keys.extract_if(|_, last| last.index <= index) {
             self.store.remove(key.db, &key.name);
         }
         self.store.events = events;
+        // Each call passes the whole table, which a large script may have enlarged.
+        self.keys.shrink_to(4 * self.keys.len().max(256));
     }
 
     /// Frees memory, like [`Fsm::reclaim`].
@@ -236,20 +248,17 @@ impl Preview {
 
     /// Notes that an entry uses a known key, and copies the key if it is the first to do so.
     fn open(&mut self, fsm: &Fsm, key: &Key, index: u64) {
-        if self.keys.is_empty() && self.store.hasher().secret() != fsm.store.hasher().secret() {
-            self.store.set_hasher(*fsm.store.hasher());
-        }
         // The name shares the memory of all words of its command.
-        let key = &Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
-        let before = self.keys.insert(key.clone(), Use { index, is_known: true });
+        let copy = || Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
+        let new = Use { index, is_known: true };
+        let before = self.keys.get_mut(key).map(|last| std::mem::replace(last, new));
         if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
             self.changes.bytes += key.name.len();
-            self.changes.keys.push(key.clone());
+            self.changes.keys.push(copy());
         }
-        if before.is_none()
-            && let Some(item) = fsm.store.find(key)
-        {
-            self.store.put(key.db, &item.shared());
+        if before.is_none() {
+            self.keys.insert(copy(), new);
+            fsm.store.find(key).inspect(|item| self.store.put(key.db, &item.shared()));
         }
     }
 
@@ -303,7 +312,8 @@ fn read_database<'a>(
         Answer::Names { cursor, names } => {
             names.retain(|name| is(&Key { db, name: name.clone() }));
             if *cursor == 0 {
-                names.extend(own.filter(|key| is(key) && !was(key)).map(|key| key.name.clone()));
+                let new: BTreeSet<_> = own.filter(|key| is(key) && !was(key)).collect();
+                names.extend(new.into_iter().map(|key| key.name.clone()));
             }
         }
         _ => {}
