@@ -144,7 +144,7 @@ impl Fsm {
         let Some(events) = &mut self.store.events.0 else { return Vec::new() };
         match finished {
             Some(count) => events.drain(..count.min(events.len())).collect(),
-            None => std::mem::take(events),
+            None => std::mem::replace(events, Vec::with_capacity(events.len().min(1024))),
         }
     }
 

@@ -93,6 +93,8 @@ pub struct Core {
     pub is_script_running: bool,
     /// Whether the router wants events.
     pub listens: bool,
+    /// Whether the events have to name the client of each entry.
+    pub names_writers: bool,
     /// Whether a snapshot has replaced the state since the router last took them.
     pub has_gap: bool,
     /// Why this node doesn't serve clients, if so.
@@ -123,6 +125,7 @@ impl Core {
             leads: false,
             is_script_running: false,
             listens: false,
+            names_writers: false,
             has_gap: false,
             fault: None,
             out: Effects::default(),

@@ -328,10 +328,10 @@ impl Group {
     }
 
     /// Says whether the next entries have to record their events.
-    pub(crate) fn listen(&mut self, to_messages: bool, to_keys: bool) {
+    pub(crate) fn listen(&mut self, to_messages: bool, to_keys: bool, to_writers: bool) {
         let listens = to_messages || to_keys;
         self.core.fsm.omit_changes(!to_keys);
-        self.core.listens = listens;
+        (self.core.listens, self.core.names_writers) = (listens, to_writers);
         self.core.raft.watch_commits(listens && self.core.fsm.format() >= Format::V3);
     }
 

@@ -126,7 +126,8 @@ impl Router {
             self.forwarding.stop_tracing();
         }
         let Clients { waiters, trackers, .. } = &self.clients;
-        self.group.listen(self.subscribers.listens(), !waiters.is_empty() || trackers.listens());
+        let tracks = trackers.listens();
+        self.group.listen(self.subscribers.listens(), tracks || !waiters.is_empty(), tracks);
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.pass_on_events(now.time);
         self.expire(now.time);

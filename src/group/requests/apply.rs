@@ -214,7 +214,7 @@ fn begin(
     }
     let local = || Some(Writer::Connection(core.writes.get(id)?.ticket.connection));
     let writer = || own.map(|origin| Writer::Forward(origin.number)).or_else(local);
-    let writer = core.listens.then(writer).flatten();
+    let writer = core.names_writers.then(writer).flatten();
     core.fsm.set_writer(writer);
     Some(proposal)
 }
