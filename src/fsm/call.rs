@@ -230,9 +230,11 @@ impl Execution<'_> {
         let (mut contents, now_ms) = (0, self.now_ms);
         let mut opened = if call.is_write() {
             let slots = call.slots(|key| {
-                let (object, hash) = self.store.lend(key, now_ms)?;
-                contents ^= hash;
-                Some(object)
+                if call.definition().draws {
+                    let item = self.store.find(key).filter(|item| item.is_live(now_ms));
+                    contents ^= item.map_or(0, Item::content_hash);
+                }
+                self.store.lend(key, now_ms)
             });
             let events = Events(self.store.events.0.is_some().then(Vec::new));
             Opened {

@@ -9,23 +9,22 @@ use crate::request::Key;
 use crate::request::call::{Content, Object};
 
 impl Store {
-    /// Opens a live key for a write, and also returns the hash of its content. The caller has to
-    /// give the object back, or to write the key.
+    /// Opens a live key for a write. The caller has to give the object back, or to write the key.
     ///
     /// The store gives up a tree, so that it is edited without a copy. It keeps one that a snapshot
     /// still has to take.
-    pub(super) fn lend(&mut self, key: &Key, now_ms: u64) -> Option<(Object, u64)> {
+    pub(super) fn lend(&mut self, key: &Key, now_ms: u64) -> Option<Object> {
         let slots = &self.database(key.db)?.slots;
         let found = slots.find(slots.key_hash(&key.name), &key.name)?;
         let item = Some(slots.get(found)).filter(|item| item.is_live(now_ms))?;
-        let opened = (item.object(), item.content_hash());
+        let object = item.object();
         let is_needed =
             self.walk.as_ref().is_some_and(|it| it.needs(item, slots.last_snapshot(found)));
         let is_needed = if mutants::on(Mutant::NeededTreeLent) { false } else { is_needed };
         if item.form().is_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);
         }
-        Some(opened)
+        Some(object)
     }
 
     /// Takes back an object that wasn't changed.
@@ -67,7 +66,7 @@ impl Store {
                 slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
             let name = item.expect("every entry belongs to a stored item").name().to_vec().into();
             let key = Key { db, name };
-            let Some((mut object, _)) = self.lend(&key, now_ms) else {
+            let Some(mut object) = self.lend(&key, now_ms) else {
                 removed += usize::from(self.remove(db, &key.name));
                 continue;
             };

@@ -80,6 +80,8 @@ pub struct Definition {
     pub size: fn(&Words) -> u64,
     /// Whether a call uses [`Data::other`].
     pub reads_other_keys: fn(&Words) -> bool,
+    /// Whether a write uses [`Data::random`], whose seed then depends on the data of its keys.
+    pub draws: bool,
     /// Whether a call names a deadline by the wall clock.
     pub has_absolute_deadline: fn(&Words) -> bool,
 }
@@ -95,6 +97,7 @@ impl Definition {
             hidden: &[],
             size: |_| 0,
             reads_other_keys: |_| false,
+            draws: false,
             has_absolute_deadline: |_| false,
         }
     }

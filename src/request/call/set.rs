@@ -46,7 +46,7 @@ commands! {
     /// Moves a member to another set.
     "smove" 4 PLAIN [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove);
     /// Removes and returns random members.
-    "spop" -2 PLAIN [Write Set Fast] [TAKE.at(1)] => Change(spop);
+    "spop" -2 PLAIN [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true;
     /// Returns random members.
     "srandmember" -2 PLAIN [Read Set] [READ.at(1)] => Query(srandmember);
     /// Removes members from a set.
