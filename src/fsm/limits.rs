@@ -1,10 +1,7 @@
 //! Limits on commands, batches and sessions.
 
+pub use crate::request::key::GROWN_VALUE_BYTES;
 use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many, Verb, many};
-
-/// The maximum length of a value that `Append` or `SetRange` extends. All nodes must use the same
-/// number, so changing it means changing the format of the log.
-pub const GROWN_VALUE_BYTES: usize = 16 << 20;
 
 /// The maximum number of keys that a `Scan` looks at, whatever it asks for. It continues to the end
 /// of the leaf in which it reaches this number. A part of the log's format, because entries with

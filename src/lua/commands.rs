@@ -16,7 +16,7 @@ use super::sandbox::{Sandbox, Source};
 use super::shebang;
 use crate::request::call::Words;
 use crate::request::call::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
-use crate::request::call::scripts::{Digest, NO_SCRIPT, parse_digest};
+use crate::request::call::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 
@@ -53,12 +53,8 @@ fn refuse<T>(text: impl std::fmt::Display) -> Result<T> {
 }
 
 fn count_keys(words: &Words, not_a_number: &str) -> Result<usize> {
-    match words.integer(2).map(usize::try_from) {
-        Ok(Ok(count)) if count <= words.len() - 3 => Ok(count),
-        Ok(Ok(_)) => refuse("ERR Number of keys can't be greater than number of args"),
-        Ok(Err(_)) => refuse("ERR Number of keys can't be negative"),
-        Err(_) => refuse(not_a_number),
-    }
+    let named = words.integer(2).or_else(|_| refuse(not_a_number))?;
+    key_count(named, words.len()).or_else(|error| refuse(error.0))
 }
 
 impl Interpreter {

@@ -15,10 +15,8 @@ use super::shebang::BAD_NAME;
 use super::{libraries, natives};
 use crate::request::call::Words;
 use crate::request::call::functions::FLAGS;
+use crate::request::call::scripts::REDIS_VERSION;
 use crate::request::value::{Token, Value};
-
-/// The version that scripts see. A test compares it with that of INFO.
-const REDIS_VERSION: &str = "7.2.4";
 
 /// What a text is. A script gets its keys and arguments as globals, a function as parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]

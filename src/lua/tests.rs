@@ -113,10 +113,9 @@ fn values_and_errors_are_converted_as_in_redis() {
         return {redis.acl_check_cmd('get'), redis.acl_check_cmd('set')} => [1 nil]
         return redis.sha1hex('') => da39a3ee5e6b4b0d3255bfef95601890afd80709
         math.randomseed(7) return {math.random(1000), os.clock() * 2} => [267 3]
+        return redis.REDIS_VERSION => 7.2.4
         return + => ERR Error compiling script (new function): user_script:1: …",
     );
-    let version = crate::protocol::resp::REDIS_VERSION;
-    leader.check(&format!("return redis.REDIS_VERSION => {version}"));
 }
 
 #[test]

@@ -5,6 +5,9 @@ use bytes::Bytes;
 /// The number of databases. They are numbered from 0 to 15.
 pub const DATABASES: u8 = 16;
 
+/// The length up to which APPEND, SETRANGE or SETBIT extends a string. A part of the log's format.
+pub const GROWN_VALUE_BYTES: usize = 16 << 20;
+
 /// The database of scripts, functions, subscriptions and settings. Clients can't name its keys.
 pub const HIDDEN: u8 = DATABASES;
 

@@ -5,7 +5,7 @@ use super::format;
 use super::scripts::LoadedTexts;
 use crate::format::Format;
 pub(super) use crate::request::call::scripts::NO_SCRIPT;
-use crate::request::syntax::CommandError;
+use crate::request::call::scripts::key_count;
 use crate::request::{Answer, Command, Value};
 
 /// Plans a command about scripts, unless it has to become a call.
@@ -23,7 +23,11 @@ pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {
     }
     Some(match call.name {
         _ if by_digest => known_by_digest(call),
-        "eval" | "eval_ro" if let Err(error) = key_count(call) => Err(error),
+        "eval" | "eval_ro"
+            if let Err(error) = call.integer(2).and_then(|it| key_count(it, call.count())) =>
+        {
+            Err(error)
+        }
         "eval" | "eval_ro" => {
             let digest = call.session.scripts.load(call.words.get(1))?.digest.clone();
             eval(call, digest.as_bytes())
@@ -77,7 +81,7 @@ fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
     if digest.len() != 40 {
         return Err(NO_SCRIPT.into());
     }
-    let keys = key_count(call)?;
+    let keys = key_count(call.integer(2)?, call.count())?;
     let text = call.session.scripts.find(digest).ok_or(NO_SCRIPT)?;
     let values = (3 + keys..call.count()).map(|i| call.bytes(i)).collect();
     let (commands, format) =
@@ -87,12 +91,4 @@ fn eval(call: &Call<'_>, digest: &[u8]) -> PlanResult {
         return Err(READ_ONLY.into());
     }
     Ok(Plan::Execute(commands, format))
-}
-
-fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
-    match usize::try_from(call.integer(2)?) {
-        Ok(count) if count <= call.count() - 3 => Ok(count),
-        Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
-        Err(_) => Err("ERR Number of keys can't be negative".into()),
-    }
 }

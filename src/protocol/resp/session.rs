@@ -11,11 +11,9 @@ use super::scripts::LoadedTexts;
 use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
 use crate::request::call::pubsub::Topic;
+pub use crate::request::call::scripts::REDIS_VERSION;
 use crate::request::tracking::Mode;
 use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
-
-/// The version of Redis that this node reports, and whose replies it gives.
-pub const REDIS_VERSION: &str = "7.2.4";
 
 /// Which replies the client wants, as CLIENT REPLY sets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

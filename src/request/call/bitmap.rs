@@ -17,9 +17,10 @@ use super::words::{Words, positions};
 use crate::collection::CHUNK_BYTES;
 use crate::encoding::parse_i64;
 use crate::request::declaration::Access;
+use crate::request::key::GROWN_VALUE_BYTES;
 use crate::request::syntax::SYNTAX;
 use crate::request::value::Value;
-use bits::{Bits, MAX_BYTES};
+use bits::Bits;
 
 commands! {
     group "bitmap"
@@ -43,7 +44,7 @@ commands! {
 
 /// The memory for a string that grows to `len` bytes. A call that will fail needs none.
 fn size(len: Outcome<usize>) -> u64 {
-    len.ok().filter(|&len| len <= MAX_BYTES).unwrap_or(0) as u64
+    len.ok().filter(|&len| len <= GROWN_VALUE_BYTES).unwrap_or(0) as u64
 }
 
 /// Parses an offset that counts in units of this many bits.

@@ -56,6 +56,18 @@ const MAX_LOADED_BYTES: u64 = 32 << 20;
 
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
+/// The version of Redis that clients and scripts see, and whose replies they get.
+pub const REDIS_VERSION: &str = "7.2.4";
+
+/// Checks the number of keys that an EVAL or an FCALL with this many words names.
+pub fn key_count(named: i64, words: usize) -> Outcome<usize> {
+    match usize::try_from(named) {
+        Ok(count) if count <= words - 3 => Ok(count),
+        Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
+        Err(_) => Err("ERR Number of keys can't be negative".into()),
+    }
+}
+
 /// The SHA-1 of a text, in hexadecimal and lower case.
 pub type Digest = [u8; 40];
 

@@ -8,10 +8,8 @@ use bytes::Bytes;
 use crate::collection::{CHUNK_BYTES, Kind, Rows, chunk_name, joined_len};
 use crate::request::answer::Failure;
 use crate::request::call::data::{Content, Data, Outcome};
+use crate::request::key::GROWN_VALUE_BYTES;
 use crate::request::syntax::{WRONG_TYPE, failed};
-
-/// The length up to which a string can grow. A part of the log's format.
-pub const MAX_BYTES: usize = 16 << 20;
 
 /// A longer string is split into chunks when a bit changes. A part of the format.
 const WHOLE_BYTES: usize = 4 * CHUNK_BYTES;
@@ -65,7 +63,7 @@ impl Bits {
     pub fn grow(&mut self, data: &Data, len: usize) -> Outcome<()> {
         if len <= self.len {
             return Ok(());
-        } else if len > MAX_BYTES {
+        } else if len > GROWN_VALUE_BYTES {
             return Err(failed("", Failure::TooLong));
         }
         let old_len = std::mem::replace(&mut self.len, len);
