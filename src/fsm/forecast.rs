@@ -50,6 +50,9 @@ impl Forecast {
         let (Action::Run { batch, .. } | Action::Scripted { batch, .. }) = action else {
             return growth;
         };
+        if bytes < SMALL_BYTES as u64 && matches!(batch.commands[..], [Command::Set { .. }]) {
+            return growth;
+        }
         let (mut made, mut copied) = (0, None);
         for command in batch.commands.iter().flat_map(Command::steps) {
             match command {

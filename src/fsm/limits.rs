@@ -109,6 +109,11 @@ impl Limits {
                 let bytes = self.check_key(key)? + self.check_value(value)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);
             }
+            [call @ Command::Call(_)] if batch.guards.is_empty() => {
+                check_limit("commands in a batch", call.parts(), self.batch_commands)?;
+                let bytes = self.check_command(call)?;
+                return check_limit("bytes in a batch", bytes, self.batch_bytes);
+            }
             _ => {}
         }
         check_limit("commands in a batch", batch.parts(), self.batch_commands)?;

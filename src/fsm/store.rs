@@ -335,10 +335,15 @@ impl Store {
         &self,
         index: impl Fn(&Database) -> &ExpiryIndex,
     ) -> Option<(ExpiryEntry, u8)> {
-        let first = |db| Some((index(self.database(db)?).first()?, db));
-        (0..self.databases.len() as u8)
-            .filter_map(first)
-            .min_by_key(|(due, db)| (due.deadline_ms, *db))
+        let mut first: Option<(ExpiryEntry, u8)> = None;
+        for (db, database) in self.databases.iter().enumerate() {
+            if let Some(due) = database.as_ref().and_then(|it| index(it).first())
+                && first.is_none_or(|(earlier, _)| due.deadline_ms < earlier.deadline_ms)
+            {
+                first = Some((due, db as u8));
+            }
+        }
+        first
     }
 
     /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only

@@ -139,10 +139,12 @@ impl Call {
         } else if db >= DATABASES {
             return Err("ERR DB index is out of range".into());
         }
-        let keys = declaration.keys_of(words.len(), |i| &words[i]).take(MAX_KEYS + 1);
-        let mut keys: SmallVec<_> =
-            keys.map(|(i, it)| (Key { db, name: words.bytes(i) }, it)).collect();
-        if keys.len() > MAX_KEYS {
+        let mut keys = SmallVec::new();
+        let fits = declaration.keys_of(words.len(), |i| &words[i]).all(|(i, access)| {
+            keys.push((Key { db, name: words.bytes(i) }, access));
+            keys.len() <= MAX_KEYS
+        });
+        if !fits {
             return Err(format!("ERR this command takes at most {MAX_KEYS} keys").into());
         }
         for &name in definition.hidden {

@@ -141,11 +141,14 @@ impl Value {
 
     /// Roughly how many bytes the value takes in memory. Its encoding is never longer.
     pub fn size_bytes(&self) -> usize {
-        let elements: usize = match self {
+        let content: usize = match self {
             Self::Packed(bytes) => bytes.len(),
-            _ => self.elements().map(Self::size_bytes).sum(),
+            Self::List(_) | Self::Set(_) | Self::Map(_) => {
+                self.elements().map(Self::size_bytes).sum()
+            }
+            _ => self.text().map_or(0, <[u8]>::len),
         };
-        PART_BYTES + self.text().map_or(0, <[u8]>::len) + elements
+        PART_BYTES + content
     }
 
     /// The number of values in this one, itself included.

@@ -5,7 +5,7 @@
 //!       | RESP3 adds: _ nil, ,double, %<pairs> map, ~<count> set, =<length> text
 //! ```
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
 use crate::request::value::{Token, Value};
 
@@ -26,7 +26,7 @@ pub(super) fn encode_reply(resp3: bool, write: impl FnOnce(&mut Writer<'_>)) -> 
 impl Writer<'_> {
     /// Writes `+OK`.
     pub(super) fn ok(&mut self) {
-        self.bytes.put_slice(b"+OK\r\n");
+        self.bytes.extend_from_slice(b"+OK\r\n");
     }
 
     /// Writes a simple string.
@@ -53,8 +53,8 @@ impl Writer<'_> {
     pub(super) fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
         self.head(b'$', bytes.len());
-        self.bytes.put_slice(bytes);
-        self.bytes.put_slice(b"\r\n");
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(b"\r\n");
     }
 
     /// Writes several bulk strings.
@@ -87,12 +87,12 @@ impl Writer<'_> {
 
     /// Writes nil in place of a value.
     pub(super) fn null(&mut self) {
-        self.bytes.put_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });
+        self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"$-1\r\n" });
     }
 
     /// Writes nil in place of an array.
     pub(super) fn null_array(&mut self) {
-        self.bytes.put_slice(if self.resp3 { b"_\r\n" } else { b"*-1\r\n" });
+        self.bytes.extend_from_slice(if self.resp3 { b"_\r\n" } else { b"*-1\r\n" });
     }
 
     /// Begins an array. Its elements have to follow.
@@ -123,9 +123,9 @@ impl Writer<'_> {
     pub(super) fn verbatim(&mut self, text: &str) {
         if self.resp3 {
             self.head(b'=', text.len() + 4);
-            self.bytes.put_slice(b"txt:");
-            self.bytes.put_slice(text.as_bytes());
-            self.bytes.put_slice(b"\r\n");
+            self.bytes.extend_from_slice(b"txt:");
+            self.bytes.extend_from_slice(text.as_bytes());
+            self.bytes.extend_from_slice(b"\r\n");
         } else {
             self.bulk(text);
         }
@@ -154,9 +154,9 @@ impl Writer<'_> {
     }
 
     fn line(&mut self, kind: u8, text: &[u8]) {
-        self.bytes.put_u8(kind);
-        self.bytes.put_slice(text);
-        self.bytes.put_slice(b"\r\n");
+        self.bytes.extend_from_slice(&[kind]);
+        self.bytes.extend_from_slice(text);
+        self.bytes.extend_from_slice(b"\r\n");
     }
 }
 

@@ -25,11 +25,12 @@ pub struct Words {
 impl Words {
     pub fn of<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let mut list = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
-        let put = |word| {
+        let mut ends = SmallVec::with_capacity(words.size_hint().0);
+        for word in words {
             put_bytes(&mut list, word);
-            list.len() as u32
-        };
-        Self { ends: words.map(put).collect(), list: list.into() }
+            ends.push(list.len() as u32);
+        }
+        Self { ends, list: list.into() }
     }
 
     pub fn len(&self) -> usize {
