@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn metrics_contain_all_counts() {
+    fn metrics_contain_all_counts_and_all_that_alerts_and_board_name() {
         let mut metrics = Metrics::default();
         for command in ["get", "set", "get", "get"] {
             metrics.count_request(Protocol::Resp, command);
@@ -431,7 +431,8 @@ mod tests {
         let counts = Counts { evicted: 4, ..Counts::default() };
         let (silent_members, tolerated_failures) = (vec!["a".to_owned()], Some(2));
         let health = Health { silent_members, tolerated_failures, replicas: Vec::new() };
-        let node = NodeState { counts, health, ..NodeState::default() };
+        let security = Security { certificate_days_left: Some(9), ..Security::default() };
+        let node = NodeState { counts, health, security, ..NodeState::default() };
         node.durations.sync.observe(0.001);
         let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [
@@ -460,5 +461,14 @@ mod tests {
         assert!(text.contains("raftcache_node_info{name=\"n\\\"1\""), "{text}");
         assert!(!text.contains("lag{peer=\"b\""));
         assert!(text.ends_with("# EOF\n"));
+        let is_in_name = |it: char| it.is_ascii_alphanumeric() || it == '_';
+        let known: Vec<_> = classic.lines().flat_map(|it| it.split([' ', '{']).next()).collect();
+        let alerts = include_str!("../../tools/dist/alerts.yml");
+        for file in [alerts, include_str!("../../tools/dist/grafana.json")] {
+            let words = file.split(|it| !is_in_name(it));
+            let names: Vec<_> = words.filter(|word| word.starts_with("raftcache_")).collect();
+            assert!(names.len() > 10);
+            names.iter().for_each(|name| assert!(known.contains(name), "{name} is no metric"));
+        }
     }
 }

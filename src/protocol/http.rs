@@ -11,6 +11,7 @@
 //! | `reply` | turns the reply of the node into a response |
 //! | `response` | writes a response |
 //! | `json` | reads and writes JSON |
+//! | `page` | puts the page at `/ui` together |
 //!
 //! The rest of this text is the reference for users, `src/docs/http.md`.
 //!
@@ -21,6 +22,7 @@ mod body;
 mod conditions;
 mod head;
 mod json;
+mod page;
 mod query;
 mod reply;
 mod response;
@@ -45,7 +47,7 @@ use crate::acl::Calls;
 use crate::request::{Reply, Request};
 use body::Body;
 use head::{Framing, Head, end_of_head};
-use reply::{ReplyFormat, error_response};
+use reply::ReplyFormat;
 use response::{ConnectionHeader, Response, ResponseOptions};
 use routes::{Action, Route};
 
@@ -97,8 +99,10 @@ DELETE /api/v1/key/{k}
 POST   /api/v1/node   add the node {\"addr\":\"host:port\",\"node_id\":\"name\"}
 DELETE /api/v1/node/{id}
 
+GET    /ui            a page for browsers
 GET    /status        the state of the node and its cluster
 GET    /metrics       metrics for Prometheus
+GET    /slowlog       the latest slow requests
 GET    /health        whether the process is alive
 GET    /ready         whether the node serves requests
 ";
@@ -168,7 +172,9 @@ impl HttpCodec {
             self.is_public = self.settings.is_public(&head);
             let route = match (!self.is_public).then(|| access::log_in(&head, node)) {
                 Some(Poll::Pending) => return Ok(None),
-                Some(Poll::Ready(Err(why))) => Err(error_response(why.kind(), &why.to_string())),
+                Some(Poll::Ready(Err(why))) => {
+                    Err(access::refusal(&head, why.kind(), &why.to_string()))
+                }
                 _ => Route::find(&head, &self.limits),
             };
             PartialRequest::new(&head, end, route, &self.limits).map(Some)

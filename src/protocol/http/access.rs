@@ -7,8 +7,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::head::{Head, host_of};
+use super::reply::error_response;
 use super::response::Response;
 use crate::protocol::node_context::{LoginScope, NodeContext, Verdict};
+use crate::request::ErrorKind;
 use crate::request::security::DEFAULT_USER;
 
 /// The settings of a node for HTTP.
@@ -24,7 +26,7 @@ impl HttpSettings {
     /// Whether a request needs no login.
     pub(super) fn is_public(&self, head: &Head) -> bool {
         match head.path_and_query().0 {
-            "/health" => true,
+            "/health" | "/ui" | "/ui/" => true,
             "/metrics" | "/ready" => self.is_monitoring_open,
             _ => false,
         }
@@ -86,6 +88,17 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
             node.check_login()
         }
     }
+}
+
+/// The response to a failed login. A script that has its own form sends `X-Requested-With`. It is
+/// asked for Bearer, because Basic would make the browser open a dialog on top of that form.
+pub(super) fn refusal(head: &Head, kind: ErrorKind, why: &str) -> Response {
+    let response = error_response(kind, why);
+    let has_form = head.list_elements("X-Requested-With").next().is_some();
+    if has_form && matches!(kind, ErrorKind::NoAuth | ErrorKind::WrongPassword) {
+        return response.with_header("WWW-Authenticate", "Bearer realm=\"raftcache\"");
+    }
+    response
 }
 
 fn split_at_colon(text: &[u8]) -> Option<(&[u8], &[u8])> {

@@ -133,6 +133,15 @@ pub fn status(status: &Status, format: Format, security: &Security, health: &Hea
     let leader = status.members.iter().find(|member| member.leader);
     let followers = status.members.iter().filter(|member| !member.leader);
     let me = status.members.iter().find(|member| member.node == status.node);
+    let member = |member: &MemberInfo| {
+        json!({
+            "id": member.name,
+            "address": member.peer_address,
+            "client_address": member.client_address,
+            "voter": member.voter,
+            "durable_index": durable_index(member, status, health),
+        })
+    };
     let unknown = || json!({ "id": status.name, "address": "", "client_address": "" });
     json!({
         "me": me.map_or_else(unknown, member),
@@ -167,11 +176,12 @@ pub fn status(status: &Status, format: Format, security: &Security, health: &Hea
     })
 }
 
-fn member(member: &MemberInfo) -> Value {
-    json!({
-        "id": member.name,
-        "address": member.peer_address,
-        "client_address": member.client_address,
-        "voter": member.voter,
-    })
+/// The last entry on the disk of a member. A follower knows it from the leader's reports, by the
+/// member's client address. So it doesn't know it for members that share an address.
+fn durable_index(member: &MemberInfo, status: &Status, health: &Health) -> Option<u64> {
+    let address = &member.client_address;
+    let is_unique = status.members.iter().filter(|it| it.client_address == *address).count() == 1;
+    let reported = health.replicas.iter().find(|it| is_unique && it.client_address == *address);
+    let own = (member.node == status.node).then_some(status.durable);
+    own.or(member.durable).or(reported.map(|it| it.durable).filter(|&index| index > 0))
 }

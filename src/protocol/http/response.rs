@@ -9,6 +9,7 @@ use serde_json::json;
 use super::MAX_REQUEST_LINE_BYTES;
 
 const TEXT: &str = "text/plain; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -57,6 +58,11 @@ impl Response {
     /// 200 with text.
     pub fn text(body: impl Into<Bytes>) -> Self {
         Self::new(200, TEXT, body)
+    }
+
+    /// 200 with a page.
+    pub fn html(body: String) -> Self {
+        Self::new(200, HTML, body)
     }
 
     /// 200 with metrics. The content type of OpenMetrics is only for clients that accept it.

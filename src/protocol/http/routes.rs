@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::conditions::{self, Conditions, Precondition, at_most_one};
 use super::head::Head;
 use super::json;
+use super::page::PAGE;
 use super::query::{Parameters, percent_decoded, percent_decoded_text};
 use super::reply::ReplyFormat;
 use super::response::{Response, bad_request};
@@ -100,6 +101,12 @@ impl Route {
                 check(Request::Run { batch, consistency, session: None }, ReplyFormat::Ready)
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
+            ["ui"] | ["ui", ""] => allow("GET, HEAD").and(Err(PAGE.clone())),
+            // A page may not POST, so it can't reach this command below `/v1/commands`.
+            ["slowlog"] => {
+                allow("GET, HEAD")?;
+                call(&["slowlog", "get", "128"], Parameters::parse("")?)
+            }
             ["metrics"] => {
                 let text = ["text/plain", "text/*", "*/*"].iter().find_map(|it| head.weight(it));
                 let open = head.weight("application/openmetrics-text");

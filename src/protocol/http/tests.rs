@@ -395,16 +395,17 @@ fn status_is_a_json_document() {
         let body = response.split_once("\r\n\r\n").unwrap().1;
         serde_json::from_str::<serde_json::Value>(body).unwrap()
     };
-    let shown = |name: &str| {
+    let shown = |name: &str, durable: Option<u64>| {
         let (address, client) = (format!("{name}:4001"), format!("{name}:3001"));
         serde_json::json!({
             "id": name, "address": address, "client_address": client, "voter": true,
+            "durable_index": durable,
         })
     };
     let expected = serde_json::json!({
-        "me": shown("n2"),
-        "leader": shown("n1"),
-        "followers": [shown("n2")],
+        "me": shown("n2", Some(8)),
+        "leader": shown("n1", None),
+        "followers": [shown("n2", Some(8))],
         "role": "follower",
         "health": "ok",
         "warnings": [],

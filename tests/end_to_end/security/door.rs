@@ -39,6 +39,18 @@ fn each_http_request_has_its_own_credentials() {
 }
 
 #[test]
+fn the_page_is_public_and_its_data_is_not() {
+    let cluster = closed_node(&[]);
+    let get = |path, headers| http(&cluster.nodes[0], &format!("GET {path}"), headers);
+    assert_has(&get("/ui", ""), "Content-Security-Policy: default-src 'none'; script-src 'sha256-");
+    assert_eq!(codes(&get("/ui", "Host: page.example\r\nAccept-Language: en\r\n")), "403");
+    for path in ["/slowlog", "/status", "/ui/../status"] {
+        assert_has(&get(path, ""), "WWW-Authenticate: Basic");
+        assert_has(&get(path, "X-Requested-With: fetch\r\n"), "WWW-Authenticate: Bearer");
+    }
+}
+
+#[test]
 fn a_browser_needs_a_known_host() {
     let cluster = closed_node(&["--http-host=cache.example"]);
     let known = ["localhost:1", "LOCALHOST.", "127.0.0.1:1", "[::1]:1", "Cache.example:443"];

@@ -1,0 +1,29 @@
+//! The page at `/ui`: the files of `src/ui` as one document.
+//!
+//! The document holds no data, so it needs no login. Its policy names the script and the style by
+//! their hashes. A policy that allowed `'self'` would also allow any value below `/v1/keys`.
+
+use std::sync::LazyLock;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ring::digest::{SHA256, digest};
+
+use super::response::Response;
+
+const STYLE: &str = include_str!("../../ui/page.css");
+const SCRIPT: &str = include_str!("../../ui/page.js");
+
+pub static PAGE: LazyLock<Response> = LazyLock::new(|| {
+    let document = include_str!("../../ui/page.html")
+        .replace("</style>", &format!("{STYLE}</style>"))
+        .replace("</script>", &format!("{SCRIPT}</script>"));
+    let [style, script] =
+        [STYLE, SCRIPT].map(|text| STANDARD.encode(digest(&SHA256, text.as_bytes())));
+    let policy = format!(
+        "default-src 'none'; script-src 'sha256-{script}'; style-src 'sha256-{style}'; \
+         connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; \
+         frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+    );
+    Response::html(document).with_header("Content-Security-Policy", policy)
+});
