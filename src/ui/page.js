@@ -23,7 +23,7 @@ const SLOW_REQUEST_CHARS = 160;
 const REMEDIES = [
   [/^the leader doesn't hear/, "Read the log of each such member, and start it again. If it runs, check its peer port."],
   [/^no leader/, "Start the members that are down, and check their peer ports. If a majority is lost for good, run “cached recover”."],
-  [/^not serving/, "The node copies the leader's data by itself. If it doesn't, start the members that are down."],
+  [/^not serving/, "Read this node's log. If its data differs, it copies the leader's by itself; start the members that are down."],
   [/can't resolve/, "Correct the name in DNS, or that member's --peer-advertise."],
   [/certificate|unencrypted/, "Check the certificates and the TLS flags of the members that are named."],
   [/can't connect/, "Check that both run, and that the network and the peer port are open."],
