@@ -1,16 +1,29 @@
 //! The rules by which both programs read their arguments and variables.
 
 use std::ffi::OsString;
+use std::path::Path;
+use std::{fs, io};
 
+use clap::error::ErrorKind::Io;
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, FromArgMatches};
+use clap_complete::Shell;
 
 use crate::address::has_password;
 
 /// Reads `args`, which begin with the program's name. An empty variable counts as not set. `-h`
 /// shows one line per flag, and leaves variables, defaults and values to `--help`. Neither the help
 /// nor an error shows a URL with a password.
+///
+/// With the arguments `--generate DIR`, it writes man pages and completions, and ends the process.
 pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T, clap::Error> {
+    if let [_, flag, dir] = args
+        && flag == "--generate"
+    {
+        let failed = |error| format!("cannot write to {} (--generate): {error}\n", dir.display());
+        generate(command, dir.as_ref()).map_err(|it| clap::Error::raw(Io, failed(it)))?;
+        std::process::exit(0);
+    }
     let is_short = args.iter().any(|arg| arg == "-h");
     let has_subcommand = args.get(1).is_some_and(|arg| command.find_subcommand(arg).is_some());
     let variable = |flag: &Arg| flag.get_env().and_then(std::env::var_os);
@@ -30,6 +43,23 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
     let command = command.max_term_width(100).mut_args(adjust);
     let matches = command.try_get_matches_from(args);
     T::from_arg_matches_mut(&mut matches.map_err(|error| without_secrets(error, &secrets))?)
+}
+
+/// Writes the man pages and completions of a program below `share`, where `man` and the shells look
+/// for them if that is a folder such as `/usr/share`.
+fn generate(command: Command, share: &Path) -> io::Result<()> {
+    let name = command.get_name().to_owned();
+    let folder = |path| fs::create_dir_all(share.join(path)).map(|()| share.join(path));
+    for (shell, path, file) in [
+        (Shell::Bash, "bash-completion/completions", name.clone()),
+        (Shell::Zsh, "zsh/site-functions", format!("_{name}")),
+        (Shell::Fish, "fish/vendor_completions.d", format!("{name}.fish")),
+    ] {
+        let mut script = Vec::new();
+        clap_complete::generate(shell, &mut command.clone(), &name, &mut script);
+        fs::write(folder(path)?.join(file), script)?;
+    }
+    clap_mangen::generate_to(command, folder("man/man1")?)
 }
 
 /// Hides the word that an error quotes, if it has a password or is a part of `secrets`. A comma in a

@@ -253,6 +253,16 @@ impl Wire for bool {
     }
 }
 
+impl Wire for u128 {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        buffer.extend_from_slice(&self.to_le_bytes());
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        reader.u128()
+    }
+}
+
 impl Wire for Bytes {
     fn encode(&self, buffer: &mut Vec<u8>) {
         put_bytes(buffer, self);

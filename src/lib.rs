@@ -12,6 +12,9 @@
 //! These items, and the types that they name, keep working in later releases; enums may gain
 //! variants. **Everything else is internal.** It is public for our tests, and may change.
 //!
+//! A program that only needs the client sets `default-features = false`. That leaves out the feature
+//! `server`: the node, its interpreter for Lua, and both programs.
+//!
 //! # The map of the code
 //!
 //! [`server`] and [`frontend`] own threads, sockets, clocks and files. Everything up to [`storage`]
@@ -127,6 +130,8 @@
 //! | turn | One pass of the event loop: take all inputs, decide, then write and send. |
 //! | waiter, attempt | A client in a blocking command, and one execution of that command for it. |
 
+#![cfg_attr(not(feature = "server"), expect(dead_code, reason = "the server uses the rest"))]
+
 // These files belong to the tests, which import this library by its name.
 #[cfg(test)]
 extern crate self as raftcache;
@@ -143,21 +148,32 @@ pub mod acl;
 pub mod address;
 pub mod client;
 pub mod collection;
+#[cfg(feature = "server")]
 pub mod command_line;
 pub mod encoding;
 pub mod format;
+#[cfg(feature = "server")]
 pub mod frontend;
+#[cfg(feature = "server")]
 pub mod fsm;
+#[cfg(feature = "server")]
 pub mod group;
+#[cfg(feature = "server")]
 mod lua;
 pub mod mutants;
+#[cfg(feature = "server")]
 mod old_paths;
 pub mod protocol;
+#[cfg(feature = "server")]
 pub mod raft;
 pub mod request;
+#[cfg(feature = "server")]
 pub mod router;
+#[cfg(feature = "server")]
 pub mod server;
+#[cfg(feature = "server")]
 pub mod storage;
 pub mod tls;
 pub mod units;
+#[cfg(feature = "server")]
 pub mod wal;

@@ -30,6 +30,7 @@ pub mod calls;
 pub mod denial_log;
 pub mod http;
 pub mod node_context;
+#[cfg(feature = "server")]
 pub mod peer;
 pub mod plain_lines;
 pub mod resp;

@@ -39,6 +39,7 @@ mod config;
 mod connection;
 mod eval;
 mod format;
+#[cfg(feature = "server")]
 mod in_script;
 mod info;
 mod keys;
@@ -75,6 +76,7 @@ use crate::request::syntax::CommandError;
 use crate::request::tracking::Note;
 use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
+#[cfg(feature = "server")]
 pub use in_script::interpreter;
 use parse::{Parser, Words, keys_of_gets, verb_of};
 use pending_commands::{Length, PendingCommands};

@@ -120,16 +120,6 @@ impl Wire for [u8; 32] {
     }
 }
 
-impl Wire for u128 {
-    fn encode(&self, buffer: &mut Vec<u8>) {
-        buffer.extend_from_slice(&self.to_le_bytes());
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        reader.u128()
-    }
-}
-
 impl Wire for NodeKey {
     fn encode(&self, buffer: &mut Vec<u8>) {
         self.0.encode(buffer);

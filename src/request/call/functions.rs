@@ -11,6 +11,7 @@
 
 use super::data::{Data, Outcome};
 use super::definition::commands;
+#[cfg(feature = "server")]
 pub use super::dump::libraries::from_payload;
 use super::dump::libraries::to_payload;
 use super::reply::{count, ok};
