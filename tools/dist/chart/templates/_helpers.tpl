@@ -1,0 +1,89 @@
+{{/* The labels of all objects. */}}
+{{- define "raftcache.labels" -}}
+app.kubernetes.io/name: raftcache
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{/* The labels that select the nodes, and not the pods of the backup. */}}
+{{- define "raftcache.nodes" -}}
+{{ include "raftcache.labels" . }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{/* The domain in which each pod has its name. */}}
+{{- define "raftcache.domain" -}}
+{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/*
+The client addresses of the first pods, which found the cluster. They are a majority of all pods. The
+list is the same for three to five pods, so that growing restarts none.
+*/}}
+{{- define "raftcache.founders" -}}
+{{- range $i := until (div .Values.replicas 2 | add1 | max 3 | int) -}}
+{{ if $i }},{{ end }}{{ $.Release.Name }}-{{ $i }}.{{ include "raftcache.domain" $ }}:3001
+{{- end }}
+{{- end }}
+
+{{/* The fields that the pods of the nodes and of the backup share. */}}
+{{- define "raftcache.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+{{- end }}
+
+{{/* The fields that their containers share. The variables also serve `kubectl exec … cachecli`. */}}
+{{- define "raftcache.container" -}}
+image: {{ required "Set image to the one that you have built from the Containerfile." .Values.image | quote }}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+env:
+  - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  - {name: CACHECLI_ADDR, value: {{ include "raftcache.founders" . | quote }}}
+  {{- if .Values.passwordSecret }}
+  - {name: CACHED_PASSWORD_FILE, value: /secrets/password/password}
+  {{- end }}
+  {{- if .Values.tls.secret }}
+  - {name: CACHECLI_TLS_CA, value: /secrets/tls/ca.crt}
+  {{- end }}
+  {{- range $name, $value := .Values.settings }}
+  - {name: {{ $name }}, value: {{ quote $value }}}
+  {{- end }}
+volumeMounts:
+  - {name: data, mountPath: /data}
+  {{- if .Values.passwordSecret }}
+  - {name: password, mountPath: /secrets/password, readOnly: true}
+  {{- end }}
+  {{- if .Values.tls.secret }}
+  - {name: tls, mountPath: /secrets/tls, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{/* The volumes of the secrets, which only the group may read. tlsKeys are the keys that a pod gets. */}}
+{{- define "raftcache.secrets" -}}
+{{- with .Values.passwordSecret }}
+- name: password
+  secret: {secretName: {{ quote . }}, defaultMode: 288, items: [{key: password, path: password}]}
+{{- end }}
+{{- with .Values.tls.secret }}
+- name: tls
+  secret:
+    secretName: {{ quote . }}
+    defaultMode: 288
+    items:
+      {{- range $.tlsKeys }}
+      - {key: {{ . }}, path: {{ . }}}
+      {{- end }}
+{{- end }}
+{{- end }}

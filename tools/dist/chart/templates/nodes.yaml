@@ -1,0 +1,92 @@
+{{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secret) -}}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "raftcache.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ .Release.Name }}-nodes
+  # No pod is ready without a majority, so none may wait for the one before it.
+  podManagementPolicy: Parallel
+  minReadySeconds: 5
+  selector:
+    matchLabels: {{- include "raftcache.nodes" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "raftcache.nodes" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "raftcache.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 20
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "raftcache.nodes" . | nindent 14 }}
+      affinity:
+        podAntiAffinity:
+          {{- $nodes := dict "matchLabels" (include "raftcache.nodes" . | fromYaml) }}
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $nodes | toJson }}
+          {{- if eq .Values.spread "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution: [{{ $term }}]
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ $term }}}]
+          {{- end }}
+      containers:
+        - name: cached
+          {{- include "raftcache.container" . | nindent 10 }}
+          args:
+            - --id=$(POD_NAME)
+            - --advertise=$(POD_NAME).{{ include "raftcache.domain" . }}:3001
+            - --peer-advertise=$(POD_NAME).{{ include "raftcache.domain" . }}:4001
+            - --join={{ include "raftcache.founders" . }}
+            # The probes have no login.
+            - --monitoring=open
+            {{- if .Values.tls.secret }}
+            - --tls={{ .Values.tls.clients }}
+            - --tls-cert=/secrets/tls/tls.crt
+            - --tls-key=/secrets/tls/tls.key
+            - --tls-ca=/secrets/tls/ca.crt
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 3001}
+            - {name: peer, containerPort: 4001}
+          resources: {{ toJson .Values.resources }}
+          # A node answers only after it has read its data. This allows a day for that.
+          startupProbe:
+            httpGet: {path: /health, port: client, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            failureThreshold: 43200
+          livenessProbe:
+            httpGet: {path: /health, port: client, scheme: {{ $scheme }}}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # One failure isn't enough, so that an election takes no node out of the service.
+          readinessProbe:
+            httpGet: {path: /ready, port: client, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 3
+      {{- with include "raftcache.secrets" (dict "Values" .Values "tlsKeys" (list "ca.crt" "tls.crt" "tls.key")) }}
+      volumes: {{- trim . | nindent 8 }}
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ quote .Values.storage.size }}}}
+        {{- with .Values.storage.class }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "raftcache.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "raftcache.nodes" . | nindent 6 }}
