@@ -28,12 +28,12 @@ SIM       = $(OPTIMIZED) --test sim
 # The commit of the release that this version has to run beside, and where its build is kept.
 RELEASE   = a436f22
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
-# .ci/install puts Redis and Valkey here.
+# .ci/install puts Redis, Valkey and Helm here.
 SERVERS   = $(abspath $(TARGET))/servers
 LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
-.PHONY: help demo test build install run runfollower1 runfollower2 runset runget cluster \
+.PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
         clean clean-data check lint fix bench bench-build instructions sim mutants clients upgrades verify
 
 help: ## list the commands
@@ -48,6 +48,12 @@ test: ## run every test
 
 build: ## build cached and cachecli
 	$(CARGO) build --locked --profile $(PROFILE) --bins
+
+# A second make keeps `make build dist` from packing the programs of another profile.
+dist: PROFILE = release
+dist: ## build a tarball and a .deb in target/dist
+	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
+	@bash tools/dist/build.sh '$(BIN)' '$(TARGET)/dist'
 
 install: ## fetch the dependencies
 	$(CARGO) fetch --locked
@@ -104,12 +110,15 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) upgrades RELEASE=d5b30b7
 	$(MAKE) clients PROFILE=test
 	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh
+	$(MAKE) build dist
+	tools/dist/checks/run.sh package clients
 	$(MAKE) bench QUICK=1
 
 lint: ## check only format, lints and documentation
 	$(CARGO) fmt --check
 	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
 	$(CARGO) clippy --locked --all-targets -- -D warnings
+	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
 
