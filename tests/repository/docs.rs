@@ -175,32 +175,3 @@ fn every_redis_command_is_in_the_manual() {
     let missing: Vec<String> = commands.into_iter().filter(|command| !has(command)).collect();
     assert!(missing.is_empty(), "{pages:?} lack {missing:?}");
 }
-
-/// Writes the block of this language from `deploying.md` into a file, and lets a program check it.
-/// The check is skipped if the program isn't installed.
-fn check_block(language: &str, file: &str, checker: &str) {
-    let (page, folder) = (read("src/docs/deploying.md"), tempfile::tempdir().unwrap());
-    let block = page.split(&format!("```{language}\n")).nth(1).unwrap().split("```").next();
-    let block = block
-        .unwrap()
-        .replace("=/usr/local/bin/cached", concat!("=", env!("CARGO_BIN_EXE_cached")));
-    fs::write(folder.path().join(file), block).unwrap();
-    let mut words = checker.split(' ');
-    let mut command = Command::new(words.next().unwrap());
-    let Ok(output) = command.args(words).current_dir(folder.path()).output() else {
-        return crate::tools::skip(&format!("{checker} is not installed"));
-    };
-    // systemd only warns about a setting that it doesn't know, and names the file then.
-    let complaints = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !complaints.contains(file), "{complaints}");
-}
-
-#[test]
-fn systemd_accepts_the_service_file() {
-    check_block("ini", "cached.service", "systemd-analyze verify ./cached.service");
-}
-
-#[test]
-fn the_compose_file_fits_its_schema() {
-    check_block("yaml", "compose.yaml", "docker-compose --file compose.yaml config --quiet");
-}

@@ -1,7 +1,8 @@
-//! Checks of the repository itself: the sources, the manual and the scripts.
+//! Checks of the repository itself: the sources, the manual, the scripts and the packages.
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod dist;
 mod docs;
 mod scripts;
 mod tidy;

@@ -1,0 +1,259 @@
+"""Runs the command lines of the chart and of the Compose file as processes, each on its own machine.
+
+This file stands in for the container engine and for Kubernetes. It takes from the rendered objects
+what they would: arguments, variables, volumes, names and probes. A volume is a folder whose path
+replaces the mount point in arguments and variables.
+"""
+
+import itertools
+import json
+import os
+import re
+import shutil
+import subprocess
+import unittest
+from pathlib import Path
+from typing import Any
+
+import yaml
+from machines import ROOT, Machine, Network, run, wait_for
+
+DIST = ROOT / "tools/dist"
+IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (DIST / "Containerfile").read_text(), re.MULTILINE))
+Object = dict[str, Any]
+
+
+def render(*values: str) -> dict[str, Object]:
+    """Returns the objects of the chart, by kind and name."""
+    flags = [f"--set={value}" for value in ("image=raftcache", *values)]
+    text = run("helm", "template", "cache", DIST / "chart", "--namespace=default", *flags)
+    Path("rendered.yaml").write_text(text)
+    return {f"{it['kind']}/{it['metadata']['name']}": it for it in yaml.safe_load_all(text)}
+
+
+class Container:
+    """A container of the image. Each has a new address, as a new pod does."""
+
+    numbers = itertools.count(1)
+
+    def __init__(self, variables: dict[str, str], mounts: dict[str, Path]) -> None:
+        self.machine, self.mounts = Machine(f"10.0.0.{next(self.numbers)}"), mounts
+        self.variables = dict(it.split("=") for it in IMAGE["ENV"].split()) | variables
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def command(self, words: list[str]) -> list[str]:
+        words = [f"{name}={value}" for name, value in self.variables.items()] + words
+        for point, folder in self.mounts.items():
+            words = [re.sub(rf"(?<=[= ]){point}\b", str(folder), word) for word in words]
+        return [*self.machine.enter, "env", "-i", f"PATH={os.environ['PATH']}", *words]
+
+    def start(self, arguments: list[str]) -> None:
+        words = json.loads(IMAGE["ENTRYPOINT"]) + arguments
+        with open("log", "ab") as log:
+            self.process = subprocess.Popen(self.command(words), stderr=log)
+
+    def exec(self, line: str) -> str:
+        return run(*self.command(line.split()))
+
+    def has_ended(self) -> bool:
+        return self.process is None or self.process.poll() is not None
+
+    def remove(self) -> None:
+        if self.process:
+            self.process.terminate()
+            self.process.wait(20)
+        self.machine.remove()
+
+
+class Pod(Container):
+    """A pod with one container."""
+
+    def __init__(self, name: str, spec: Object) -> None:
+        [self.spec] = spec["containers"]
+        folders = {"data": Path(f"data-{name}")}
+        for volume in spec.get("volumes", []):
+            if claim := volume.get("persistentVolumeClaim"):
+                folders[volume["name"]] = Path(claim["claimName"])
+                continue
+            folder = folders[volume["name"]] = Path(f"{name}-{volume['name']}")
+            folder.mkdir(exist_ok=True)
+            for item in volume["secret"]["items"]:
+                shutil.copy(
+                    Path(volume["secret"]["secretName"], item["key"]), folder / item["path"]
+                )
+        folders["data"].mkdir(exist_ok=True)
+        (folders["data"] / "lost+found").mkdir(exist_ok=True)
+        mounts = {
+            it["mountPath"]: folders[it["name"]].resolve() for it in self.spec["volumeMounts"]
+        }
+        fields = {"metadata.name": name}
+        variables = {
+            it["name"]: it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+            for it in self.spec["env"]
+        }
+        super().__init__(variables, mounts)
+
+    def expanded(self, field: str) -> list[str]:
+        def value(found: re.Match[str]) -> str:
+            return self.variables[found[1]] if found[1] else "$"
+
+        return [re.sub(r"\$\$|\$\((\w+)\)", value, word) for word in self.spec[field]]
+
+    def probe(self, kind: str) -> bool:
+        """Asks from outside the pod, without a login and without checking the certificate."""
+        get = self.spec[f"{kind}Probe"]["httpGet"]
+        [port] = [it["containerPort"] for it in self.spec["ports"] if it["name"] == get["port"]]
+        url = f"{get['scheme']}://{self.machine.address}:{port}{get['path']}"
+        curl = ["curl", "--noproxy", "*", "--insecure", "--fail", "--max-time", "2", url]
+        return subprocess.run(curl, capture_output=True, check=False).returncode == 0
+
+
+class Cluster(Network):
+    """Shows the log of all containers if a test fails."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        Path("log").touch()
+        self.addCleanup(lambda: print(Path("log").read_text()))
+
+    def publish(self, names: dict[str, Container]) -> None:
+        lines = [f"{it.machine.address} {name}\n" for name, it in names.items()]
+        Path("hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+
+    def assert_voters(self, container: Container, names: list[str]) -> None:
+        members = json.loads(container.exec("cachecli members --output json"))
+        self.assertEqual({it["id"]: it["voter"] for it in members}, dict.fromkeys(names, True))
+
+
+class Chart(Cluster):
+    def setUp(self) -> None:
+        super().setUp()
+        self.pods: dict[str, Pod] = {}
+        self.addCleanup(self.remove_pods)
+
+    def remove_pods(self) -> None:
+        while self.pods:
+            self.pods.popitem()[1].remove()
+
+    def apply(self, *values: str) -> None:
+        """Creates and deletes pods like a StatefulSet, and waits for nothing."""
+        self.objects = render(*values)
+        spec = self.objects["StatefulSet/cache"]["spec"]
+        service = self.objects[f"Service/{spec['serviceName']}"]["spec"]
+        self.assertEqual(spec["podManagementPolicy"], "Parallel")
+        self.assertLessEqual(
+            service["selector"].items(), spec["template"]["metadata"]["labels"].items()
+        )
+        self.assertTrue(service["publishNotReadyAddresses"])
+        names = [f"cache-{number}" for number in range(spec["replicas"])]
+        for name in set(self.pods) - set(names):
+            self.pods.pop(name).remove()
+        new = {name: Pod(name, spec["template"]["spec"]) for name in names if name not in self.pods}
+        self.pods |= new
+        for pod in new.values():
+            pod.start(pod.expanded("args"))
+        # As in Kubernetes, a name resolves only after its pod has started.
+        domain = f"{spec['serviceName']}.default.svc.cluster.local"
+        self.publish({f"{name}.{domain}": pod for name, pod in self.pods.items()})
+
+    def settle(self, *values: str) -> None:
+        self.apply(*values)
+        kinds = "startup", "liveness", "readiness"
+        wait_for(
+            "ready pods", lambda: all(it.probe(kind) for it in self.pods.values() for kind in kinds)
+        )
+        self.assert_voters(self.pods["cache-0"], list(self.pods))
+
+    def test_the_objects_fit_the_schema(self) -> None:
+        everything = (
+            "tls.secret=t,backup.claim=b,spread=preferred,storage.class=c,settings.CACHED_USER=u"
+        )
+        for values in "replicas=3", "passwordSecret=,backup.claim=b", everything:
+            render(values)
+            run("kubernetes-validate", "--strict", "rendered.yaml")
+            self.assertNotIn("helm.sh/hook", Path("rendered.yaml").read_text())
+        for wrong in "replicas=2", "image=", "spread=no", "tls.clients=no", "settings.LISTEN=x":
+            self.assertRaisesRegex(AssertionError, "Error: ", render, wrong)
+
+    def test_growing_to_five_restarts_no_pod(self) -> None:
+        three, five = (render(f"replicas={count}")["StatefulSet/cache"]["spec"] for count in (3, 5))
+        self.assertEqual(three["template"], five["template"])
+
+    def test_a_pod_without_a_majority_is_alive_but_not_ready(self) -> None:
+        self.settle("passwordSecret=")
+        for name in "cache-1", "cache-2":
+            self.pods.pop(name).remove()
+        wait_for("a pod that isn't ready", lambda: not self.pods["cache-0"].probe("readiness"))
+        self.assertTrue(self.pods["cache-0"].probe("liveness"))
+        self.settle("passwordSecret=")
+
+    def test_a_closed_cluster_grows_and_shrinks(self) -> None:
+        page = (ROOT / "src/docs/deploy.md").read_text().split("## Kubernetes")[1]
+        run("bash", "-ec", page.split("```sh")[1].split("kubectl")[0])
+        run("install", "-Dt", "raftcache-password", "password")
+        for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "node.crt"), ("tls.key", "node.key"):
+            run("install", "-D", f"certs/{file}", f"cache-tls/{key}")
+        values = "tls.secret=cache-tls,backup.claim=backups"
+        self.settle(values)
+        first = self.pods["cache-0"]
+        first.exec("cachecli tls require")
+        first.exec("cachecli seed --keys 100")
+        with self.assertRaisesRegex(AssertionError, "exit code 4"):
+            first.exec("env -u CACHED_PASSWORD_FILE cachecli get greeting")
+
+        for count in 4, 5:
+            self.settle(values, f"replicas={count}")
+        # The first node to leave is the leader.
+        first.exec("cachecli transfer cache-4")
+        for count in 4, 3:
+            first.exec(f"cachecli leave cache-{count}")
+            wait_for("the end of the removed node", self.pods[f"cache-{count}"].has_ended)
+            self.settle(values, f"replicas={count}")
+
+        # With its old volume, a removed node stays out.
+        self.apply(values, "replicas=4")
+        removed = self.pods["cache-3"]
+        wait_for(
+            "the end of the removed node", lambda: removed.probe("readiness") or removed.has_ended()
+        )
+        self.assertFalse(removed.probe("readiness"))
+        self.settle(values)
+        shutil.rmtree("data-cache-3")
+        self.settle(values, "replicas=4")
+
+        # All pods come back at new addresses.
+        self.remove_pods()
+        self.settle(values, "replicas=4")
+        self.pods["cache-3"].exec("cachecli read --keys 100 --addr 127.0.0.1")
+
+        template = self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+        job = self.pods["backup"] = Pod("backup", template["spec"])
+        run(*job.command(job.expanded("command")))
+        [backup] = Path("backups").glob("cache-???.backup")
+        self.assertIn("100 keys", run("cachecli", "backup", "--check", backup))
+
+
+class Compose(Cluster):
+    def test_the_services_found_a_cluster(self) -> None:
+        services = yaml.safe_load(run("docker-compose", "--file", DIST / "compose.yaml", "config"))[
+            "services"
+        ]
+        containers = {}
+        for name, service in services.items():
+            self.assertTrue(
+                Path(service["build"]["context"], service["build"]["dockerfile"]).is_file()
+            )
+            containers[name] = Container(
+                service["environment"], {IMAGE["VOLUME"]: self.work / name}
+            )
+            self.addCleanup(containers[name].remove)
+            containers[name].start(service["command"])
+        self.publish(containers)
+        checks = [
+            it.command(services[name]["healthcheck"]["test"][1:]) for name, it in containers.items()
+        ]
+        wait_for("healthy containers", lambda: all(run(*check) for check in checks))
+        self.assert_voters(containers["a"], ["a", "b", "c"])
+
+
+unittest.main(buffer=True)

@@ -1,0 +1,16 @@
+#!/usr/bin/env bash
+# run.sh NAME…: runs the checks containers, package or clients; src/docs/testing.md describes them.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+TARGET=$(realpath "${CARGO_TARGET_DIR:-target}")
+export TARGET PATH=$TARGET/debug:$TARGET/servers/helm/bin:$PATH:$TARGET/linters/python/bin
+
+for name in "${@:?name a check}"; do
+    if [[ $name == clients ]]; then
+        bash tools/dist/checks/clients.sh
+    else
+        # When the check ends, the system ends all processes of its namespace.
+        unshare --net --mount --pid --mount-proc --kill-child \
+            "$TARGET/linters/python/bin/python" -B "tools/dist/checks/$name.py"
+    fi
+done
