@@ -283,6 +283,10 @@ mutants! {
     ExpiredKeyServed,
     /// A chain goes on after it has met a collection, so GETDEL deletes a list.
     ChainPassesCollection,
+    /// A step of an import runs at any position, so one that is sent again is applied twice.
+    ImportStepRepeated,
+    /// Keys expire while an import follows its source, which may have renewed them.
+    FollowedKeysExpire,
     /// Keys expire by the clock of each node, not by log time.
     ExpiryByLocalClock,
     /// A new leader stamps entries with its own clock, even if that is behind the log.

@@ -208,8 +208,9 @@ impl Fsm {
     /// Advances log time, and removes some of the keys and sessions that have expired.
     fn advance_log_time(&mut self, stamp_ms: u64) {
         self.log_time_ms = self.log_time_ms.max(stamp_ms);
-        self.last_expired_count = self.store.remove_due(self.log_time_ms, MAX_EXPIRED_PER_ENTRY);
-        let (now_ms, index) = (self.log_time_ms, self.applied + 1);
+        let now_ms = self.log_time_ms.saturating_sub(self.store.grace_ms);
+        self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
+        let index = self.applied + 1;
         let members = self.store.remove_due_members(now_ms, index, MAX_EXPIRED_PER_ENTRY);
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {

@@ -106,6 +106,7 @@ impl View<'_> {
         let seed = hash::words([chance[0], chance[1], self.now_ms, 0]);
         Context {
             now_ms: self.now_ms,
+            grace_ms: self.grace_ms,
             offset_ms: self.offset_ms,
             seed,
             classes: self.store.classes,

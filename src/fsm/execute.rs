@@ -58,8 +58,10 @@ impl Progress {
 pub struct Execution<'a> {
     /// All databases.
     pub store: &'a mut Store,
-    /// The log time.
+    /// The log time minus the grace.
     pub now_ms: u64,
+    /// The time by which keys outlive their deadlines during an import.
+    pub(super) grace_ms: u64,
     /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
     pub offset_ms: i64,
     /// The index of the entry. It becomes the version of the keys that are written.
@@ -81,10 +83,11 @@ pub struct Execution<'a> {
 impl<'a> Execution<'a> {
     /// Creates an execution that never pauses.
     pub fn new(store: &'a mut Store, now_ms: u64, offset_ms: i64, index: u64) -> Self {
-        let progress = Progress::default();
+        let (progress, grace_ms) = (Progress::default(), store.grace_ms.min(now_ms));
         Self {
             store,
-            now_ms,
+            now_ms: now_ms - grace_ms,
+            grace_ms,
             offset_ms,
             index,
             progress,
@@ -115,7 +118,8 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn view(&self) -> View<'_> {
-        View { beneath: self.beneath, ..View::new(self.store, self.now_ms, self.offset_ms) }
+        let Self { now_ms, grace_ms, beneath, .. } = *self;
+        View { now_ms, grace_ms, beneath, ..View::new(self.store, 0, self.offset_ms) }
     }
 
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do
@@ -126,7 +130,7 @@ impl<'a> Execution<'a> {
         let is_one_list = || batch.many().is_some();
         if !self.resumes() && !is_one_list() {
             self.work_bytes += batch.guards.len() * COMMAND_COST_BYTES;
-            if !self.view().guards_hold(&batch.guards) {
+            if !self.view().guards_hold(&batch.guards) || !self.allows_step(batch) {
                 return Some(Reply::GuardFailed);
             }
             let is_limited = self.format >= Format::V2 && !self.progress.is_previewed;
@@ -135,6 +139,7 @@ impl<'a> Execution<'a> {
             }
         }
         let answers = self.execute_all(&batch.commands, false)?;
+        self.count_failures(batch, &answers);
         Some(match self.has_room_for_answers() || self.progress.is_previewed {
             true => Reply::Answers(answers),
             false if is_one_list() => Reply::too_large_to_answer(limit_bytes),

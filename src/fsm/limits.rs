@@ -116,6 +116,7 @@ impl Limits {
             }
             _ => {}
         }
+        super::import::check(batch)?;
         check_limit("commands in a batch", batch.parts(), self.batch_commands)?;
         let lists = batch.commands.iter().filter_map(|command| match command {
             Command::Many(many) => Some(many),

@@ -55,6 +55,7 @@
 //! | [`preview`] | the keys at the end of the leader's log, on which scripts run |
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | `notify` | keyspace notifications |
+//! | `import` | the transactions of `cachecli import`, and the grace of the keys that it follows |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
 //! | [`store`] | the sixteen databases, with their totals |
@@ -82,6 +83,7 @@ pub mod form;
 pub mod hash;
 pub mod hasher;
 pub mod heap;
+mod import;
 pub mod item;
 pub mod key_hash;
 pub mod limits;
@@ -297,7 +299,7 @@ impl Fsm {
     /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
     /// left, and the next entry removes some of them.
     pub fn next_deadline_ms(&self) -> Option<u64> {
-        self.store.next_deadline_ms()
+        self.store.next_deadline_ms().map(|ms| ms.saturating_add(self.store.grace_ms))
     }
 
     /// Returns a random key with its database, if both `numbers` are random. With `is_volatile`,

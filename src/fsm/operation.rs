@@ -21,7 +21,7 @@ impl<'a> View<'a> {
         };
         let keys = operation.keys().iter().map(|key| Ok(self.find_number(key)?.map(stored)));
         let keys = keys.collect::<Result<_, Failure>>().or(Err(WRONG_TYPE))?;
-        Ok(Scope { now_ms: by_wall(self.now_ms), keys, writes: Vec::new() })
+        Ok(Scope { now_ms: by_wall(self.clock_ms()), keys, writes: Vec::new() })
     }
 
     /// Answers an operation that only reads.

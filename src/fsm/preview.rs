@@ -22,6 +22,7 @@ use super::Fsm;
 use super::call::{Job, LongCall, ROW_COST_BYTES};
 use super::command::{Action, Proposal};
 use super::execute::{Execution, Progress, View};
+use super::import::step_of;
 use super::store::Store;
 use crate::mutants::{self, Mutant};
 use crate::request::{Answer, Batch, Command, Condition, Key, Reply};
@@ -153,7 +154,9 @@ impl Preview {
             return;
         };
         self.now_ms = self.now_ms.max(fsm.log_time_ms).max(proposal.stamp_ms);
-        let is_wide = |it: &Command| matches!(it, Command::Many(_) | Command::Clear { .. });
+        let is_wide = |it: &Command| {
+            matches!(it, Command::Many(_) | Command::Clear { .. }) || step_of(it).is_some()
+        };
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
             Action::Run { batch, session } if !steps(batch).any(is_wide) => {
@@ -263,6 +266,7 @@ impl Preview {
     }
 
     fn execution<'a>(&'a mut self, fsm: &'a Fsm, max_bytes: usize) -> Execution<'a> {
+        self.store.grace_ms = fsm.store.grace_ms;
         Execution {
             beneath: Some((&fsm.store, &self.keys)),
             progress: std::mem::take(&mut self.progress),

@@ -163,12 +163,17 @@ pub struct Store {
     pub(super) classes: Classes,
     /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
     pub(super) due_ms: u64,
+    /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
+    pub(super) grace_ms: u64,
     /// The client of the current entry.
     pub(super) writer: Option<Writer>,
 }
 
 impl Store {
     fn note_change(&mut self, db: u8, name: &[u8]) {
+        if db == HIDDEN {
+            self.update_grace(name);
+        }
         if !self.omits_changes {
             self.events.emit(|| Event::Changed(Key { db, name: Bytes::copy_from_slice(name) }));
         }

@@ -23,8 +23,10 @@ use crate::request::{
 pub struct View<'a> {
     /// All databases.
     pub store: &'a Store,
-    /// The log time.
+    /// The log time minus the grace.
     pub now_ms: u64,
+    /// The time by which keys outlive their deadlines during an import.
+    pub(super) grace_ms: u64,
     /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
     pub offset_ms: i64,
     /// The size of the large bitmaps that were read. Other large strings are shared, not copied.
@@ -39,7 +41,14 @@ impl<'a> View<'a> {
     /// A view that has read nothing yet.
     pub fn new(store: &'a Store, now_ms: u64, offset_ms: i64) -> Self {
         let joinable_bytes = max_answer_bytes(Format::V3).into();
-        Self { store, now_ms, offset_ms, joined_bytes: Cell::new(0), beneath: None, joinable_bytes }
+        let (grace_ms, joined_bytes) = (store.grace_ms.min(now_ms), Cell::new(0));
+        let now_ms = now_ms - grace_ms;
+        Self { store, now_ms, grace_ms, offset_ms, joined_bytes, beneath: None, joinable_bytes }
+    }
+
+    /// The log time, from which TTLs count.
+    pub(super) fn clock_ms(&self) -> u64 {
+        self.now_ms + self.grace_ms
     }
 
     /// Finds a key that has not expired.
@@ -157,10 +166,7 @@ impl<'a> View<'a> {
         match self.find_live(key).map(Item::deadline_ms) {
             None => Ttl::Absent,
             Some(NEVER) => Ttl::Never,
-            Some(late_ms) if mutants::on(Mutant::ExpiredKeyServed) && late_ms < self.now_ms => {
-                Ttl::Ms(0)
-            }
-            Some(deadline_ms) => Ttl::Ms(deadline_ms - self.now_ms),
+            Some(deadline_ms) => Ttl::Ms(deadline_ms.saturating_sub(self.clock_ms())),
         }
     }
 
@@ -194,7 +200,8 @@ impl<'a> View<'a> {
         let deadline_ms = match expiry {
             Expiry::Never => return Ok(NEVER),
             Expiry::Keep => return Ok(self.find_live(key).map_or(NEVER, Item::deadline_ms)),
-            Expiry::AfterMs(ms) => self.now_ms.checked_add(ms).ok_or(Failure::InvalidExpiry)?,
+            Expiry::AfterMs(0) => self.now_ms,
+            Expiry::AfterMs(ms) => self.clock_ms().checked_add(ms).ok_or(Failure::InvalidExpiry)?,
             Expiry::AtMs(ms) if ms > MAX_TIME_MS => return Err(Failure::InvalidExpiry),
             Expiry::AtMs(ms) => to_log_ms(ms, self.offset_ms),
             Expiry::LaterMs(ms) => match self.find_live(key).map_or(NEVER, Item::deadline_ms) {

@@ -250,6 +250,13 @@ impl Group {
                  raise --max-memory-bytes, or let any key be evicted"
             ));
         }
+        if self.core.leads && self.core.fsm.is_importing() {
+            let held = if self.core.fsm.follows_source() { ", so no key expires" } else { "" };
+            warn(&format!(
+                "an import is unfinished{held}: if `cachecli import` doesn't run, start it again, \
+                 or accept the data as it is with `cachecli import --finish`"
+            ));
+        }
         if let Some(refusal) = self.snapshots.warning() {
             warn(&refusal);
         }

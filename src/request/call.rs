@@ -34,6 +34,7 @@ pub(crate) mod functions;
 mod geo;
 mod hash;
 mod hyperloglog;
+pub(crate) mod import;
 mod list;
 mod members;
 mod notices;
@@ -57,6 +58,8 @@ use smallvec::SmallVec;
 pub use blocking::Unblock;
 pub(crate) use data::{Budget, Content, Context, Object, OtherKeys, Slot};
 pub(crate) use definition::{Definition, Memory};
+#[doc(hidden)]
+pub use dump::file as rdb;
 pub(crate) use words::Words;
 
 use super::answer::Encoding;
@@ -87,6 +90,7 @@ fn all() -> impl Iterator<Item = &'static Definition> {
         geo::COMMANDS,
         hash::COMMANDS,
         hyperloglog::COMMANDS,
+        import::COMMANDS,
         list::COMMANDS,
         pubsub::COMMANDS,
         scripts::COMMANDS,

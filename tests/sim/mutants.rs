@@ -121,6 +121,8 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::NeededTreeLent, "lib", "a_busy_queue"),
     (Mutant::StaleJobAccepted, "replicas", "a_job_from_before"),
     (Mutant::ChainPassesCollection, "lib", "leave_a_collection_alone"),
+    (Mutant::ImportStepRepeated, "lib", "tests::import"),
+    (Mutant::FollowedKeysExpire, "lib", "tests::import"),
     (Mutant::OversizedEntryKept, "replicas", "one_large_write"),
     (Mutant::ScriptMissesPendingWrites, "replicas", "scripts"),
     (Mutant::DiscardedScriptIsSeen, "replicas", "scripts"),

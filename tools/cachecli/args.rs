@@ -18,6 +18,7 @@ use raftcache::units::{self, duration};
 
 use crate::backup::Backup;
 use crate::cert::Cert;
+use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
 
@@ -306,6 +307,11 @@ pub enum Command {
     /// The backup holds every write that was acknowledged before the command began. `cached
     /// restore` founds a new cluster from it.
     Backup(Backup),
+    /// Copy the data of a Redis or an RDB file, also without downtime
+    ///
+    /// It takes all databases, deadlines and functions. What it can't take is named, and then the
+    /// exit code is 4.
+    Import(Import),
     /// Hand leadership to another node
     Transfer {
         /// The next leader. By default it is the voter whose log is most complete

@@ -265,6 +265,7 @@ impl Session {
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
             Command::Backup(plan) => backup::run(&self.options, &plan, self.is_prompt),
+            Command::Import(plan) => crate::import::run(self, &plan).await,
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
             Command::Tls { policy } => {

@@ -14,6 +14,7 @@ mod commands;
 mod diagnosis;
 mod failover;
 mod help;
+mod import;
 mod input;
 mod load;
 mod login;

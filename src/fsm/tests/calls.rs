@@ -16,11 +16,11 @@ pub fn node() -> Node {
     node
 }
 
-fn call(line: &str) -> Command {
+pub fn call(line: &str) -> Command {
     Command::Call(Call::parse(0, &line.split(' ').collect::<Vec<_>>()).unwrap())
 }
 
-fn shown(answer: Answer) -> String {
+pub fn shown(answer: Answer) -> String {
     let Answer::Value(value) = answer else { panic!("{answer:?}") };
     show(&value)
 }

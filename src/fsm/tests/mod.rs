@@ -6,6 +6,7 @@ mod calls;
 mod conditions;
 mod edit;
 mod formats;
+mod import;
 mod large;
 mod memory;
 mod operations;

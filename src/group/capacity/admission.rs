@@ -48,9 +48,16 @@ pub fn reserve_space(core: &mut Core, now: Now, growth: Growth) -> Result<(), Re
     Ok(())
 }
 
+/// The memory limit, without eviction while an import follows its source.
+fn limit(core: &Core) -> MemoryLimit {
+    let may_evict = !core.fsm.follows_source();
+    let eviction = if may_evict { core.config.memory.eviction } else { EvictionPolicy::NoEviction };
+    MemoryLimit { eviction, ..core.config.memory }
+}
+
 /// Whether there is memory for a write, if need be by evicting other keys.
 fn reserve_memory(core: &mut Core, now: Now, growth: Growth) -> bool {
-    let MemoryLimit { bytes: limit_bytes, eviction } = core.config.memory;
+    let MemoryLimit { bytes: limit_bytes, eviction } = limit(core);
     let (max_bytes, in_flight) = (growth.max_bytes, core.writes.growth());
     if eviction == EvictionPolicy::NoEviction {
         return core.fsm.fits(max_bytes, in_flight.max_bytes, limit_bytes);
@@ -125,13 +132,13 @@ fn fits(core: &Core, growth_bytes: u64) -> bool {
 
 /// Whether the data set is over its limit, and the policy allows eviction.
 pub fn is_short_of_memory(core: &Core) -> bool {
-    core.config.memory.eviction != EvictionPolicy::NoEviction && !fits(core, 1)
+    limit(core).eviction != EvictionPolicy::NoEviction && !fits(core, 1)
 }
 
 /// Whether the data set is beyond its limit and the slack, and keys can still be evicted. A script
 /// then waits, because it can't choose victims for what it will write.
 pub fn eviction_lags(core: &Core) -> bool {
-    let MemoryLimit { bytes, eviction } = core.config.memory;
+    let MemoryLimit { bytes, eviction } = limit(core);
     let limit_bytes = bytes.saturating_add(bytes / SLACK_DIVISOR + core.evictions.victim_bytes);
     eviction != EvictionPolicy::NoEviction
         && core.evictions.no_victims_at != Some(core.applied)

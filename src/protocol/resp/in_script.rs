@@ -89,7 +89,7 @@ fn look_up(words: &calls::Words) -> Result<&'static Spec, &'static str> {
 fn is_allowed(spec: &Spec) -> bool {
     let is_on_data = matches!(spec.flags, flags::PLAIN | flags::GROWS);
     let name = spec.name.split('|').next().unwrap_or_default();
-    (is_on_data && !spec.is_in(Category::Scripting))
+    (is_on_data && !spec.is_in(Category::Scripting) && name != "import")
         || matches!(name, "cluster" | "command" | "echo" | "info" | "ping" | "select" | "time")
         || matches!(name, "wait" | "waitaof")
 }

@@ -34,6 +34,11 @@ pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
         }
         _ => match spec.plan(call) {
             Plan::Execute(commands, format) => (commands, Queued::Planned(spec.name, format)),
+            // An import has to learn of every error, also if the reply to its EXEC is lost.
+            Plan::Reply(bytes) if bytes.starts_with(b"-") && is_import(call.session) => {
+                let error = String::from_utf8_lossy(bytes[1..].trim_ascii_end()).into_owned();
+                return Err(reject(call, error.into()));
+            }
             Plan::Reply(bytes) => (Vec::new(), Queued::Planned(spec.name, Format::Encoded(bytes))),
             Plan::Pending => return Ok(Plan::Pending),
             _ => unreachable!("commands with such a plan are not queued"),
@@ -67,6 +72,11 @@ pub(super) fn queue(spec: &'static Spec, call: &mut Call<'_>) -> PlanResult {
     transaction.queued.push(queued);
     call.session.publish_description(call.node);
     Ok(Plan::Reply(Bytes::from_static(b"+QUEUED\r\n")))
+}
+
+fn is_import(session: &Session) -> bool {
+    let first = session.transaction.as_ref().and_then(|it| it.calls.first());
+    first.is_some_and(|(command, _)| command.name == "import|step")
 }
 
 /// Makes EXEC fail, because a command was refused. If that is EXEC, the transaction ends here.

@@ -83,8 +83,10 @@ pub type OtherKeys<'a> = &'a dyn Fn(&[u8]) -> Option<Object>;
 /// The inputs of a call besides its words and its keys.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context {
-    /// The log time.
+    /// The log time minus the grace.
     pub now_ms: u64,
+    /// The time by which keys and fields outlive their deadlines during an import.
+    pub grace_ms: u64,
     /// The wall clock minus log time.
     pub offset_ms: i64,
     /// The seed for random choices.
@@ -137,8 +139,10 @@ pub struct Data<'a> {
     has_edited: bool,
     pub(super) events: &'a mut Events,
     pub(super) notices: Option<Notices>,
-    /// The log time. Deadlines of keys and fields are the only log times in the data.
+    /// The log time up to which deadlines have passed. They are the only log times in the data.
     pub now_ms: u64,
+    /// The log time from which TTLs count. It differs only while an import follows its source.
+    pub clock_ms: u64,
     offset_ms: i64,
     chance: Cell<u64>,
     pub(super) budget: Budget,
@@ -152,7 +156,7 @@ impl<'a> Data<'a> {
     pub(super) fn new(
         slots: &'a mut [Slot],
         others: Option<OtherKeys<'a>>,
-        Context { now_ms, offset_ms, seed, classes }: Context,
+        Context { now_ms, grace_ms, offset_ms, seed, classes }: Context,
         mut budget: Budget,
         resp3: bool,
         events: &'a mut Events,
@@ -174,6 +178,7 @@ impl<'a> Data<'a> {
             has_edited,
             events,
             now_ms,
+            clock_ms: now_ms + grace_ms,
             offset_ms,
             chance,
             budget,
@@ -241,7 +246,7 @@ impl<'a> Data<'a> {
 
     /// The time by the wall clock, in milliseconds since 1970. It can go back.
     pub fn unix_ms(&self) -> u64 {
-        self.to_unix_ms(self.now_ms)
+        self.to_unix_ms(self.clock_ms)
     }
 
     pub fn to_unix_ms(&self, log_ms: u64) -> u64 {

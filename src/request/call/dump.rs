@@ -8,6 +8,7 @@
 //! expands too far is refused before it takes any memory.
 
 mod build;
+pub mod file;
 pub(super) mod libraries;
 mod packed;
 mod read;
@@ -157,7 +158,7 @@ fn restore(words: &Words, data: &mut Data) -> Outcome {
         ..0 => return Err("ERR Invalid TTL value, must be >= 0".into()),
         0 => None,
         ms if is_absolute => Some(data.to_log_ms(ms as u64)),
-        ms => Some(data.now_ms.saturating_add(ms as u64).min(i64::MAX as u64)),
+        ms => Some(data.clock_ms.saturating_add(ms as u64).min(i64::MAX as u64)),
     };
     check(data, &words[3])?;
     let content = build::value(data, &words[3])?;

@@ -16,6 +16,8 @@ mod tests;
 
 pub(super) use field::{Field, encoding, fields, insert, value};
 
+pub(super) use expiry::MAX_UNIX_MS;
+
 use super::data::{Data, Outcome};
 use super::definition::commands;
 use super::members::{Page, random_count, random_positions};

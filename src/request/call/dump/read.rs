@@ -4,7 +4,7 @@
 //! need the whole value, such as the one for duplicates, are left to the [`Sink`].
 
 use std::borrow::Cow;
-use std::io::Read;
+use std::io::{self, Read};
 
 use super::code::*;
 use super::packed::Packing::{self, Intset, Listpack, Ziplist, Zipmap};
@@ -69,6 +69,17 @@ pub trait Sink {
     }
 
     fn take(&mut self, part: Part) -> Outcome<()>;
+
+    /// Learns that a string or a block is too large. Without an error, the decoder goes on to the
+    /// end of the value, whose remaining parts are worthless.
+    fn lose(&mut self) -> Outcome<()> {
+        Err(TOO_LARGE)
+    }
+
+    /// Whether it has accepted such a loss in this value.
+    fn has_lost(&self) -> bool {
+        false
+    }
 }
 
 /// A reader of values. It reports an error of its source as damage.
@@ -143,8 +154,19 @@ impl<R: Read, S: Sink> Decoder<R, S> {
 
     /// Reads a block with the elements of the type `code`.
     fn block(&mut self, packing: Packing, code: u8) -> Outcome<()> {
+        self.in_block(|this, bytes| this.elements(Block::open(packing, bytes)?, code))
+    }
+
+    /// Reads the bytes of a block, and has them decoded.
+    fn in_block(&mut self, decode: impl FnOnce(&mut Self, &[u8]) -> Outcome<()>) -> Outcome<()> {
         let bytes = self.string_up_to(MAX_BLOCK_BYTES)?;
-        let mut block = Block::open(packing, &bytes)?;
+        match if self.sink.has_lost() { Ok(()) } else { decode(self, &bytes) } {
+            Err(error) if error == TOO_LARGE => self.sink.lose(),
+            result => result,
+        }
+    }
+
+    fn elements(&mut self, mut block: Block, code: u8) -> Outcome<()> {
         while block.has_more()? {
             let (first, sink) = (&block.element()?, &mut self.sink);
             match code {
@@ -163,8 +185,11 @@ impl<R: Read, S: Sink> Decoder<R, S> {
 
     fn stream(&mut self, code: u8) -> Outcome<()> {
         let mut found = Counters::default();
-        self.repeat(|this| this.entries(&mut found))?;
-        ensure(self.number()? == found.added as u64)?;
+        self.repeat(|this| {
+            let base = Id(u128::from_be_bytes(this.string()?.try_into().or(Err(DAMAGED))?));
+            this.in_block(|this, bytes| this.entries(base, bytes, &mut found))
+        })?;
+        ensure(self.number()? == found.added as u64 || self.sink.has_lost())?;
         let mut counters = Counters { last: self.id()?, ..found };
         if code >= STREAM_2 {
             let _first = self.id()?;
@@ -190,10 +215,8 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     /// entry | flags | id minus that of the block, 2 numbers | value … | number of elements
     ///                              or, with other fields:   | count | (field, value) … |
     /// ```
-    fn entries(&mut self, found: &mut Counters) -> Outcome<()> {
-        let base = Id(u128::from_be_bytes(self.string()?.try_into().or(Err(DAMAGED))?));
-        let bytes = self.string_up_to(MAX_BLOCK_BYTES)?;
-        let block = &mut Block::open(Listpack, &bytes)?;
+    fn entries(&mut self, base: Id, bytes: &[u8], found: &mut Counters) -> Outcome<()> {
+        let block = &mut Block::open(Listpack, bytes)?;
         let mut left: [u64; 2] = [block.number()?, block.number()?];
         let shared = block.number().and_then(|fields| elements(block, fields, 1))?;
         ensure(block.number() == Ok(0))?;
@@ -240,7 +263,7 @@ impl<R: Read, S: Sink> Decoder<R, S> {
     }
 
     /// Reads a count, and then so many things.
-    fn repeat(&mut self, mut read: impl FnMut(&mut Self) -> Outcome<()>) -> Outcome<()> {
+    pub fn repeat(&mut self, mut read: impl FnMut(&mut Self) -> Outcome<()>) -> Outcome<()> {
         (0..self.number()?).try_for_each(|_| read(self))
     }
 
@@ -258,7 +281,9 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         };
         ensure(plain / LZF_EXPANSION <= stored)?;
         if stored.max(plain) > max_bytes as u64 {
-            return Err(TOO_LARGE);
+            self.sink.lose()?;
+            let skipped = io::copy(&mut self.source.by_ref().take(stored), &mut io::sink());
+            return ensure(skipped.is_ok_and(|it| it == stored)).map(|()| Vec::new());
         }
         self.sink.expect(stored as usize, plain as usize)?;
         let integer = match tag {
@@ -294,11 +319,11 @@ impl<R: Read, S: Sink> Decoder<R, S> {
         self.array().map(u128::from_be_bytes).map(Id)
     }
 
-    fn time(&mut self) -> Outcome<i64> {
+    pub fn time(&mut self) -> Outcome<i64> {
         self.array().map(i64::from_le_bytes)
     }
 
-    fn array<const N: usize>(&mut self) -> Outcome<[u8; N]> {
+    pub fn array<const N: usize>(&mut self) -> Outcome<[u8; N]> {
         let mut bytes = [0; N];
         ensure(self.source.read_exact(&mut bytes).is_ok()).map(|()| bytes)
     }

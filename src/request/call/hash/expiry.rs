@@ -19,7 +19,7 @@ pub const EXAT: TimeUnit = TimeUnit { absolute: true, ..EX };
 pub const PXAT: TimeUnit = TimeUnit { absolute: true, ..PX };
 
 /// The latest deadline that Redis allows for a field, in the year 4199.
-const MAX_UNIX_MS: u64 = (1 << 46) - 1;
+pub const MAX_UNIX_MS: u64 = (1 << 46) - 1;
 
 // These are the replies for one field.
 const NO_FIELD: i64 = -2;
@@ -33,8 +33,8 @@ pub fn httl(words: &Words, data: &Data, unit: TimeUnit) -> Outcome {
     let time = |name| {
         let Some(field) = find(hash, name, data.now_ms) else { return NO_FIELD };
         let Some(deadline_ms) = field.deadline_ms else { return NO_TTL };
-        let ms =
-            if unit.absolute { data.to_unix_ms(deadline_ms) } else { deadline_ms - data.now_ms };
+        let left_ms = deadline_ms.saturating_sub(data.clock_ms);
+        let ms = if unit.absolute { data.to_unix_ms(deadline_ms) } else { left_ms };
         ms.div_ceil(unit.unit_ms as u64) as i64
     };
     data.list(only_fields(words)?.map(|i| Value::Integer(time(&words[i]))))
@@ -146,7 +146,8 @@ pub fn has_absolute_option(words: &Words) -> bool {
 /// The log time that an expiry names.
 fn deadline(data: &Data, expiry: Expiry) -> Option<u64> {
     match expiry {
-        Expiry::AfterMs(ms) => Some(data.now_ms.saturating_add(ms)),
+        Expiry::AfterMs(0) => Some(data.now_ms),
+        Expiry::AfterMs(ms) => Some(data.clock_ms.saturating_add(ms)),
         Expiry::AtMs(unix_ms) => Some(data.to_log_ms(unix_ms)),
         _ => None,
     }

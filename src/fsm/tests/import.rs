@@ -1,0 +1,71 @@
+//! The steps of an import, and the grace of the keys that it follows.
+
+use super::calls::{call, node, shown};
+use super::*;
+use crate::request::call::tests::show;
+use crate::request::{Call, Ttl, Value};
+
+const NOW: u64 = 1_800_000_000_000;
+
+fn step(old: &str, new: &str) -> Command {
+    Command::Call(Call::parse(0, &["IMPORT", "STEP", old, new]).unwrap())
+}
+
+fn run_all(node: &mut Node, commands: Vec<Command>) -> Reply {
+    node.apply(NOW, Action::Run { batch: Batch::all(commands), session: None })
+}
+
+#[test]
+fn a_step_runs_once_and_its_failures_are_counted() {
+    let mut node = node();
+    node.run(NOW, step("", "copy 1"));
+    let commands = vec![step("copy 1", "copy 2"), increment("n", 1), call("LPUSH n x")];
+    assert!(matches!(run_all(&mut node, commands.clone()), Reply::Answers(_)));
+    node.fsm = copy(&mut node.fsm);
+    assert_eq!(run_all(&mut node, commands), Reply::GuardFailed);
+    assert_eq!(node.value("n").unwrap(), "1");
+    let expected = show(&Value::List(vec![Value::Bytes("copy 2".into()), Value::Integer(1)]));
+    assert_eq!(shown(node.ask(0, call("IMPORT STATE"))), expected);
+}
+
+#[test]
+fn followed_keys_and_fields_outlive_their_deadlines_until_the_end() {
+    let mut node = node();
+    node.run(NOW, step("", "follow 1"));
+    node.run(NOW, set("late", "v", Expiry::AtMs(NOW - 5)));
+    node.run(NOW, set("renewed", "v", Expiry::AfterMs(10)));
+    node.run(NOW, set("own", "v", Expiry::AfterMs(1000)));
+    node.run(NOW, call("HSETEX h PX 10 FIELDS 3 a 1 b 2 c 3"));
+    node.fsm = copy(&mut node.fsm);
+    node.tick(NOW + 100);
+    assert!(node.fsm.next_deadline_ms() > Some(NOW + 100), "no tick is due");
+    assert_eq!(node.ask(NOW + 100, Command::Count { db: 0 }), Answer::Integer(4));
+    node.run(NOW + 100, expire("renewed", Expiry::AtMs(NOW + 5000)));
+    node.run(NOW + 100, call("HPERSIST h FIELDS 1 a"));
+    node.run(NOW + 100, call("HGETDEL h FIELDS 1 b"));
+    assert_eq!(node.ask(0, call("HLEN h")), Answer::Value(Value::Integer(2)));
+    node.run(NOW + 200, step("follow 1", ""));
+    assert_eq!(["late", "renewed", "own"].map(|it| node.value(it).is_some()), [false, true, true]);
+    assert_eq!(node.ask(0, call("HLEN h")), Answer::Value(Value::Integer(1)));
+    assert_eq!(node.ask(0, Command::Ttl(key("own"))), Answer::Ttl(Ttl::Ms(800)));
+}
+
+#[test]
+fn the_grace_brings_no_expired_key_back() {
+    let mut node = node();
+    for i in 0..=2 * MAX_EXPIRED_PER_ENTRY {
+        node.run(NOW - 10, set(&i.to_string(), "v", Expiry::AfterMs(5)));
+    }
+    assert_eq!(run_all(&mut node, vec![step("", "follow 1")]), Reply::GuardFailed);
+    assert_eq!(node.ask(0, Command::Count { db: 0 }), Answer::Integer(0));
+}
+
+#[test]
+fn a_step_comes_first_and_changes_the_grace_only_alone() {
+    let is_allowed = |commands| node().fsm.check(&Batch::all(commands)).is_ok();
+    assert!(is_allowed(vec![step("follow 1", "follow 2"), increment("n", 1)]));
+    assert!(!is_allowed(vec![increment("n", 1), step("copy 1", "copy 2")]));
+    assert!(!is_allowed(vec![step("follow 1", ""), increment("n", 1)]));
+    assert!(!is_allowed(vec![step("", "copy 1"), call("EVAL return 0")]));
+    assert!(!is_allowed(vec![step("", &"x".repeat(257))]));
+}

@@ -1,0 +1,188 @@
+//! A blocking connection that speaks RESP2, to the source of an import or to a node.
+
+use std::io::{self, BufRead, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use raftcache::client::Trust;
+use raftcache::tls::Session;
+
+/// The limits of a reply: of a line, and of the levels of its lists.
+const LINE_BYTES: u64 = 64 << 10;
+const MAX_DEPTH: usize = 16;
+
+/// A reply, or a command of a replication stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Reply {
+    Nil,
+    /// A string, a status or a number.
+    Text(Vec<u8>),
+    Error(String),
+    List(Vec<Reply>),
+}
+
+impl Reply {
+    pub fn bytes(&self) -> &[u8] {
+        if let Self::Text(bytes) = self { bytes } else { &[] }
+    }
+
+    pub fn text(&self) -> &str {
+        str::from_utf8(self.bytes()).unwrap_or_default()
+    }
+
+    pub fn elements(&self) -> &[Self] {
+        if let Self::List(elements) = self { elements } else { &[] }
+    }
+
+    pub fn words(&self) -> Vec<&[u8]> {
+        self.elements().iter().map(Self::bytes).collect()
+    }
+
+    /// Makes an error reply an error.
+    pub fn ok(self) -> io::Result<Self> {
+        if let Self::Error(text) = self { Err(io::Error::other(text)) } else { Ok(self) }
+    }
+
+    /// Reads a reply. Its memory grows only with the bytes that arrive.
+    pub fn read(input: &mut impl BufRead, depth: usize) -> io::Result<Self> {
+        let line = line(input)?;
+        let text = String::from_utf8_lossy(&line[1..]);
+        Ok(match (line[0], text.parse::<u64>()) {
+            (b'+' | b':', _) => Self::Text(line[1..].to_vec()),
+            (b'-', _) => Self::Error(text.into_owned()),
+            (b'$' | b'*', _) if text == "-1" => Self::Nil,
+            (b'$', Ok(length)) => {
+                let mut bytes = Vec::new();
+                input.take(length).read_to_end(&mut bytes)?;
+                input.read_exact(&mut [0; 2]).map(|()| Self::Text(bytes))?
+            }
+            (b'*', Ok(count)) if depth < MAX_DEPTH => Self::List(
+                (0..count).map(|_| Self::read(input, depth + 1)).collect::<io::Result<_>>()?,
+            ),
+            _ => return Err(io::Error::other("its reply isn't in Redis' protocol")),
+        })
+    }
+}
+
+/// Reads the next line that isn't empty. Redis sends empty ones while it prepares a copy.
+pub fn line(input: &mut impl BufRead) -> io::Result<Vec<u8>> {
+    let mut line = Vec::new();
+    while line.is_empty() {
+        input.take(LINE_BYTES).read_until(b'\n', &mut line)?;
+        line.pop_if(|last| *last == b'\n').ok_or_else(|| io::Error::other("a line has no end"))?;
+        line.pop_if(|last| *last == b'\r');
+    }
+    Ok(line)
+}
+
+/// Appends a command.
+pub fn encode(words: &[&[u8]], output: &mut Vec<u8>) {
+    // Writing to memory can't fail.
+    let _ = write!(output, "*{}\r\n", words.len());
+    for word in words {
+        let _ = write!(output, "${}\r\n", word.len());
+        output.extend(*word);
+        output.extend(b"\r\n");
+    }
+}
+
+pub struct Link {
+    socket: TcpStream,
+    tls: Option<Session>,
+    timeout: Duration,
+    received: Vec<u8>,
+    input: BytesMut,
+    /// The number of bytes that were read.
+    pub offset: u64,
+}
+
+impl Link {
+    /// Connects to `HOST:PORT`. The timeout also applies to each read and write.
+    pub fn open(address: &str, trust: Option<&Trust>, timeout: Duration) -> io::Result<Self> {
+        let mut socket = Err(io::Error::from(ErrorKind::AddrNotAvailable));
+        for found in address.to_socket_addrs()? {
+            socket = socket.or_else(|_| TcpStream::connect_timeout(&found, timeout));
+        }
+        let (socket, tls) = (socket?, trust.map(|trust| trust.begin(address)).transpose()?);
+        socket.set_nodelay(true)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        Ok(Self {
+            socket,
+            tls,
+            timeout,
+            received: vec![0; 64 << 10],
+            input: BytesMut::new(),
+            offset: 0,
+        })
+    }
+
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(session) = &mut self.tls else { return self.socket.write_all(bytes) };
+        let mut encrypted = Vec::new();
+        session.encrypt(bytes, &mut encrypted)?;
+        self.socket.write_all(&encrypted)
+    }
+
+    pub fn send(&mut self, words: &[&[u8]]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        encode(words, &mut bytes);
+        self.write(&bytes)
+    }
+
+    pub fn receive(&mut self) -> io::Result<Reply> {
+        Reply::read(self, 0)
+    }
+
+    pub fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+        self.send(words).and_then(|()| self.receive())
+    }
+
+    /// Whether input has arrived, or arrives within this time.
+    pub fn has_input(&mut self, wait: Duration) -> io::Result<bool> {
+        if self.input.is_empty() && !wait.is_zero() {
+            self.socket.set_read_timeout(Some(wait))?;
+            let filled = self.fill_buf().map(drop);
+            self.socket.set_read_timeout(Some(self.timeout))?;
+            filled.or_else(|it| if it.kind() == ErrorKind::TimedOut { Ok(()) } else { Err(it) })?;
+        }
+        Ok(!self.input.is_empty())
+    }
+}
+
+impl BufRead for Link {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        while self.input.is_empty() {
+            let received = match self.socket.read(&mut self.received) {
+                Ok(0) => return Err(io::Error::other("it closed the connection")),
+                Ok(count) => &self.received[..count],
+                Err(error) => match error.kind() {
+                    ErrorKind::Interrupted => continue,
+                    ErrorKind::WouldBlock => return Err(ErrorKind::TimedOut.into()),
+                    _ => return Err(error),
+                },
+            };
+            match &mut self.tls {
+                None => self.input.extend_from_slice(received),
+                Some(session) => {
+                    session.decrypt(received, &mut self.input)?;
+                    // The handshake may need an answer.
+                    self.write(&[])?;
+                }
+            }
+        }
+        Ok(&self.input)
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.input.advance(count);
+        self.offset += count as u64;
+    }
+}
+
+impl Read for Link {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.fill_buf()?.read(into).inspect(|&count| self.consume(count))
+    }
+}
