@@ -26,16 +26,18 @@
 //!
 //! [`Restore`] stores the items as they arrive, and so computes their number, memory and hash
 //! again. If these differ from the head, the snapshot is damaged and is refused. [`Check`] does
-//! the same without storing them.
+//! the same without storing them, and [`Export`] also turns them into an RDB file.
 //!
 //! Files, checksums and the transfer to other nodes are the tasks of `wal` and `group`.
 
+mod export;
 mod restore;
 
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
+pub use export::{Export, ExportError};
 pub use restore::{Check, Restore, RestoreError};
 
 use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};

@@ -59,7 +59,8 @@ pub use blocking::Unblock;
 pub(crate) use data::{Budget, Content, Context, Object, OtherKeys, Slot};
 pub(crate) use definition::{Definition, Memory};
 #[doc(hidden)]
-pub use dump::file as rdb;
+pub use dump::{export, file as rdb};
+
 pub(crate) use words::Words;
 
 use super::answer::Encoding;

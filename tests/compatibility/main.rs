@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
 mod differential;
+mod export;
 mod rust_api;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]

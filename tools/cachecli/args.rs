@@ -18,6 +18,7 @@ use raftcache::units::{self, duration};
 
 use crate::backup::Backup;
 use crate::cert::Cert;
+use crate::export::Export;
 use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
@@ -312,6 +313,10 @@ pub enum Command {
     /// It takes all databases, deadlines and functions. What it can't take is named, and then the
     /// exit code is 4.
     Import(Import),
+    /// Write all data as an RDB file, which Redis and Valkey load
+    ///
+    /// The file holds the keys and function libraries of one moment, but no users or settings.
+    Export(Export),
     /// Hand leadership to another node
     Transfer {
         /// The next leader. By default it is the voter whose log is most complete

@@ -18,6 +18,7 @@ use crate::output::{Shown, size};
 
 mod download;
 
+pub use download::Product;
 use download::Target;
 
 #[derive(Debug, Clone, clap::Args)]
@@ -30,9 +31,9 @@ pub struct Backup {
     check: bool,
 }
 
-/// Executes `backup`. It blocks, so it has a thread and a runtime of its own.
+/// Executes `backup`.
 pub fn run(options: &Options, Backup { file, check }: &Backup, is_prompt: bool) -> Outcome {
-    let work = || match (check, file == Path::new("-")) {
+    on_own_thread(|| match (check, file == Path::new("-")) {
         (true, true) if is_prompt => {
             Err(Failure::Usage("standard input holds commands: name a file".to_owned()))
         }
@@ -41,11 +42,22 @@ pub fn run(options: &Options, Backup { file, check }: &Backup, is_prompt: bool) 
             let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;
             load(BufReader::new(source), &file.display().to_string())
         }
-        (false, true) => to_standard_output(options),
-        (false, false) if links_to_standard_output(file) => to_standard_output(options),
-        (false, false) => to_file(options, file),
-    };
+        (false, _) => save(options, file, Product::Backup),
+    })
+}
+
+/// Runs work that blocks, and that may start a runtime of its own.
+pub fn on_own_thread(work: impl FnOnce() -> Outcome + Send) -> Outcome {
     std::thread::scope(|scope| scope.spawn(work).join().expect("a panic ends the process"))
+}
+
+/// Downloads the state of the cluster into a file, or for `-` to standard output.
+pub fn save(options: &Options, file: &Path, product: Product) -> Outcome {
+    if file == Path::new("-") || links_to_standard_output(file) {
+        to_standard_output(options, product)
+    } else {
+        to_file(options, file, product)
+    }
 }
 
 fn cannot(verb: &str, file: &Path, error: io::Error) -> String {
@@ -91,11 +103,13 @@ fn links_to_standard_output(path: &Path) -> bool {
     path.is_symlink() && both.is_some_and(|(a, b)| (a.dev(), a.ino()) == (b.dev(), b.ino()))
 }
 
-fn to_standard_output(options: &Options) -> Outcome {
+fn to_standard_output(options: &Options, product: Product) -> Outcome {
     if io::stdout().is_terminal() {
-        return Err(Failure::Usage("a backup isn't text: name a file, or add a pipe".to_owned()));
+        let what = if product == Product::Backup { "a backup" } else { "an RDB file" };
+        return Err(Failure::Usage(format!("{what} isn't text: name a file, or add a pipe")));
     }
-    let shown = download::run(options, Target::Stdout, Path::new("standard output"), || Ok(()))?;
+    let shown =
+        download::run(options, product, Target::Stdout, Path::new("standard output"), || Ok(()))?;
     if options.output != Output::Raw {
         // Standard error may be closed, which does the backup no harm.
         let _ = io::stderr().write_all(&shown.to_bytes(options.output));
@@ -103,8 +117,8 @@ fn to_standard_output(options: &Options) -> Outcome {
     Ok(Shown::nothing())
 }
 
-/// Writes under another name first, so that a failure doesn't destroy an earlier backup.
-fn to_file(options: &Options, file: &Path) -> Outcome {
+/// Writes under another name first, so that a failure doesn't destroy an earlier file.
+fn to_file(options: &Options, file: &Path, product: Product) -> Outcome {
     if file.metadata().is_ok_and(|found| !found.is_file()) {
         return Err(Failure::Usage(format!("{} isn't a file: name one, or -", file.display())));
     }
@@ -114,11 +128,13 @@ fn to_file(options: &Options, file: &Path) -> Outcome {
         create(&temporary).map_err(|it| Failure::Usage(cannot("create", &temporary, it)))?;
     let store = || {
         target.sync_all()?;
-        keep_other_cluster(file, &temporary)?;
+        if product == Product::Backup {
+            keep_other_cluster(file, &temporary)?;
+        }
         fs::rename(&temporary, file)?;
         File::open(file.with_file_name("."))?.sync_all()
     };
-    let outcome = download::run(options, Target::File(&target), file, store);
+    let outcome = download::run(options, product, Target::File(&target), file, store);
     outcome.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
@@ -146,7 +162,7 @@ fn keep_other_cluster(old: &Path, new: &Path) -> io::Result<()> {
 
 /// Creates a private file, and locks it. It replaces one that an interrupted backup has left.
 fn create(path: &Path) -> io::Result<File> {
-    let in_use = |_| io::Error::other("another backup writes to it");
+    let in_use = |_| io::Error::other("another backup or export writes to it");
     if let Ok(left) = File::open(path) {
         left.try_lock().map_err(in_use)?;
         fs::remove_file(path)?;

@@ -17,7 +17,8 @@ use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
-    backup, bench, can_stop, cert, diagnosis, load, login, passwd, seed, status, subscribe, upgrade,
+    backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd, seed, status,
+    subscribe, upgrade,
 };
 
 /// Why a command failed.
@@ -265,7 +266,8 @@ impl Session {
             Command::Runget => seed::run_get(self).await,
             Command::Bench(plan) => bench::run(&self.options, &plan),
             Command::Backup(plan) => backup::run(&self.options, &plan, self.is_prompt),
-            Command::Import(plan) => crate::import::run(self, &plan).await,
+            Command::Import(plan) => import::run(self, &plan).await,
+            Command::Export(plan) => export::run(&self.options, &plan),
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
             Command::Tls { policy } => {

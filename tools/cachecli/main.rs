@@ -12,6 +12,7 @@ mod can_stop;
 mod cert;
 mod commands;
 mod diagnosis;
+mod export;
 mod failover;
 mod help;
 mod import;

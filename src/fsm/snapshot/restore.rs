@@ -138,15 +138,32 @@ impl Check {
         Ok(Self { restore: Restore::new(head, Limits::default())?, decoder, found })
     }
 
+    /// Begins a check that also builds each tree, for [`Check::push_and_see`].
+    pub(super) fn with_trees(head: SnapshotHead) -> Self {
+        let decoder = Decoder { builds_trees: true, ..Decoder::default() };
+        Self { restore: Restore::of(head, Limits::default()), decoder, found: Default::default() }
+    }
+
     /// Hashes the items of a piece anew.
     pub fn push(&mut self, piece: Bytes) -> Result<(), RestoreError> {
+        self.push_and_see(piece, |_, _| ())
+    }
+
+    /// Like [`Check::push`], but also calls `see` for each complete item, with its database.
+    pub(super) fn push_and_see(
+        &mut self,
+        piece: Bytes,
+        mut see: impl FnMut(u8, Item),
+    ) -> Result<(), RestoreError> {
         let (hasher, mut record) = (self.restore.fsm.store.hasher(), Vec::new());
         self.decoder.each_item(piece, |db, new_item| {
             record.resize(new_item.record_bytes(), 0);
             new_item.write(&mut record);
-            let item = Item::small(&record);
+            let mut item = Item::small(&record);
             let hash = hasher.state_hash(db, hasher.key_hash(new_item.name), item);
             self.found[usize::from(db)].add(item, hash);
+            item.tree = new_item.tree;
+            see(db, item);
             Ok(())
         })
     }

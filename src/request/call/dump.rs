@@ -8,6 +8,9 @@
 //! expands too far is refused before it takes any memory.
 
 mod build;
+#[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
 pub mod file;
 pub(super) mod libraries;
 mod packed;

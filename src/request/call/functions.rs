@@ -9,7 +9,7 @@
 //! | `FUNCTIONS` | library, a space, function | flags u8, description |
 //! | `OWNERS` | function in lower case | SHA-1 of the text in hexadecimal, library |
 
-use super::data::{Data, Outcome};
+use super::data::{Content, Data, Outcome};
 use super::definition::commands;
 #[cfg(feature = "server")]
 pub use super::dump::libraries::from_payload;
@@ -156,8 +156,19 @@ fn get(words: &Words, data: &Data) -> Outcome {
 fn dump(_: &Words, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     data.spend_all(rows)?;
-    let texts = rows.range(rows.section(LIBRARIES)).map(|row| row.value);
-    Ok(Value::Bytes(to_payload(data, texts)?.into()))
+    Ok(Value::Bytes(to_payload(data, texts(rows))?.into()))
+}
+
+fn texts(rows: &Rows) -> impl Iterator<Item = &[u8]> {
+    rows.range(rows.section(LIBRARIES)).map(|row| row.value)
+}
+
+/// Returns the texts of the libraries that a key of the hidden database holds, if any.
+pub(super) fn texts_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
+    match content {
+        Content::Rows(_, rows) if name == KEY => texts(rows).collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {

@@ -29,15 +29,15 @@ use crate::support::tools::skip;
 const COMMANDS_PER_STREAM: u64 = 2000;
 
 /// The name of a server, and the start of its version.
-type Release = (&'static str, &'static str);
+pub type Release = (&'static str, &'static str);
 
-const REDIS_8: Release = ("redis", "8.8.");
-const VALKEY_9: Release = ("valkey", "9.1.");
+pub const REDIS_8: Release = ("redis", "8.8.");
+pub const VALKEY_9: Release = ("valkey", "9.1.");
 
 /// A `redis-server` without persistence.
-struct Redis {
+pub struct Redis {
     process: Child,
-    address: String,
+    pub address: String,
     /// Its working directory, because commands such as SAVE write files all the same.
     _directory: tempfile::TempDir,
 }
@@ -50,7 +50,12 @@ impl Redis {
     }
 
     /// Starts a release that `.ci/install` has installed, or that is in `PATH`.
-    fn of((name, version): Release) -> Option<Self> {
+    fn of(release: Release) -> Option<Self> {
+        Self::with_flags(release, &[])
+    }
+
+    /// Like [`Redis::of`], with further flags.
+    pub fn with_flags((name, version): Release, flags: &[&str]) -> Option<Self> {
         let installed = format!("{}/../servers/{name}/bin", env!("CARGO_TARGET_TMPDIR"));
         let folders = format!("{installed}:{}", std::env::var("PATH").unwrap());
         let mut programs = folders.split(':').map(|folder| format!("{folder}/{name}-server"));
@@ -63,7 +68,7 @@ impl Redis {
             skip(&format!("{name}-server {version}x is not installed; run .ci/install"));
             return None;
         };
-        Self::run(&program, &["--locale-collate", "C"])
+        Self::run(&program, &[&["--locale-collate", "C"], flags].concat())
     }
 
     fn run(program: &str, flags: &[&str]) -> Option<Self> {
@@ -97,16 +102,16 @@ impl Drop for Redis {
     }
 }
 
-fn ask(client: &mut RespClient, line: &str) -> Reply {
+pub fn ask(client: &mut RespClient, line: &str) -> Reply {
     client.ask(&line.split_whitespace().collect::<Vec<_>>())
 }
 
-fn elements(reply: &Reply) -> &[Reply] {
+pub fn elements(reply: &Reply) -> &[Reply] {
     if let Reply::Many(_, elements) = reply { elements } else { &[] }
 }
 
 /// Starts three nodes, and returns them with the address of a follower.
-fn follower() -> (Cluster, String) {
+pub fn follower() -> (Cluster, String) {
     let cluster = Cluster::of(3, &[]);
     let address = cluster.nodes[(cluster.wait_leader() + 1) % 3].address.clone();
     (cluster, address)

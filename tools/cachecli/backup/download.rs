@@ -1,4 +1,4 @@
-//! Copies a backup from the first node that can serve it.
+//! Copies a backup from the first node that can serve it, as it is or as an RDB file.
 //!
 //! A node that fails is given up. A node that sends no data only goes to the end of the queue, and
 //! keeps its connection, because a large snapshot can't be told from a disk that hangs.
@@ -8,18 +8,23 @@ use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Client, Error};
+use raftcache::fsm::snapshot::{Export, ExportError};
+use raftcache::request::call::export::Dialect;
 use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
 use raftcache::storage::backup;
+use raftcache::wal::WalError;
 use tokio::runtime::Runtime;
 
 use super::{cannot, describe};
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};
+use crate::export;
 use crate::output::Shown;
 
 /// The time after which a node that still prepares the backup is asked again.
@@ -28,11 +33,28 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// The time between requests while the target is slow. The shortest idle timeout is one second.
 const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
+/// The form in which the state is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Product {
+    Backup,
+    Rdb(Dialect),
+}
+
 /// The place that a backup is written to. Only a file can be emptied for another attempt.
 #[derive(Clone, Copy)]
 pub enum Target<'a> {
     File(&'a File),
     Stdout,
+}
+
+impl Target<'_> {
+    fn write(self, bytes: &[u8]) -> Result<(), Stop> {
+        let written = match self {
+            Self::File(mut file) => file.write_all(bytes),
+            Self::Stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+        };
+        written.map_err(Stop::Target)
+    }
 }
 
 /// The reason for which an attempt has ended early.
@@ -41,11 +63,29 @@ enum Stop {
     Stalled,
     Node(Failure),
     Target(io::Error),
+    /// The data can't be exported, whichever node sends it.
+    Data(Failure),
+}
+
+impl From<WalError> for Stop {
+    fn from(error: WalError) -> Self {
+        Self::Node(Failure::Damaged(backup::explain(&error)))
+    }
+}
+
+impl From<ExportError> for Stop {
+    fn from(error: ExportError) -> Self {
+        match error {
+            ExportError::Damaged(_) => Self::Node(error.into()),
+            ExportError::TimedField(_) => Self::Data(error.into()),
+        }
+    }
 }
 
 /// Copies a backup to the target, which errors call `name`. Then `store` makes it durable.
 pub fn run(
     options: &Options,
+    product: Product,
     target: Target,
     name: &Path,
     store: impl FnOnce() -> io::Result<()> + Send,
@@ -58,10 +98,12 @@ pub fn run(
     loop {
         let client = queue.pop_front().expect("the failure of the last address ends the loop");
         let address = client.address().to_owned();
-        let mut attempt = Attempt::new(&runtime, client, target, queue.front().map(|_| patience));
+        let mut attempt =
+            Attempt::new(&runtime, client, product, target, queue.front().map(|_| patience));
         match attempt.copy() {
             Ok(shown) => return attempt.finish(store).map(|()| shown).map_err(not_written),
             Err(Stop::Target(error)) => return Err(not_written(error)),
+            Err(Stop::Data(failure)) => return Err(failure),
             Err(Stop::Stalled) => {
                 // Without this, slow nodes could take turns at beginning anew for ever.
                 if attempt.offset > 0 {
@@ -94,10 +136,11 @@ fn is_denial(failure: &Failure) -> bool {
     matches!(failure, Failure::Client(Error::Refused(kind, _)) if kind.denial_word().is_some())
 }
 
-/// Reads a backup from one node, and writes all that it reads to the target.
+/// Reads a backup from one node, and writes the product to the target.
 struct Attempt<'a> {
     runtime: &'a Runtime,
     client: Client,
+    product: Product,
     target: Target<'a>,
     /// The time to wait for a chunk; `None` if no other node is left.
     patience: Option<Duration>,
@@ -115,13 +158,25 @@ impl<'a> Attempt<'a> {
     fn new(
         runtime: &'a Runtime,
         client: Client,
+        product: Product,
         target: Target<'a>,
         patience: Option<Duration>,
     ) -> Self {
         let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
         let progress = ProgressBar::new(1).with_style(style.expect("the template is valid"));
         let (size_bytes, offset, unread) = (0, 0, Bytes::new());
-        Self { runtime, client, target, patience, size_bytes, offset, unread, progress, stop: None }
+        Self {
+            runtime,
+            client,
+            product,
+            target,
+            patience,
+            size_bytes,
+            offset,
+            unread,
+            progress,
+            stop: None,
+        }
     }
 
     fn can_be_undone(&self) -> bool {
@@ -134,21 +189,39 @@ impl<'a> Attempt<'a> {
             self.step(BackupStep::Begin).map_err(Stop::Node)?;
         }
         let name = format!("the snapshot of {}", self.client.address());
-        let copied = backup::open(&mut *self, &name).and_then(|mut reader| {
-            while reader.next_block()?.is_some() {}
-            describe(&reader, "the backup is complete")
-        });
+        let copied = match self.product {
+            Product::Backup => self.read_backup(&name),
+            Product::Rdb(dialect) => self.convert(&name, dialect),
+        };
         self.progress.finish_and_clear();
-        match self.stop.take() {
-            Some(stop) => Err(stop),
-            None => copied.map_err(|error| Stop::Node(Failure::Damaged(backup::explain(&error)))),
-        }
+        self.stop.take().map_or(copied, Err)
     }
 
-    /// Stores the backup, and tells the node.
+    fn read_backup(&mut self, name: &str) -> Result<Shown, Stop> {
+        let mut reader = backup::open(self, name)?;
+        while reader.next_block()?.is_some() {}
+        Ok(describe(&reader, "the backup is complete")?)
+    }
+
+    /// Writes each block of the backup as a part of an RDB file.
+    fn convert(&mut self, name: &str, dialect: Dialect) -> Result<Shown, Stop> {
+        let (target, attempt) = (self.target, Shared(Mutex::new(self)));
+        let mut reader = backup::open(&attempt, name)?;
+        let head = backup::head_of(&reader)?;
+        let (index, mut export) = (head.applied, Export::new(head, dialect));
+        while let Some(block) = reader.next_block()? {
+            attempt.lock().keep_alive_during(|| target.write(&export.push(block)?))?;
+        }
+        let (end, counts) = export.finish()?;
+        target.write(&end).map(|()| export::describe(counts, index))
+    }
+
+    /// Stores the product. The node's metrics count only a backup, which `cached restore` can use.
     fn finish(&mut self, store: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
         self.keep_alive_during(store)?;
-        if let Err(error) = self.step(BackupStep::Finish) {
+        if self.product == Product::Backup
+            && let Err(error) = self.step(BackupStep::Finish)
+        {
             eprintln!("cachecli: warning: the node's metrics won't show this backup: {error}");
         }
         Ok(())
@@ -185,7 +258,7 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    /// Gets the next chunk, and writes it to the target. It is empty at the end.
+    /// Gets the next chunk, which is empty at the end. That of a backup is written to the target.
     fn fetch(&mut self) -> Result<Bytes, Stop> {
         let asked_at = Instant::now();
         let BackupChunk { size_bytes, bytes } = loop {
@@ -199,12 +272,9 @@ impl<'a> Attempt<'a> {
             std::thread::sleep(ASK_AGAIN);
         };
         self.size_bytes = size_bytes;
-        let target = self.target;
-        let write = || match target {
-            Target::File(mut file) => file.write_all(&bytes),
-            Target::Stdout => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush()),
-        };
-        self.keep_alive_during(write).map_err(Stop::Target)?;
+        if let (Product::Backup, target) = (self.product, self.target) {
+            self.keep_alive_during(|| target.write(&bytes))?;
+        }
         self.offset += bytes.len() as u64;
         self.progress.set_message("");
         self.progress.set_length(size_bytes);
@@ -220,5 +290,20 @@ impl Read for Attempt<'_> {
             self.unread = fetched.map_err(|()| io::ErrorKind::Other)?;
         }
         (&mut self.unread).reader().read(into)
+    }
+}
+
+/// An attempt that is the source of a reader, and keeps its connection alive between two reads.
+struct Shared<'a, 'b>(Mutex<&'b mut Attempt<'a>>);
+
+impl<'a, 'b> Shared<'a, 'b> {
+    fn lock(&self) -> MutexGuard<'_, &'b mut Attempt<'a>> {
+        self.0.lock().expect("a panic ends the process")
+    }
+}
+
+impl Read for &Shared<'_, '_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.lock().read(into)
     }
 }

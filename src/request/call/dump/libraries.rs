@@ -1,10 +1,7 @@
 //! The payloads of FUNCTION DUMP and FUNCTION RESTORE: a marker and a string for each library.
 
-use bytes::Bytes;
-
 use super::read::{Part, Sink};
 use super::{Data, Outcome, REDIS_7_0, open_intact, seal, write};
-use crate::request::call::Content;
 
 const MARKER: u8 = 245;
 
@@ -12,10 +9,15 @@ const MARKER: u8 = 245;
 pub fn to_payload<'a>(data: &Data, texts: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<u8>> {
     let mut body = Vec::new();
     for text in texts {
-        body.push(MARKER);
-        body.extend(&write::value(data, &Content::String(Bytes::copy_from_slice(text)))?[1..]);
+        body.extend(encode(data, text)?);
     }
     Ok(seal(body, REDIS_7_0))
+}
+
+/// Encodes the text of one library, for a payload or an RDB file.
+pub fn encode(data: &Data, text: &[u8]) -> Outcome<Vec<u8>> {
+    data.spend_bytes(2 * text.len())?;
+    write::coded_string(data, MARKER, text)
 }
 
 /// Returns the texts in a payload, one at a time.

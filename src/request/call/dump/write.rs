@@ -2,6 +2,7 @@
 
 use bytes::BufMut;
 
+use super::export::Dialect;
 use super::packed::Listpack;
 use super::{Data, MAX_DEADLINE_MS, Outcome, SAME_FIELDS, code};
 use crate::collection::{Kind, Rows, joined};
@@ -10,6 +11,11 @@ use crate::request::call::{Content, hash, set, sorted_set};
 
 /// Returns the code of a value, followed by its encoding.
 pub fn value(data: &Data, content: &Content) -> Outcome<Vec<u8>> {
+    value_for(Dialect::Redis, data, content)
+}
+
+/// Like [`value`]. Only [`Dialect::Valkey`] differs, and only for a hash with deadlines.
+pub fn value_for(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
     match content {
         Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,
         Content::Rows(_, rows) => data.spend_all(rows)?,
@@ -30,10 +36,16 @@ pub fn value(data: &Data, content: &Content) -> Outcome<Vec<u8>> {
                 out.string(member).map(|()| out.bytes.put_f64_le(score))
             })
         }
-        Content::Rows(Kind::Hash, hash) => out.hash(hash),
+        Content::Rows(Kind::Hash, hash) => out.hash(hash, dialect),
         Content::Rows(Kind::Stream, stream) => out.code(code::STREAM_2).stream(stream),
     }?;
     Ok(out.bytes)
+}
+
+/// Returns a code, followed by a string.
+pub fn coded_string(data: &Data, code: u8, bytes: &[u8]) -> Outcome<Vec<u8>> {
+    let mut out = Encoder { data, bytes: Vec::new() };
+    out.code(code).string(bytes).map(|()| out.bytes)
 }
 
 struct Encoder<'a> {
@@ -42,11 +54,18 @@ struct Encoder<'a> {
 }
 
 impl Encoder<'_> {
-    fn hash(&mut self, hash: &Rows) -> Outcome<()> {
+    fn hash(&mut self, hash: &Rows, dialect: Dialect) -> Outcome<()> {
         let data = self.data;
         let fields = || hash::fields(hash, data.now_ms);
         let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_DEADLINE_MS);
         let earliest_ms = fields().filter_map(|field| field.deadline_ms).min().map(unix_ms);
+        if earliest_ms.is_some() && dialect == Dialect::Valkey {
+            self.code(code::HASH_TTL_1).number(fields().count() as u64);
+            return fields().try_for_each(|field| {
+                self.string(field.name).and_then(|()| self.string(field.value))?;
+                self.raw(&field.deadline_ms.map_or(-1, |ms| unix_ms(ms) as i64).to_le_bytes())
+            });
+        }
         self.code(if earliest_ms.is_some() { code::HASH_TTL_2 } else { code::HASH });
         earliest_ms.inspect(|&ms| self.bytes.put_u64_le(ms));
         self.number(fields().count() as u64);
