@@ -103,8 +103,9 @@ impl Preview {
     /// Forgets all predictions, because their entries may be replaced.
     pub fn reset(&mut self) {
         self.drop_keys_until(RUNNING);
-        *self =
-            Self { store: std::mem::take(&mut self.store), reads: self.reads, ..Self::default() };
+        // Both tables keep their secret seeds.
+        let Self { store, keys, reads, .. } = std::mem::take(self);
+        *self = Self { store, keys, reads, ..Self::default() };
     }
 
     /// Drops the keys whose last entry is applied.
