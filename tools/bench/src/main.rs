@@ -28,6 +28,7 @@ mod facts;
 mod failover;
 mod growth;
 mod growth_chart;
+mod import;
 mod large_delete;
 #[expect(dead_code, reason = "cachecli uses the rest")]
 #[path = "../../cachecli/load/mod.rs"]
@@ -175,6 +176,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     }
     rows.extend(collections::measure(settings)?);
     rows.extend(applications::measure(settings)?);
+    rows.extend(import::measure(settings)?);
     rows.extend(large_delete::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);
