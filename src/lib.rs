@@ -91,6 +91,7 @@
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
 //! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/commands/restore.rs`, `storage/backup.rs` |
+//! | How does an import survive a failover? | `request/call/import.rs`, `fsm/import.rs` |
 //! | How do nodes with the same list found one cluster? | [`server::lifecycle::founding`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
 //! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
