@@ -139,7 +139,9 @@ impl<'a> Execution<'a> {
             }
         }
         let answers = self.execute_all(&batch.commands, false)?;
-        self.count_failures(batch, &answers);
+        if self.store.is_importing {
+            self.count_failures(batch, &answers);
+        }
         Some(match self.has_room_for_answers() || self.progress.is_previewed {
             true => Reply::Answers(answers),
             false if is_one_list() => Reply::too_large_to_answer(limit_bytes),

@@ -45,7 +45,11 @@ impl Store {
     /// Sets the grace after a key of the hidden database has changed.
     #[cold]
     pub(super) fn update_grace(&mut self, name: &[u8]) {
-        if name == KEY.as_bytes() && !mutants::on(Mutant::FollowedKeysExpire) {
+        if mutants::on(Mutant::FollowedKeysExpire) {
+            return;
+        }
+        if name == KEY.as_bytes() {
+            self.is_importing = !self.import().position.is_empty();
             self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };
         }
     }
@@ -62,7 +66,8 @@ impl Execution<'_> {
         })
     }
 
-    /// Adds the failures in a step to the import's count, because its reply may be lost.
+    /// Adds the failures in a step to the import's count, because its reply may be lost. Another
+    /// client's flush counts too, or an import could go on without the keys that it had copied.
     pub(super) fn count_failures(&mut self, batch: &Batch, answers: &[Answer]) {
         fn has_failed(answer: &Answer) -> bool {
             match answer {
@@ -71,10 +76,13 @@ impl Execution<'_> {
                 _ => matches!(answer, Answer::Failed(_) | Answer::NotStored { .. }),
             }
         }
-        if let Some([_, position @ [_, ..]]) = batch.commands.first().and_then(step_of)
-            && let count @ 1.. = answers.iter().filter(|answer| has_failed(answer)).count()
-        {
-            let failures = self.store.import().failures.saturating_add(count as u64);
+        let count = match batch.commands.first().and_then(step_of) {
+            Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
+            None => batch.commands.iter().filter(|it| matches!(it, Command::Clear { .. })).count(),
+        };
+        if count > 0 {
+            let State { position, failures } = self.store.import();
+            let failures = failures.saturating_add(count as u64);
             let (name, value) = (KEY.as_bytes(), &State { position, failures }.encode());
             let (deadline_ms, version) = (NEVER, self.index);
             let item = NewItem { name, value, deadline_ms, version, ..NewItem::default() };
@@ -84,13 +92,13 @@ impl Execution<'_> {
 }
 
 impl Fsm {
-    /// Whether an import follows its source, so that no key may expire or be evicted.
+    /// Whether an import follows its source, so that no key may expire.
     pub(crate) fn follows_source(&self) -> bool {
         self.store.grace_ms > 0
     }
 
-    /// Whether an import has begun and not ended.
+    /// Whether an import has begun and not ended. Eviction could then take half of a collection.
     pub(crate) fn is_importing(&self) -> bool {
-        !self.store.import().position.is_empty()
+        self.store.is_importing
     }
 }

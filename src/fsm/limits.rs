@@ -1,5 +1,6 @@
 //! Limits on commands, batches and sessions.
 
+use super::import::step_of;
 pub use crate::request::key::GROWN_VALUE_BYTES;
 use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many, Verb, many};
 
@@ -109,7 +110,7 @@ impl Limits {
                 let bytes = self.check_key(key)? + self.check_value(value)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);
             }
-            [call @ Command::Call(_)] if batch.guards.is_empty() => {
+            [call @ Command::Call(_)] if batch.guards.is_empty() && step_of(call).is_none() => {
                 check_limit("commands in a batch", call.parts(), self.batch_commands)?;
                 let bytes = self.check_command(call)?;
                 return check_limit("bytes in a batch", bytes, self.batch_bytes);

@@ -165,6 +165,8 @@ pub struct Store {
     pub(super) due_ms: u64,
     /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
     pub(super) grace_ms: u64,
+    /// Whether an import has begun and not ended.
+    pub(super) is_importing: bool,
     /// The client of the current entry.
     pub(super) writer: Option<Writer>,
 }

@@ -251,10 +251,10 @@ impl Group {
             ));
         }
         if self.core.leads && self.core.fsm.is_importing() {
-            let held = if self.core.fsm.follows_source() { ", so no key expires" } else { "" };
+            let held = if self.core.fsm.follows_source() { "expires or " } else { "" };
             warn(&format!(
-                "an import is unfinished{held}: if `cachecli import` doesn't run, start it again, \
-                 or accept the data as it is with `cachecli import --finish`"
+                "an import is unfinished, so no key {held}is evicted: if `cachecli import` doesn't \
+                 run, start it again, or accept the data as it is with `cachecli import --finish`"
             ));
         }
         if let Some(refusal) = self.snapshots.warning() {

@@ -13,7 +13,8 @@ use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, elements, foll
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
-const LIBRARY: &str = "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
+pub const LIBRARY: &str =
+    "#!lua name=lib\nredis.register_function('seven', function() return 7 end)";
 
 fn export(address: &str, file: &Path, flags: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
@@ -21,7 +22,7 @@ fn export(address: &str, file: &Path, flags: &[&str]) -> Output {
 }
 
 /// Sends commands that are separated by semicolons, and that have to succeed.
-fn run(client: &mut RespClient, lines: &str) {
+pub fn run(client: &mut RespClient, lines: &str) {
     for line in lines.split(';') {
         let reply = ask(client, line);
         assert!(!matches!(reply, Reply::Line(b'-', _)), "{line:.80}: {reply:?}");
@@ -37,7 +38,7 @@ fn sorted(reply: &Reply, group: usize) -> String {
 /// Describes a stream without the fields of XINFO that depend on the server.
 fn stream(reply: &Reply) -> String {
     let Reply::Many(_, all) = reply else { return reply.text() };
-    let own = ["$radix-", "$idmp-", "$pids-", "$iids-", "$nacked-", "$active-time"];
+    let own = ["$radix-", "$idmp-", "$pids-", "$iids-", "$nacked-", "$active-time", "$seen-time"];
     let is_own = |it: &Reply| {
         matches!(it, Reply::Bulk(..)) && own.iter().any(|name| it.text().starts_with(name))
     };
@@ -46,7 +47,7 @@ fn stream(reply: &Reply) -> String {
 }
 
 /// Returns the deadline and the value of every key, and the libraries.
-fn contents(address: &str) -> BTreeMap<String, String> {
+pub fn contents(address: &str) -> BTreeMap<String, String> {
     let client = &mut RespClient::to(address);
     eventually("the file is loaded", || ask(client, "DBSIZE").integer().ok_or("no".to_owned()));
     let mut all =
@@ -84,14 +85,12 @@ fn assert_loads(release: Release, file: &Path, expected: &BTreeMap<String, Strin
     }
 }
 
-fn numbered(count: usize, words: impl Fn(usize) -> String) -> String {
+pub fn numbered(count: usize, words: impl Fn(usize) -> String) -> String {
     (0..count).map(words).collect::<Vec<_>>().join(" ")
 }
 
-#[test]
-fn both_servers_load_all_types_from_a_follower() {
-    let (cluster, address) = follower();
-    let client = &mut RespClient::to(&address);
+/// Writes a library, and small and large values of all types into three databases.
+pub fn fill(client: &mut RespClient) {
     assert_eq!(client.ask(&["FUNCTION", "LOAD", LIBRARY]).text(), "$lib");
     client.ask(&["SCRIPT", "LOAD", "return 1"]);
     for (db, count) in [(0, 3), (1, 5000), (15, 200)] {
@@ -117,6 +116,12 @@ fn both_servers_load_all_types_from_a_follower() {
     }
     std::thread::sleep(std::time::Duration::from_millis(10));
     run(client, "SET last 1");
+}
+
+#[test]
+fn both_servers_load_all_types_from_a_follower() {
+    let (cluster, address) = follower();
+    fill(&mut RespClient::to(&address));
     let (file, expected) = (cluster.dir.path().join("all.rdb"), contents(&address));
     let output = export(&address, &file, &["--output", "json"]);
     assert!(output.status.success(), "{output:?}");

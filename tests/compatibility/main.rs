@@ -6,6 +6,7 @@
 
 mod differential;
 mod export;
+mod import;
 mod rust_api;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]

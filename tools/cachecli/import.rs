@@ -114,15 +114,21 @@ impl<'a> Job<'a> {
     fn run(mut self, is_prompt: bool) -> Outcome {
         let (start, Import { follow, source_ca, .. }) = (Instant::now(), self.plan);
         let Some(path) = &self.plan.source else {
-            self.target.position = self.target.state()?.0;
+            self.target.restart()?;
             return self.finish().map(|()| done("no import is under way now"));
         };
         let server = Server::parse(&path.to_string_lossy(), source_ca.as_deref())?;
         self.name = server.as_ref().map_or(path.display().to_string(), |it| it.address.clone());
         let result = match &server {
             Some(server) => {
-                let unreachable = |why| Error::Unreachable(format!("{}: {why}", self.name));
-                server.connect().map_err(unreachable)?;
+                let unreachable = |why| {
+                    let reason = format!("{}: {why}", self.name);
+                    Error::Unreachable(reason.replace("--tls-ca", "--source-ca"))
+                };
+                let info = server.connect().and_then(|mut it| it.ask(&[b"INFO", b"cluster"]));
+                if info.map_err(unreachable)?.text().contains("cluster_enabled:1") {
+                    eprintln!("cachecli: this is one shard of a Redis Cluster: import each master");
+                }
                 match self.begin()? {
                     place if *follow => self.follow(server, place),
                     _ => self.convert(|converter, progress| server.copy(converter, progress)),
@@ -146,9 +152,13 @@ impl<'a> Job<'a> {
             }
         };
         self.progress.finish_and_clear();
-        // An import that has written nothing leaves no trace.
+        // An import that has written nothing leaves no trace, and a full cache has to evict again.
+        let is_full = matches!(&result, Err(Failure::Condition(it)) if it.starts_with("OOM"));
         if result.is_err() && self.steps == 1 && Place::of(&self.target.position).is_none() {
             let _ = self.finish();
+        } else if is_full && !follow {
+            self.target.restart()?;
+            self.finish()?;
         }
         result?;
         let failures = self.target.state()?.1;
@@ -185,8 +195,7 @@ impl<'a> Job<'a> {
 
     /// Stores the first position, or returns the place at which `--follow` goes on.
     fn begin(&mut self) -> Result<Option<Place>, Failure> {
-        let failures;
-        (self.target.position, failures) = self.target.state()?;
+        let failures = self.target.restart()?;
         if self.target.position.starts_with("follow ") {
             let place = Place::of(&self.target.position).filter(|_| failures == 0);
             let reason = "an earlier import with --follow is unfinished, and this one can't \
@@ -271,9 +280,12 @@ impl<'a> Job<'a> {
             }
             Record::Library(text) => {
                 let mut words = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
-                words.retain(|it| self.plan.replace || self.plan.follow || it != b"REPLACE");
+                words.retain(|it| self.plan.replace || it != b"REPLACE");
                 match self.target.ask(0, &words)? {
-                    Reply::Error(text) => self.take(Record::Lost(format!("a library: {text}")))?,
+                    // An earlier attempt may have loaded it.
+                    Reply::Error(error) if !self.target.has_library(text)? => {
+                        self.take(Record::Lost(format!("a library: {error}")))?;
+                    }
                     _ => self.counts.libraries += 1,
                 }
             }

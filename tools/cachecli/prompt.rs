@@ -103,6 +103,7 @@ fn may_hold_password(line: &str) -> bool {
         Ok(Command::Call { words, .. }) => declaration_of(&words).is_none_or(|it| {
             it.is_in(Category::Admin) || needs_resp(it) || matches!(it.name, "acl" | "config")
         }),
+        Ok(Command::Import(_)) => line.contains('@'),
         parsed => parsed.is_err(),
     }
 }

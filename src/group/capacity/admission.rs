@@ -48,9 +48,9 @@ pub fn reserve_space(core: &mut Core, now: Now, growth: Growth) -> Result<(), Re
     Ok(())
 }
 
-/// The memory limit, without eviction while an import follows its source.
+/// The memory limit, without eviction during an import.
 fn limit(core: &Core) -> MemoryLimit {
-    let may_evict = !core.fsm.follows_source();
+    let may_evict = !core.fsm.is_importing();
     let eviction = if may_evict { core.config.memory.eviction } else { EvictionPolicy::NoEviction };
     MemoryLimit { eviction, ..core.config.memory }
 }

@@ -12,7 +12,7 @@ mod declared;
 mod notifications;
 mod scripts;
 mod stream;
-mod values;
+pub mod values;
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};

@@ -16,8 +16,11 @@ const TICK: Duration = Duration::from_millis(250);
 /// The time between two lines about the lag, if there is no terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The maximum number of commands in a transaction of the source.
-const MAX_COMMANDS: usize = raftcache::request::MAX_PARTS;
+/// If the source doesn't tell its offset, its stream counts as ended after this much silence.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// No node takes a transaction of this size.
+const MAX_BYTES: u64 = 64 << 20;
 
 const ANEW: &str = "To begin anew, run `cachecli import --finish` and `cachecli flushall`";
 
@@ -57,15 +60,16 @@ impl Job<'_> {
         let runtime = runtime.expect("a runtime with one thread can always be built");
         let _context = runtime.enter();
         let mut interrupt = signal(SignalKind::interrupt()).expect("SIGINT can be handled");
-        let (mut info, mut goal, mut has_caught_up) = (None, None, false);
-        let [mut heard_at, mut reported_at, mut tick_at] = [Instant::now(); 3];
+        let (mut info, mut goal, mut is_ending, mut has_caught_up) = (None, None, false, false);
+        let [mut heard_at, mut written_at, mut reported_at, mut tick_at] = [Instant::now(); 4];
         loop {
-            let before = place.offset;
+            let (before, commands) = (place.offset, self.counts.commands);
             let read = self.read_stream(&mut link, &mut place)?;
             let is_idle = place.offset == before;
             if !is_idle {
                 self.store(&place)?;
                 heard_at = Instant::now();
+                written_at = if self.counts.commands > commands { heard_at } else { written_at };
             }
             // WAIT at the source counts this replica, so it confirms only what the cluster has.
             let offset = place.offset.to_string();
@@ -74,16 +78,23 @@ impl Job<'_> {
                 (link, heard_at) = (self.resume(source, &mut place)?, Instant::now());
                 continue;
             }
-            if goal.is_some_and(|goal: Option<u64>| goal.map_or(is_idle, |it| place.offset >= it)) {
+            if goal.is_some_and(|goal| place.offset >= goal) {
+                return Ok(());
+            } else if is_ending && goal.is_none() && written_at.elapsed() > SILENCE {
+                eprintln!(
+                    "cachecli: the source is silent, but without INFO its end is unconfirmed"
+                );
                 return Ok(());
             } else if Instant::now() < tick_at {
                 continue;
             }
             tick_at = Instant::now() + TICK;
             let pressed = tokio::time::timeout(Duration::from_millis(1), interrupt.recv());
-            let is_pressed = runtime.block_on(pressed).is_ok();
+            if runtime.block_on(pressed).is_ok() {
+                (is_ending, written_at) = (true, Instant::now());
+            }
             let end = end_of_stream(source, &mut info);
-            goal = goal.or(is_pressed.then_some(end));
+            goal = goal.or(end.filter(|_| is_ending));
             let lag = end.map(|end| end.saturating_sub(place.offset));
             let shown = lag.map_or("unknown".to_owned(), |bytes| format!("{bytes} bytes"));
             self.progress.set_message(format!("following, lag {shown}"));
@@ -170,8 +181,8 @@ impl Job<'_> {
             let start = link.offset;
             let commands = match next_commands(link, std::mem::take(&mut wait)) {
                 Ok(commands) if commands.is_empty() => break,
-                Ok(commands) if commands.len() > MAX_COMMANDS => {
-                    return Err(ended("a transaction of the source has too many commands"));
+                Ok(_) if link.offset - start > MAX_BYTES => {
+                    return Err(ended("a transaction of the source is too large"));
                 }
                 Ok(commands) => commands,
                 Err(error) => return Ok(Err(error)),
@@ -207,15 +218,37 @@ impl Job<'_> {
                 let policy: &[u8] = if keyword(3) == b"flush" { b"FLUSH" } else { b"REPLACE" };
                 &[b"FUNCTION", b"RESTORE", payload, policy]
             }
-            _ => {
+            _ if is_function => &words,
+            (name, _) => {
+                let trims = matches!(name, b"xadd" | b"xtrim");
                 self.counts.commands += 1;
-                self.target.push(place.db, &words, 0);
+                self.target.push(place.db, &if trims { exact_trim(words) } else { words }, 0);
                 return Ok(());
             }
         };
         self.counts.commands += 1;
-        self.target.ask(0, repeatable)?.ok().map(drop).map_err(ended)
+        match self.target.ask(0, repeatable)? {
+            Reply::Error(text) if text != "ERR Library not found" => Err(ended(text)),
+            _ => Ok(()),
+        }
     }
+}
+
+/// Removes the options without effect from XADD or XTRIM. Redis replicates `~` as `=`, but leaves a
+/// LIMIT behind it, which it accepts only from a master.
+fn exact_trim(mut words: Vec<&[u8]>) -> Vec<&[u8]> {
+    let mut at = 2;
+    while let Some(word) = words.get(at) {
+        match &word.to_ascii_lowercase()[..] {
+            b"maxlen" | b"minid" if words.get(at + 1).is_some_and(|it| it == b"=") => at += 3,
+            b"maxlen" | b"minid" => at += 2,
+            b"nomkstream" => at += 1,
+            b"keepref" => _ = words.remove(at),
+            b"limit" if at + 1 < words.len() => drop(words.drain(at..at + 2)),
+            _ => break,
+        }
+    }
+    words
 }
 
 fn is(command: &Reply, name: &str) -> bool {
@@ -224,11 +257,12 @@ fn is(command: &Reply, name: &str) -> bool {
 
 /// Returns the next command or transaction, which is empty if none begins within `wait`.
 fn next_commands(link: &mut Link, wait: Duration) -> io::Result<Vec<Reply>> {
+    let start = link.offset;
     let mut commands = Vec::from_iter(link.has_input(wait)?.then(|| link.receive()).transpose()?);
     while let Some((first, last)) = commands.first().zip(commands.last())
         && is(first, "multi")
         && !is(last, "exec")
-        && commands.len() <= MAX_COMMANDS
+        && link.offset - start <= MAX_BYTES
     {
         commands.push(link.receive()?);
     }

@@ -30,6 +30,20 @@ struct Batch {
     db: Option<u64>,
     /// The memory that they need beyond their words.
     memory_bytes: usize,
+    work: usize,
+}
+
+/// The work that one entry of the log may do, counted in strings of the largest size.
+const ENTRY_WORK: usize = 4;
+
+/// The most work that a command can cause with the stored values, whatever its own size.
+fn work_of(name: &[u8]) -> usize {
+    match &name.to_ascii_lowercase()[..] {
+        b"append" | b"copy" | b"move" | b"rename" | b"renamenx" | b"setrange" => 1,
+        b"bitop" | b"georadius" | b"georadiusbymember" | b"sort" => ENTRY_WORK,
+        name if name.ends_with(b"store") && name != b"restore" => ENTRY_WORK,
+        _ => 0,
+    }
 }
 
 impl Batch {
@@ -71,10 +85,12 @@ impl<'a> Target<'a> {
     pub fn push(&mut self, db: u64, words: &[&[u8]], memory_bytes: usize) {
         self.filling.push_in(db, words);
         self.filling.memory_bytes += memory_bytes;
+        self.filling.work += words.first().map_or(0, |name| work_of(name));
     }
 
     pub fn is_full(&self) -> bool {
-        self.filling.bytes.len() + self.filling.memory_bytes / 4 >= BATCH_BYTES
+        let Batch { bytes, memory_bytes, work, .. } = &self.filling;
+        bytes.len() + memory_bytes / 4 >= BATCH_BYTES || *work >= ENTRY_WORK
     }
 
     /// Sends the commands as one step to a new position, once the step before it has ended.
@@ -99,7 +115,7 @@ impl<'a> Target<'a> {
             self.may_have_failed = true;
             return match self.state()?.0 {
                 position if position == self.position => Ok(()),
-                position if position.is_empty() && self.position.ends_with(" 0") => {
+                position if position.is_empty() && self.position.split(' ').skip(2).eq(["0"]) => {
                     Err(refused("--follow needs a cluster without keys"))
                 }
                 _ => Err(refused("another command has ended this import, or has taken it over")),
@@ -139,6 +155,18 @@ impl<'a> Target<'a> {
             [position, count] => Ok((position.text().into(), count.text().parse().unwrap_or(0))),
             _ => Err(refused("the reply to IMPORT STATE is invalid")),
         }
+    }
+
+    /// Drops the pending commands, and goes to the stored position. Returns its number of failures.
+    pub fn restart(&mut self) -> Result<u64, Failure> {
+        let (position, failures) = self.state()?;
+        (self.position, self.filling) = (position, Batch::default());
+        Ok(failures)
+    }
+
+    pub fn has_library(&mut self, text: &[u8]) -> Result<bool, Failure> {
+        let all = self.ask(0, &[b"FUNCTION", b"LIST", b"WITHCODE"])?;
+        Ok(all.elements().iter().any(|library| library.words().contains(&text)))
     }
 
     /// Runs a command that does no harm if it is repeated, after all steps that were sent.

@@ -13,6 +13,21 @@ from machines import ROOT, Machine, Network, run, wait_for
 BUILT = Path(os.environ["TARGET"], "dist")
 VERSION = run("cached", "--version").split()[1]
 
+# This script runs the manual's import while a Redis with keys of all types takes writes.
+BUSY_IMPORT = r"""
+redis-server --bind 127.0.0.1 --save '' --repl-diskless-sync-delay 0 >/dev/null & server=$!
+trap 'kill $server' EXIT
+until redis-cli ping; do sleep 0.1; done
+seq 12500 | sed 's/.*/SET s& v EX 9000,RPUSH l& a b,SADD m& a,HSET h& a b,ZADD z& 1 a,XADD x& * a b,PFADD p& a,GEOADD g& 1 2 a/' |
+    tr , '\n' | redis-cli --pipe
+redis-benchmark -t incr -c 1 -l >/dev/null & writer=$!
+{command} 2>import.log & import=$!
+until grep 'can be switched' import.log; do kill -0 $import; sleep 0.1; done
+kill $writer; wait $writer || true
+kill -INT $import; wait $import
+redis-cli get counter:__rand_int__ >counted
+"""
+
 # This stand-in records its calls. It starts the service with the unit's user, variables and command.
 SYSTEMCTL = r"""#!/bin/bash
 echo "$*" >>/run/calls
@@ -60,7 +75,7 @@ class Package(Network):
 
         for name, command in commands:
             if command.startswith("cachecli import"):
-                command = "cachecli seed --keys 1000"
+                command = BUSY_IMPORT.format(command=command.replace("//old:", "//127.0.0.1:"))
             machines[name].sh(shell + command)
             if command.startswith("apt install"):
                 self.assertEqual(
@@ -69,7 +84,10 @@ class Package(Network):
             if command.startswith("export"):
                 shell += command + "\n"
                 wait_for("three voters", lambda: a("cachecli status").count(" follower ") == 2)
-        self.assertIn("1000 keys", a("cachecli backup --check cache.backup"))
+        self.assertIn(": 100001 keys", a("cachecli backup --check cache.backup"))
+        self.assertEqual(a("cachecli get counter:__rand_int__"), a("cat counted"))
+        self.assertIn("<title>", a("curl --fail --cacert certs/ca.crt https://10.0.0.1:3001/ui"))
+        a("cachecli seed --keys 1000")
         self.assertRaisesRegex(
             AssertionError, "exit code 4", a, "CACHED_PASSWORD_FILE= cachecli get k"
         )
