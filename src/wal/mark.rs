@@ -39,8 +39,8 @@
 //! - A mark replaces the older of the two, or the one that was destroyed. So repeated crashes
 //!   destroy the same sector.
 //! - After a failed sync, a sector still holds what it held before.
-//! - Only the last segment is written to. A new segment is all zeros and synced before it gets its
-//!   name, because files are never reused.
+//! - Only the last segment is written to, and the one before it is closed. A new segment is all zeros
+//!   and synced before it gets its name, because files are never reused.
 
 use byteorder::{ByteOrder, LittleEndian};
 

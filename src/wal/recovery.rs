@@ -54,6 +54,9 @@
 //! What is left of an interrupted batch is overwritten with zeros. Otherwise, its last records
 //! could seem to follow the batch that is written there next. The directory is synced, because file
 //! names may only be in the cache, too. Finally, a mark is written.
+//!
+//! A crash may have come between the start of the last segment and the closing of the one before. That
+//! one is closed now, or a later loss of the last segment would go unnoticed.
 
 use std::collections::VecDeque;
 
@@ -105,7 +108,7 @@ pub fn recover<D: Disk, S>(
     let aside = disk.clone();
     let (scanned, mut preread) =
         disk.in_parallel(move || scan(&aside, config, numbers), || newest.map(|id| (id, read(id))));
-    let ScannedJournal { segments, replay, bytes, end } = scanned?;
+    let ScannedJournal { segments, replay, bytes, end, closing } = scanned?;
     let (kept, snapshot) = choose_snapshot(disk, &replay.contents, |id| {
         // If another snapshot was read, its state is dropped first, so that only one is in memory.
         match preread.take().filter(|(there, _)| *there == id) {
@@ -115,6 +118,13 @@ pub fn recover<D: Disk, S>(
     })?;
     let segment = segments.back().expect("there is a segment");
     let mark_slot = repair(disk, segment, &bytes, end, replay.position)?;
+    if let Some((slot, mark)) = closing {
+        let name = segment::name(mark.segment);
+        let path = || disk.path(&name);
+        let file = disk.open(&name).at("open", path)?;
+        file.write_at(Mark::SLOTS[slot], &mark.encode()).at("write", path)?;
+        file.sync_data().synced(path)?;
+    }
     let Replay { contents, position } = replay;
     let end = end as u64;
     Ok(Some(Recovery { segments, contents, position, end, mark_slot, kept, snapshot }))
@@ -127,13 +137,15 @@ struct ScannedJournal<F> {
     /// The bytes of the last segment, and the offset behind its last batch.
     bytes: Bytes,
     end: usize,
+    /// The sector and the mark that close the segment before it, unless that is surely on the disk.
+    closing: Option<(usize, Mark)>,
 }
 
 /// Reads and checks all segments.
 fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<ScannedJournal<D::File>> {
     let mut replay: Option<Replay> = None;
     let mut segments: VecDeque<Segment<D::File>> = VecDeque::new();
-    let (mut bytes, mut end) = (Bytes::new(), 0);
+    let (mut bytes, mut end, mut previous) = (Bytes::new(), 0, None);
     for number in numbers {
         let segment = open_segment(disk, config, number)?;
         let replay = replay.get_or_insert_with(|| Replay::new(&segment.header));
@@ -141,6 +153,9 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
             before.file = None;
             let scan = Scan { disk, header: &before.header, bytes: &bytes };
             scan.check_next_header(end, replay, &segment.header)?;
+            let (segment, position) = (before.header.number, replay.position);
+            let closed = Mark { segment, end: end as u64, position, closed: true };
+            previous = Some((Mark::find(&bytes, segment), closed));
         }
         // Reusing the memory of the previous segment saves the system from providing new pages.
         let memory = std::mem::take(&mut bytes).try_into_mut().unwrap_or_default();
@@ -156,7 +171,12 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
     Scan { disk, header: &segment.header, bytes: &bytes }.check_end(end, &replay)?;
-    Ok(ScannedJournal { segments, replay, bytes, end })
+    let closing = previous.and_then(|(found, closed)| match found {
+        // Until a batch follows, the mark may only be in the page cache.
+        Some((_, mark)) if mark.closed => found.filter(|_| end as u64 == DATA_START),
+        _ => Some((found.map_or(0, |(slot, _)| 1 - slot), closed)),
+    });
+    Ok(ScannedJournal { segments, replay, bytes, end, closing })
 }
 
 /// Returns the numbers of all segments in ascending order. There must be no gap, because segments

@@ -337,6 +337,24 @@ fn two_destroyed_marks_are_damage() {
     }
 }
 
+/// A crash between the start of a segment and the closing of the last one hid such a loss.
+#[test]
+fn a_missing_last_segment_is_damage_also_if_a_crash_has_interrupted_its_start() {
+    let (disk, mut wal) = four_batches();
+    let before = disk.operations();
+    wal.write_and_sync(&[write(5, 5..=5, 50_000)]).unwrap();
+    for at in before..=disk.operations() {
+        for crash in [Crash::Killed, Crash::Lost, Crash::Torn(at as u64)] {
+            let disk = disk.image(at, crash);
+            open(&disk).unwrap().0.write_and_sync(&[write(6, 5..=5, 100)]).unwrap();
+            let disk = disk.crash(Crash::Lost);
+            if disk.remove(&segment(2)).is_ok() {
+                assert!(damage_error(&disk).contains("missing"), "{crash:?} at {at}");
+            }
+        }
+    }
+}
+
 /// The newest segment may hold the last acknowledged entries, and the last vote.
 #[test]
 fn a_missing_last_segment_is_damage() {
