@@ -106,11 +106,14 @@ impl Mark {
 
     /// Whether both sectors were written but hold no mark: rule 4 of the module.
     pub fn are_destroyed(bytes: &[u8], segment: u64) -> bool {
-        let is_written = |slot: u64| {
-            let sector = bytes.get(slot as usize..slot as usize + SECTOR_BYTES);
-            sector.is_some_and(|sector| sector.iter().any(|&byte| byte != 0))
-        };
-        Self::find(bytes, segment).is_none() && Self::SLOTS.into_iter().all(is_written)
+        (0..2).all(|slot| Self::is_destroyed(bytes, segment, slot))
+    }
+
+    /// Whether one sector was written but holds no mark.
+    pub(super) fn is_destroyed(bytes: &[u8], segment: u64, slot: usize) -> bool {
+        let at = Self::SLOTS[slot] as usize;
+        let sector = bytes.get(at..at + SECTOR_BYTES).unwrap_or_default();
+        sector.iter().any(|&byte| byte != 0) && Self::decode(sector, segment).is_none()
     }
 }
 

@@ -137,7 +137,7 @@ struct ScannedJournal<F> {
     /// The bytes of the last segment, and the offset behind its last batch.
     bytes: Bytes,
     end: usize,
-    /// The sector and the mark that close the segment before it, unless that is surely on the disk.
+    /// The sector and the mark that close the segment before it, unless that counts as closed.
     closing: Option<(usize, Mark)>,
 }
 
@@ -155,7 +155,10 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
             scan.check_next_header(end, replay, &segment.header)?;
             let (segment, position) = (before.header.number, replay.position);
             let closed = Mark { segment, end: end as u64, position, closed: true };
-            previous = Some((Mark::find(&bytes, segment), closed));
+            let found = Mark::find(&bytes, segment);
+            let slot = found.map_or(0, |(slot, mark)| if mark.closed { slot } else { 1 - slot });
+            let slot = if Mark::is_destroyed(&bytes, segment, 1 - slot) { 1 - slot } else { slot };
+            previous = Some((found.is_some_and(|(_, mark)| mark.closed), (slot, closed)));
         }
         // Reusing the memory of the previous segment saves the system from providing new pages.
         let memory = std::mem::take(&mut bytes).try_into_mut().unwrap_or_default();
@@ -171,11 +174,9 @@ fn scan<D: Disk>(disk: &D, config: &Config, numbers: Vec<u64>) -> Result<Scanned
         return Err(WalError::damaged(missing, 0, "this segment is missing"));
     }
     Scan { disk, header: &segment.header, bytes: &bytes }.check_end(end, &replay)?;
-    let closing = previous.and_then(|(found, closed)| match found {
-        // Until a batch follows, the mark may only be in the page cache.
-        Some((_, mark)) if mark.closed => found.filter(|_| end as u64 == DATA_START),
-        _ => Some((found.map_or(0, |(slot, _)| 1 - slot), closed)),
-    });
+    // Until a batch follows, a closing mark may only be in the page cache.
+    let closing = previous.filter(|&(is_closed, _)| !is_closed || end as u64 == DATA_START);
+    let closing = closing.map(|(_, closing)| closing);
     Ok(ScannedJournal { segments, replay, bytes, end, closing })
 }
 

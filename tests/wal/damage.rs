@@ -355,6 +355,23 @@ fn a_missing_last_segment_is_damage_also_if_a_crash_has_interrupted_its_start() 
     }
 }
 
+#[test]
+fn closing_a_segment_at_the_start_replaces_a_destroyed_mark_and_not_the_only_good_one() {
+    let (disk, mut wal) = four_batches();
+    let before = disk.operations();
+    wal.write_and_sync(&[write(5, 5..=5, 50_000)]).unwrap();
+    for (at, slot) in (before..=disk.operations()).flat_map(|at| [(at, 1), (at, 2)]) {
+        let disk = disk.image(at, Crash::Lost);
+        disk.flip_bit(&segment(1), slot * SECTOR + 8, 0).unwrap();
+        let start = disk.operations();
+        open(&disk).unwrap();
+        for (at, seed) in (start..=disk.operations()).flat_map(|at| (0..8).map(move |it| (at, it)))
+        {
+            open(&disk.image(at, Crash::Torn(seed))).unwrap();
+        }
+    }
+}
+
 /// The newest segment may hold the last acknowledged entries, and the last vote.
 #[test]
 fn a_missing_last_segment_is_damage() {
