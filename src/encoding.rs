@@ -209,6 +209,12 @@ pub trait Wire: Sized {
 
     /// Reads what [`Wire::encode`] wrote.
     fn decode(reader: &mut Reader) -> Result<Self, Malformed>;
+
+    /// Reads a value that has to fill its input.
+    fn decode_all(bytes: Bytes) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(bytes);
+        Self::decode(&mut reader).and_then(|value| reader.finish().map(|()| value))
+    }
 }
 
 macro_rules! wire_numbers {

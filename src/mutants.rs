@@ -287,6 +287,24 @@ mutants! {
     ImportStepRepeated,
     /// Keys expire while an import follows its source, which may have renewed them.
     FollowedKeysExpire,
+    /// A shard applies a write to a slot that it doesn't serve, because it trusts the sender's map.
+    MovingSlotWritten,
+    /// A shard answers a read of a slot that it doesn't serve.
+    MovingSlotRead,
+    /// The target of a move stores a piece of an earlier move.
+    LatePieceAccepted,
+    /// A map takes effect in the first shard, although another one came before it.
+    MapReplacesAnyRevision,
+    /// A script begins although a map in the log before it isn't applied.
+    ScriptIgnoresPendingMap,
+    /// The source of a move keeps the keys, so they return with their slot.
+    MovedKeysStay,
+    /// The target of a move gives out versions below those of the source.
+    VersionsNotRaised,
+    /// A move carries no sessions, so a repeated write runs again at the target.
+    SessionsNotMoved,
+    /// A refused request is sent again after a later one for its slot has taken effect.
+    RefusedRequestOvertaken,
     /// Keys expire by the clock of each node, not by log time.
     ExpiryByLocalClock,
     /// A new leader stamps entries with its own clock, even if that is behind the log.

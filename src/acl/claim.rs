@@ -216,7 +216,7 @@ impl User {
             (Request::Problems, _) => INFO,
             (Request::Members, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
-            (Request::Join { .. } | Request::Found { .. }, _) => JOIN,
+            (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,
             (Request::Replace { .. }, _) => self.check_command(LEAVE).map(|()| JOIN)?,
             (Request::Backup(_), _) => BACKUP,
             (Request::Leave { .. } | Request::Rebuild { .. }, _) => LEAVE,

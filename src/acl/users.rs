@@ -304,6 +304,13 @@ impl Users {
         let counts_bytes = if self.has_times_off() { 8 * self.users.len() } else { 0 };
         (self.hash, self.size_bytes) = (digest(&encoded).max(1), encoded.len() - counts_bytes);
     }
+
+    /// The same users for a shard that has this epoch, because each shard has its own node key.
+    pub(crate) fn with_key_epoch(&self, key_epoch: u64) -> Self {
+        let mut new = Self { key_epoch, ..self.clone() };
+        new.seal();
+        new
+    }
 }
 
 impl Wire for Users {

@@ -42,7 +42,7 @@ impl PendingCall {
             Request::Run { batch, .. } => batch.is_write(),
             Request::Join { .. } | Request::Leave { .. } | Request::Transfer { .. } => true,
             Request::Upgrade { check } => !check,
-            Request::Rebuild { .. } | Request::Configure(_) => true,
+            Request::Rebuild { .. } | Request::Configure(_) | Request::Shards(_) => true,
             Request::Secure(_) | Request::Replace { .. } | Request::Found { .. } => true,
             // Opening a session doesn't count as a write, because an unused one expires by itself.
             Request::Ping

@@ -8,6 +8,7 @@ use super::context::Context;
 use super::monitors::show_batch;
 use crate::acl::{Calls, User};
 use crate::address::has_password;
+use crate::group::Input;
 use crate::protocol::binary::{BinaryCodec, CasheCodec};
 use crate::protocol::calls::Caller;
 use crate::protocol::http::HttpCodec;
@@ -33,7 +34,11 @@ pub fn new_codec(protocol: Protocol, cx: &mut Context) -> Box<dyn Codec + Send> 
             Box::new(CasheCodec::new(limits))
         }
         Protocol::Binary => Box::new(BinaryCodec::new(limits).with_caller(caller)),
-        Protocol::Resp => Box::new(RespCodec::new(limits, cx.id, seed)),
+        Protocol::Resp => {
+            let knows_slots = cx.common.cluster_addresses.iter().any(is_reached);
+            cx.common.inputs.extend(knows_slots.then_some(Input::ClusterClient(cx.id)));
+            Box::new(RespCodec::new(limits, cx.id, seed).knowing_slots(knows_slots))
+        }
         Protocol::Http => {
             let is_loopback = cx.client().address.ip().to_canonical().is_loopback();
             let codec = HttpCodec::of_client(limits, Arc::clone(&cx.common.http), is_loopback);

@@ -68,6 +68,8 @@ pub struct Common {
     pub calls_at_reset: BTreeMap<&'static str, u64>,
     /// The addresses at which clients speak the dialect of Cashe.
     pub cashe_addresses: Vec<SocketAddr>,
+    /// The addresses at which they speak Redis Cluster.
+    pub cluster_addresses: Vec<SocketAddr>,
     /// The users, and the counts of logins.
     pub logins: Logins,
     /// The settings for HTTP.

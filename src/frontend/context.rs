@@ -187,6 +187,7 @@ impl NodeContext for Context<'_> {
             format: counts.format,
             notified: counts.notified,
             tracked: counts.tracked,
+            shards: counts.shards,
             election_timeout: counts.election_timeout,
             uptime_s: (self.now - self.shared.started_at).as_secs(),
             port: common.port,

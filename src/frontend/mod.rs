@@ -187,6 +187,11 @@ impl<S: Sockets> Frontend<S> {
         self.common().peer_address = address.to_owned();
     }
 
+    /// Makes Redis clients at these addresses of the node speak Redis Cluster.
+    pub fn set_cluster_addresses(&mut self, addresses: Vec<SocketAddr>) {
+        self.common().cluster_addresses = addresses;
+    }
+
     /// Makes binary clients at these addresses of the node speak the dialect of Cashe.
     pub fn set_cashe_addresses(&mut self, addresses: Vec<SocketAddr>) {
         self.common().cashe_addresses = addresses;

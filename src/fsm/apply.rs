@@ -15,6 +15,7 @@ use super::call::ROW_COST_BYTES;
 use super::command::{Action, Proposal};
 use super::execute::{COMMAND_COST_BYTES, Execution, Progress};
 use super::hasher::Hasher;
+use super::moves::Exchange;
 use super::sessions::SessionDecision;
 use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
 use crate::encoding::Reader;
@@ -22,6 +23,7 @@ use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
+use crate::request::shards::{Change, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
     TOO_LARGE_TO_SEND,
@@ -36,6 +38,7 @@ pub(super) struct Unfinished {
     /// The number of recorded events that belong to earlier entries.
     events_before: usize,
     pub progress: Progress,
+    pub exchange: Exchange,
     /// The write of a session whose reply has to be kept for retries.
     record_as: Option<SessionStamp>,
 }
@@ -64,7 +67,10 @@ impl Fsm {
             Action::Run { batch, session } => {
                 self.unfinished = may_pause(batch).then(|| self.begin_entry(Progress::default()));
                 self.advance_log_time(proposal.stamp_ms);
+                let refuses = self.refuses(batch);
+                let refuses = if mutants::on(Mutant::MovingSlotWritten) { false } else { refuses };
                 match session {
+                    _ if refuses => elsewhere(),
                     None => self.run(index, batch, None, max_bytes)?,
                     Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
                 }
@@ -105,6 +111,22 @@ impl Fsm {
                 self.advance_log_time(proposal.stamp_ms);
                 self.configure(*change)
             }
+            Action::Shard(change) => {
+                self.last_work_bytes = 0;
+                if !self.is_applying() {
+                    self.unfinished = Some(self.begin_entry(Progress::default()));
+                    match **change {
+                        Change::Port(..) => self.advance_log_time_if_used(proposal.stamp_ms),
+                        _ => self.advance_log_time(proposal.stamp_ms),
+                    }
+                }
+                self.change_shard(change, max_bytes)?
+            }
+            // The ids of all sessions are indexes of the first shard.
+            Action::OpenSession(_) if self.standing().is_some_and(|it| !it.is_first()) => {
+                self.advance_log_time(proposal.stamp_ms);
+                elsewhere()
+            }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);
                 let limits = &self.limits.sessions;
@@ -112,6 +134,9 @@ impl Fsm {
                 Reply::SessionOpened { session: index }
             }
         };
+        if self.sessions.ended > 0 {
+            self.store_horizon();
+        }
         (self.applied, self.unfinished) = (index, None);
         Some(reply)
     }
@@ -123,6 +148,7 @@ impl Fsm {
             memory_bytes_before: self.memory_bytes(),
             events_before: self.store.events.count(),
             progress,
+            exchange: Exchange::default(),
             record_as: None,
         }
     }
@@ -210,8 +236,8 @@ impl Fsm {
         self.log_time_ms = self.log_time_ms.max(stamp_ms);
         let now_ms = self.log_time_ms.saturating_sub(self.store.grace_ms);
         self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
-        let index = self.applied + 1;
-        let members = self.store.remove_due_members(now_ms, index, MAX_EXPIRED_PER_ENTRY);
+        let version = self.version_at(self.applied + 1);
+        let members = self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY);
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {
             self.store.events.emit(|| Event::Writer(writer));
@@ -251,8 +277,9 @@ impl Fsm {
         mut record_as: Option<SessionStamp>,
         max_bytes: usize,
     ) -> Option<Reply> {
+        let version = self.version_at(index);
         let mut execution =
-            Execution::new(&mut self.store, self.log_time_ms, self.wall_offset_ms, index);
+            Execution::new(&mut self.store, self.log_time_ms, self.wall_offset_ms, version);
         execution.format = self.format;
         if let Some(entry) = &mut self.unfinished {
             execution.progress = std::mem::take(&mut entry.progress);

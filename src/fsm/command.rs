@@ -17,6 +17,7 @@
 //!             8 configure      optional maxmemory u64, optional policy u8 (format 2)
 //!             9 configure      as 8, then the election timeout in ms u32 (format 2)
 //!            16 script         batch, length u32, reply … (format 3)
+//!            17 shard          change, as in `request/shards.rs` (format 3)
 //! ```
 //!
 //! The proposal of a forwarded write follows its [`Origin`].
@@ -34,6 +35,7 @@ use super::sessions::SESSION_BYTES;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
 pub use crate::request::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
+use crate::request::shards::Change;
 use crate::request::{Batch, Command, SecurityChange, SessionStamp, SettingsChange, Verb};
 
 const VERSION: u8 = 1;
@@ -80,6 +82,8 @@ pub enum Action {
         /// The encoded reply, unless a guard fails.
         reply: Bytes,
     },
+    /// Changes what the cluster stores as a shard.
+    Shard(Box<Change>),
 }
 
 impl Action {
@@ -100,6 +104,10 @@ impl Action {
             Self::UpdateMemory(_) | Self::Configure(_) => 0,
             Self::Run { batch, .. } | Self::Scripted { batch, .. } => growth_bytes(batch),
             Self::OpenSession(_) => SESSION_BYTES,
+            Self::Shard(change) => match **change {
+                Change::Piece { growth_bytes, .. } => growth_bytes,
+                _ => 0,
+            },
         }
     }
 }
@@ -200,6 +208,10 @@ impl Proposal {
                 encode_batch(buffer, batch);
                 reply.encode(buffer);
             }
+            Action::Shard(change) => {
+                buffer.put_u8(17);
+                change.encode(buffer);
+            }
             Action::OpenSession(0) => buffer.put_u8(3),
             Action::OpenSession(user) => (5u8, *user).encode(buffer),
             Action::SetWallOffset(offset_ms) => (6u8, *offset_ms).encode(buffer),
@@ -250,6 +262,7 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
         }),
         16 => Action::Scripted { batch: decode_batch(reader)?, reply: reader.bytes()? },
+        17 => Action::Shard(Box::new(Wire::decode(reader)?)),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),
     })

@@ -64,7 +64,7 @@ pub struct Execution<'a> {
     pub(super) grace_ms: u64,
     /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
     pub offset_ms: i64,
-    /// The index of the entry. It becomes the version of the keys that are written.
+    /// The version of the keys that are written: the index of the entry, plus a shard's offset.
     pub index: u64,
     /// The progress of the entry.
     pub progress: Progress,

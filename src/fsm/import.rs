@@ -17,7 +17,7 @@ use crate::request::{Answer, Batch, Command, Key, Value};
 const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;
 
 /// Returns the old and the new position, if a command is IMPORT STEP.
-pub(super) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
+pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
     let Command::Call(call) = command else { return None };
     (call.declaration().name == "import|step").then(|| [&call.words()[2], &call.words()[3]])
 }

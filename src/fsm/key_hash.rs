@@ -1,26 +1,9 @@
 //! The place of a key in the hash table: its slot, its leaf, and its position in a scan.
 
-use super::crc16::crc16;
-
-/// The number of slots.
-pub const SLOTS: usize = 16_384;
+pub use crate::request::shards::{SLOTS, slot_of};
 
 const HASH_BITS: u32 = 50;
 const TAG_BITS: u32 = 16;
-
-/// The slot of a name, as in Redis Cluster.
-pub fn slot_of(name: &[u8]) -> usize {
-    usize::from(crc16(hash_tag(name))) % SLOTS
-}
-
-fn hash_tag(name: &[u8]) -> &[u8] {
-    let Some(open) = memchr::memchr(b'{', name) else { return name };
-    let inner = &name[open + 1..];
-    match inner.iter().position(|&byte| byte == b'}') {
-        Some(length) if length > 0 => &inner[..length],
-        _ => name,
-    }
-}
 
 /// Where to look for a key: its slot (14 bits), then 50 bits of the hash of its name.
 ///
@@ -65,22 +48,4 @@ pub fn leaf_number(hash: usize, leaves: usize) -> usize {
     let doubled = leaves.next_power_of_two();
     let leaf = hash & (doubled - 1);
     if leaf < leaves { leaf } else { leaf - doubled / 2 }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The first values are from the CRC catalogue and from the Redis Cluster tutorial.
-    #[test]
-    fn slots_are_the_same_as_in_redis_cluster() {
-        assert_eq!(crc16(b"123456789"), 0x31c3);
-        assert_eq!(slot_of(b"foo"), 12182);
-        assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
-        assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"user1000"));
-        assert_eq!(hash_tag(b"foo{}{bar}"), b"foo{}{bar}", "an empty hash tag is ignored");
-        assert_eq!(hash_tag(b"foo{{bar}}zap"), b"{bar");
-        assert_eq!(hash_tag(b"foo{bar}{zap}"), b"bar");
-        assert_eq!(hash_tag(b"foo{bar"), b"foo{bar");
-    }
 }

@@ -56,6 +56,7 @@
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | `notify` | keyspace notifications |
 //! | `import` | the transactions of `cachecli import`, and the grace of the keys that it follows |
+//! | `shard`, `moves` | the slots that a shard serves; encoding and installing those that move |
 //! | [`sessions`], [`reply`] | executing a repeated write only once; the replies that are kept for this |
 //! | [`memory`] | the memory limit and the eviction policy of the cluster |
 //! | [`store`] | the sixteen databases, with their totals |
@@ -73,7 +74,6 @@ pub mod answer_size;
 pub mod apply;
 pub mod call;
 pub mod command;
-mod crc16;
 pub mod edit;
 pub mod estimate;
 pub mod execute;
@@ -83,11 +83,12 @@ pub mod form;
 pub mod hash;
 pub mod hasher;
 pub mod heap;
-mod import;
+pub(crate) mod import;
 pub mod item;
 pub mod key_hash;
 pub mod limits;
 pub mod memory;
+pub(crate) mod moves;
 mod notify;
 mod objects;
 pub mod operation;
@@ -96,6 +97,7 @@ mod prefetched;
 pub mod preview;
 pub mod reply;
 pub mod sessions;
+mod shard;
 pub mod slots;
 pub mod snapshot;
 pub mod store;
@@ -122,6 +124,8 @@ use store::Store;
 
 use crate::acl::Users;
 use crate::format::Format;
+use crate::mutants::{self, Mutant};
+use crate::request::shards::elsewhere;
 use crate::request::{Batch, Command, ElectionTimeout, Expected, Key, Reply, SessionStamp};
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
@@ -219,7 +223,7 @@ impl Fsm {
     /// Answers a batch that only reads, as of log time `at_ms` or the current log time, whichever
     /// is later. A batch with a write gets an error.
     pub fn query(&self, batch: &Batch, at_ms: u64) -> Reply {
-        self.view(at_ms).query(batch)
+        if self.refuses(batch) { elsewhere() } else { self.view(at_ms).query(batch) }
     }
 
     /// Does the same, but returns a job if the calls need more than `rows`, from which it takes
@@ -231,6 +235,10 @@ impl Fsm {
         seed: u64,
         rows: &mut usize,
     ) -> Result<Reply, Box<Job>> {
+        let refuses = if mutants::on(Mutant::MovingSlotRead) { false } else { self.refuses(batch) };
+        if refuses {
+            return Ok(elsewhere());
+        }
         self.view(at_ms).try_query(batch, seed, rows)
     }
 

@@ -19,7 +19,7 @@ impl Store {
         let item = Some(slots.get(found)).filter(|item| item.is_live(now_ms))?;
         let object = item.object();
         let is_needed =
-            self.walk.as_ref().is_some_and(|it| it.needs(item, slots.last_snapshot(found)));
+            self.walk.as_ref().is_some_and(|it| it.needs(key.db, item, slots.last_snapshot(found)));
         let is_needed = if mutants::on(Mutant::NeededTreeLent) { false } else { is_needed };
         if item.form().is_tree() && !is_needed {
             self.database_mut(key.db)?.slots.set_tree(found, None);

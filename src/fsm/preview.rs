@@ -160,6 +160,8 @@ impl Preview {
         };
         match &proposal.action {
             Action::Tick | Action::OpenSession(_) => {}
+            Action::Shard(_) if mutants::on(Mutant::ScriptIgnoresPendingMap) => {}
+            Action::Run { batch, .. } if fsm.refuses(batch) => {}
             Action::Run { batch, session } if !steps(batch).any(is_wide) => {
                 let mut is_known =
                     session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);
@@ -274,7 +276,12 @@ impl Preview {
             format: fsm.format,
             max_work_bytes: max_bytes,
             short_rows: max_bytes / ROW_COST_BYTES,
-            ..Execution::new(&mut self.store, self.now_ms, fsm.wall_offset_ms, self.seen)
+            ..Execution::new(
+                &mut self.store,
+                self.now_ms,
+                fsm.wall_offset_ms,
+                fsm.version_at(self.seen),
+            )
         }
     }
 

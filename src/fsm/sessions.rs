@@ -24,11 +24,13 @@
 //!   has sent the write only once, this reply tells that it was not executed. Only then may the
 //!   client send it in another session.
 //!
-//! Sessions are ordered by the log index of their last use, so no two of them are equal. All of
+//! Sessions are ordered by the log index of their last use, and then by their id. All of
 //! this depends only on the log. It is part of snapshots, of the state hash and of the data set's
 //! memory.
 
-use std::collections::BTreeMap;
+mod moves;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -40,6 +42,8 @@ use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::request::{Reply, SessionStamp};
+
+pub(super) use moves::Summary;
 
 /// The memory that a session takes besides its replies.
 pub const SESSION_BYTES: u64 = 256;
@@ -203,10 +207,13 @@ fn reply_hash(id: u64, sequence: u64, reply: Option<&Bytes>) -> u64 {
     hash::words([REPLY_SEED, id, sequence, reply])
 }
 
-/// The sessions of one user: their ids by the index of their last use, and their memory.
+/// The ids of sessions, each after the index of its last use.
+type ByUse = BTreeSet<(u64, u64)>;
+
+/// The sessions of one user, and their memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Share {
-    by_use: BTreeMap<u64, u64>,
+    by_use: ByUse,
     memory_bytes: u64,
 }
 
@@ -220,8 +227,10 @@ struct Share {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sessions {
     sessions: BTreeMap<u64, Arc<Session>>,
-    by_use: BTreeMap<u64, u64>,
+    by_use: ByUse,
     shares: BTreeMap<u64, Share>,
+    /// The highest id that has ended during the present entry, or 0.
+    pub(super) ended: u64,
     memory_bytes: u64,
     hash: u64,
 }
@@ -317,7 +326,7 @@ impl Sessions {
             if !self.sessions.get(&id).is_some_and(|session| is_idle(session, now_ms, limits)) {
                 return;
             }
-            self.remove(id);
+            self.end(id);
         }
     }
 
@@ -337,23 +346,18 @@ impl Sessions {
     }
 
     /// Removes sessions until the others are within the limits, after those of `user` have grown.
-    fn evict(&mut self, user: u64, limits: &SessionLimits, format: Format) {
+    pub(super) fn evict(&mut self, user: u64, limits: &SessionLimits, format: Format) {
         while self.sessions.len() > 1
             && let Some(by_use) = self.in_excess(user, limits, format)
-            && let Some((_, &longest_idle)) = by_use.first_key_value()
+            && let Some(&(_, longest_idle)) = by_use.first()
         {
-            self.remove(longest_idle);
+            self.end(longest_idle);
         }
     }
 
     /// The sessions of which one has to go. From format 3 on, they are the user's own. A user
     /// leaves as much memory free as it takes, so that a few users can't shut out all others.
-    fn in_excess(
-        &self,
-        user: u64,
-        limits: &SessionLimits,
-        format: Format,
-    ) -> Option<&BTreeMap<u64, u64>> {
+    fn in_excess(&self, user: u64, limits: &SessionLimits, format: Format) -> Option<&ByUse> {
         let is_full = self.memory_bytes > limits.total_bytes;
         let format = if mutants::on(Mutant::SessionsOfOthersEvicted) { Format::V2 } else { format };
         if format < Format::V3 {
@@ -369,26 +373,31 @@ impl Sessions {
     }
 
     fn longest_idle(&self) -> Option<u64> {
-        self.by_use.first_key_value().map(|(_, &id)| id)
+        self.by_use.first().map(|&(_, id)| id)
     }
 
     fn insert(&mut self, id: u64, session: Arc<Session>) {
         self.memory_bytes += session.memory_bytes;
         self.hash = self.hash.wrapping_add(session.state_hash(id));
-        self.by_use.insert(session.last_used_index, id);
+        self.by_use.insert((session.last_used_index, id));
         let share = self.shares.entry(session.owner).or_default();
-        share.by_use.insert(session.last_used_index, id);
+        share.by_use.insert((session.last_used_index, id));
         share.memory_bytes += session.memory_bytes;
         self.sessions.insert(id, session);
+    }
+
+    fn end(&mut self, id: u64) {
+        self.remove(id);
+        self.ended = self.ended.max(id);
     }
 
     fn remove(&mut self, id: u64) -> Option<Arc<Session>> {
         let session = self.sessions.remove(&id)?;
         self.memory_bytes -= session.memory_bytes;
         self.hash = self.hash.wrapping_sub(session.state_hash(id));
-        self.by_use.remove(&session.last_used_index);
+        self.by_use.remove(&(session.last_used_index, id));
         let share = self.shares.entry(session.owner).or_default();
-        share.by_use.remove(&session.last_used_index);
+        share.by_use.remove(&(session.last_used_index, id));
         share.memory_bytes -= session.memory_bytes;
         if share.by_use.is_empty() {
             self.shares.remove(&session.owner);
@@ -436,10 +445,8 @@ impl Sessions {
         for _ in 0..reader.count(5 * 8 + 4)? {
             let id = reader.u64()?;
             let session = decode_session(id, reader)?;
-            if sessions.sessions.contains_key(&id)
-                || sessions.by_use.contains_key(&session.last_used_index)
-            {
-                return Err(Malformed("two sessions have the same id or the same last use"));
+            if sessions.sessions.contains_key(&id) {
+                return Err(Malformed("two sessions have the same id"));
             }
             sessions.insert(id, Arc::new(session));
         }

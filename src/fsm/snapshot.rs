@@ -266,7 +266,7 @@ impl Fsm {
     /// proportion to the number of sessions, but not of keys.
     pub fn begin_snapshot(&mut self) -> SnapshotHead {
         assert!(!self.is_applying(), "a snapshot begins between two entries");
-        self.store.begin_walk(self.applied, self.limits.snapshot_retained_bytes);
+        self.store.begin_walk(self.version_at(self.applied), self.limits.snapshot_retained_bytes);
         let mut totals = [Totals::default(); HIDDEN as usize + 1];
         for (totals, db) in totals.iter_mut().zip(0..) {
             *totals = self.store.totals_of(db);

@@ -14,6 +14,7 @@
 //! and [`execute`](super::execute) hides it from commands.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -23,10 +24,12 @@ use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
+use crate::encoding::Wire;
 use crate::format::Format;
 use crate::request::event::{Event, Events};
 use crate::request::key::HIDDEN;
 use crate::request::notification::{Classes, SETTING};
+use crate::request::shards::Standing;
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 
@@ -167,6 +170,8 @@ pub struct Store {
     pub(super) grace_ms: u64,
     /// Whether an import has begun and not ended.
     pub(super) is_importing: bool,
+    /// A copy of the hidden standing of a shard.
+    pub(super) standing: Option<Arc<Standing>>,
     /// The client of the current entry.
     pub(super) writer: Option<Writer>,
 }
@@ -213,6 +218,8 @@ impl Store {
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
         if db == HIDDEN && new_item.name == SETTING.as_bytes() {
             self.classes = Classes::parse(new_item.value).unwrap_or_default();
+        } else if db == HIDDEN && new_item.name == Standing::KEY.as_bytes() {
+            self.standing = Standing::decode_all(new_item.value.to_vec().into()).ok().map(Arc::new);
         } else if self.notifies() {
             self.notify_if_due(db, new_item.name);
         }

@@ -28,6 +28,7 @@ use super::store::{Database, Store};
 use crate::collection::{Row, Rows};
 use crate::mutants::{self, Mutant};
 use crate::request::key::HIDDEN;
+use crate::request::shards::{Slots, slot_of};
 
 /// A piece is full when its items count this much memory. This limits the time to encode it.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -93,8 +94,10 @@ pub enum SnapshotProgress {
 pub struct Walk {
     /// The number that marks visited leaves.
     number: u32,
-    /// The log index at which the walk began.
+    /// The highest version at the beginning of the walk.
     applied: u64,
+    /// The slots that have come from another shard since then. Their keys keep older versions.
+    arrived: Slots,
     pieces: Pieces,
     cleared: VecDeque<(u8, Database, Cursor)>,
     live: (u8, Cursor),
@@ -167,7 +170,7 @@ impl Walk {
     /// Takes an item that is about to change or to be deleted. `seen` is the number of the last
     /// walk that visited its leaf.
     pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
-        let must_be_taken = self.needs(item, seen);
+        let must_be_taken = self.needs(db, item, seen);
         let must_be_taken =
             if mutants::on(Mutant::VisitAfterWrite) { false } else { must_be_taken };
         // The walk may have a large item already, in a piece that shares its memory.
@@ -183,8 +186,8 @@ impl Walk {
     }
 
     /// Whether the walk has yet to take an item.
-    pub fn needs(&self, item: Item, seen: u32) -> bool {
-        seen != self.number && item.version() <= self.applied
+    pub fn needs(&self, db: u8, item: Item, seen: u32) -> bool {
+        seen != self.number && is_old(db, item, self.applied, &self.arrived)
     }
 
     /// Notes that the store drops a key. If the walk has a clone of its tree, that keeps the memory.
@@ -211,8 +214,23 @@ impl Walk {
     }
 }
 
+/// Whether an item was there when a walk began.
+fn is_old(db: u8, item: Item, version: u64, arrived: &Slots) -> bool {
+    item.version() <= version
+        && (arrived.ranges().is_empty() || db != 0 || !arrived.has(slot_of(item.name())))
+}
+
 impl Store {
-    /// Begins a walk over the current state, which is that of index `applied`. Cancels an earlier
+    /// Keeps the walk from taking the keys that are about to be installed in these empty slots.
+    pub(super) fn hide_from_walk(&mut self, slots: &Slots) {
+        match &mut self.walk {
+            Some(walk) if walk.cleared.is_empty() => walk.arrived = walk.arrived.with(slots),
+            // A cleared database may still have older keys of these slots.
+            _ => self.end_walk(),
+        }
+    }
+
+    /// Begins a walk over the current state, whose highest version is `applied`. Cancels an earlier
     /// walk.
     pub fn begin_walk(&mut self, applied: u64, limit_bytes: u64) {
         self.end_walk();
@@ -220,6 +238,7 @@ impl Store {
         self.walk = Some(Walk {
             number: self.last_snapshot,
             applied,
+            arrived: Slots::default(),
             pieces: Pieces::default(),
             cleared: VecDeque::new(),
             live: (0, Cursor::default()),
@@ -268,11 +287,11 @@ impl Store {
     /// Visits the next leaf, those of cleared databases first. Returns the number of its keys, or
     /// `None` if all leaves have been visited.
     fn visit_leaf(&mut self, walk: &mut Walk) -> Option<usize> {
-        let Walk { number, applied, pieces, cleared, live, .. } = walk;
+        let Walk { number, applied, arrived, pieces, cleared, live, .. } = walk;
         let mut visit = |db, database: &mut Database, cursor: &mut Cursor| {
             let items = database.slots.next_unseen_leaf(cursor, *number)?;
             let keys = items.len();
-            let old = items.filter(|item| item.version() <= *applied);
+            let old = items.filter(|&item| is_old(db, item, *applied, arrived));
             // The items are scattered in memory. Reading all lengths first lets the processor load
             // the items in parallel.
             let small = old.clone().filter(|item| item.allocation().is_none());

@@ -19,6 +19,12 @@ pub struct Config {
     pub name: String,
     /// The name under which clients of Sentinel ask for the cluster.
     pub sentinel_name: String,
+    /// The name under which the cluster waits to be added as a shard.
+    pub shard: Option<String>,
+    /// The port for clients of Redis Cluster, or 0.
+    pub cluster_port: u16,
+    /// The maximum number of slots in one move.
+    pub slots_per_move: usize,
     /// The node's cluster; `None` until it has joined one.
     pub cluster: Option<ClusterId>,
     /// How long a request can take before its client gets an error.
@@ -78,6 +84,9 @@ impl Config {
             program: Program::current(),
             name: name.into(),
             sentinel_name: crate::request::sentinel::DEFAULT_NAME.to_owned(),
+            shard: None,
+            cluster_port: 0,
+            slots_per_move: 128,
             cluster: None,
             credentials: None,
             has_certificate: false,

@@ -35,6 +35,8 @@ pub struct Counts {
     pub serves: bool,
     /// Whether it is loading the keys of a snapshot from its leader.
     pub loads_snapshot: bool,
+    /// The number of shards in its map, or 0 without one.
+    pub shards: usize,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
     /// The shortest election timeout that it uses.

@@ -8,6 +8,7 @@ use super::messages::{Peer, PeerMessage, Probe};
 use super::requests::long_calls::Work;
 use super::requests::pending::{PendingRequest, Ticket};
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
+use super::tunnels::Tunnel;
 use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::message::{AppendResponse, Message};
@@ -44,6 +45,10 @@ pub enum Input {
     Unblock(u64, crate::request::call::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
+    /// The connection with this number is that of a client of Redis Cluster.
+    ClusterClient(u64),
+    /// The tunnel with this number has an event.
+    Tunnel(u64, Box<Tunnel>),
     /// A message has arrived from another node.
     Peer {
         /// The sender. The link has verified it.
@@ -154,6 +159,8 @@ pub struct Effects {
     /// Messages to other nodes. Those to the same node are sent in this order. If one can't be
     /// sent, it is dropped and followed by an [`Input::LinkLost`].
     pub messages: Vec<(NodeId, PeerMessage)>,
+    /// The events for tunnels to other shards, each after the number of its tunnel.
+    pub tunnels: Vec<(u64, Tunnel)>,
     /// The addresses of all nodes that this one may have to reach; `None` if they haven't changed.
     pub peer_addresses: Option<Vec<(NodeId, String)>>,
     /// The runs whose connections have to be closed, before any more of their messages arrive.

@@ -97,7 +97,11 @@ impl Group {
     pub(crate) fn step(&mut self, now: Now, input: Input) {
         let core = &mut self.core;
         match input {
-            Input::Request { .. } | Input::CatchUp { .. } | Input::Track(..) => {
+            Input::Request { .. }
+            | Input::CatchUp { .. }
+            | Input::Track(..)
+            | Input::ClusterClient(_)
+            | Input::Tunnel(..) => {
                 unreachable!("the router submits requests")
             }
             Input::ConnectionClosed { connection } => {

@@ -44,6 +44,7 @@ pub(crate) mod requests;
 mod snapshots;
 mod status;
 pub mod time;
+mod tunnels;
 
 #[doc(hidden)]
 pub use crate::old_paths::group::*;
@@ -69,3 +70,4 @@ pub use requests::streams::READ_REPLY_BYTES_PER_TURN;
 pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;
+pub use tunnels::Tunnel;

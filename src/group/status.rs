@@ -145,12 +145,18 @@ impl Group {
             notified: self.core.fsm.notified_classes(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
+            shards: self.core.fsm.standing().map_or(0, |it| it.map.shards.len()),
             forwarded,
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),
             last_snapshot_bytes: self.snapshots.own.newest.map_or(0, |newest| newest.size_bytes),
             ..self.core.counts
         }
+    }
+
+    /// The keys by which other shards know this one.
+    pub(crate) fn public_keys(&self) -> Vec<bytes::Bytes> {
+        self.core.keys.ring.as_ref().map(|ring| ring.public_keys()).unwrap_or_default()
     }
 
     /// The members, ordered by name.

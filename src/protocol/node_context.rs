@@ -42,6 +42,8 @@ pub struct NodeInfo {
     pub notified: Classes,
     /// The counts about CLIENT TRACKING.
     pub tracked: Tracked,
+    /// The number of shards in the map, or 0 without one.
+    pub shards: usize,
     /// Seconds since the start.
     pub uptime_s: u64,
     /// The largest number of connected clients.

@@ -110,12 +110,14 @@ mod large_frames;
 mod standing;
 #[cfg(test)]
 mod tests;
+mod tunnel;
 
 pub use channel::{Binding, Channel, Intent, Proof, Side, Step, trusts_unproved};
 pub use frames::{Endpoints, FRAME_HEAD_BYTES, FrameDecoder, decode_frame, encode_frame};
 pub use handshake::{Hello, Refusal, Welcome};
 pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
 pub use standing::{Stage, Standing};
+pub use tunnel::{decode_tunnel, encode_tunnel};
 
 use crate::encoding::Malformed;
 use crate::group::PeerMessage;

@@ -20,7 +20,7 @@
 //! | `call` | the macro `commands!`, one call of a command, and the plans |
 //! | `subscriptions`, `tracking` | `SUBSCRIBE`, `CLIENT TRACKING` and their relatives |
 //! | `strings`, `keys`, `eval`, `connection`, `clients` | commands on keys and connections |
-//! | `sentinel`, `server`, `info`, `settings`, `config`, `slow` | commands about the node |
+//! | `sentinel`, `cluster`, `server`, `info`, `settings`, `config`, `slow` | commands about the node |
 //! | `acl` | commands about users, and the check of rights |
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `in_script` | runs the commands that a script calls |
@@ -35,6 +35,7 @@
 mod acl;
 mod call;
 mod clients;
+mod cluster;
 mod config;
 mod connection;
 mod eval;
@@ -78,7 +79,7 @@ use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, R
 use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
 #[cfg(feature = "server")]
 pub use in_script::interpreter;
-use parse::{Parser, Words, keys_of_gets, verb_of};
+use parse::{Parser, Words, keys_of_gets};
 use pending_commands::{Length, PendingCommands};
 pub use session::REDIS_VERSION;
 use session::Session;
@@ -150,6 +151,12 @@ impl RespCodec {
             last_spec: None,
             held: None,
         }
+    }
+
+    /// Sets whether the client has come to the port for Redis Cluster.
+    pub(crate) fn knowing_slots(mut self, knows_slots: bool) -> Self {
+        self.session.knows_slots = knows_slots;
+        self
     }
 
     /// Makes a command of another protocol the next one to decode. Its reply is in RESP3.
@@ -281,11 +288,7 @@ impl RespCodec {
                 spec
             }
         };
-        // Each word may become a command of the state machine, which takes more memory than it.
-        let usual = 2 * self.limits.batch_commands + 16;
-        if count > usual && verb_of(spec.name.as_bytes()).is_none() && !table::is_call(spec) {
-            return Err(format!("ERR {count} words exceed the limit of {usual}").into());
-        }
+        table::check_length(spec, count, self.limits.batch_commands)?;
         Ok(spec)
     }
 

@@ -171,6 +171,10 @@ pub fn encode_request(buffer: &mut Vec<u8>, request: &Request) {
         }
         Request::Rebuild { name, reason } => (15_u8, name.clone(), *reason).encode(buffer),
         Request::Configure(change) => (16_u8, *change).encode(buffer),
+        Request::Shards(order) => {
+            buffer.put_u8(17);
+            order.encode(buffer);
+        }
         Request::Usage(key) => {
             buffer.put_u8(10);
             key.encode(buffer);
@@ -202,6 +206,7 @@ pub fn decode_request(reader: &mut Reader) -> Result<Request, Malformed> {
         14 => Request::Replace { old: reader.string()?, peer_address: reader.string()? },
         15 => Request::Rebuild { name: reader.string()?, reason: Wire::decode(reader)? },
         16 => Request::Configure(Wire::decode(reader)?),
+        17 => Request::Shards(Box::new(Wire::decode(reader)?)),
         _ => return Err(Malformed("unknown request")),
     })
 }

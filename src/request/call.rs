@@ -42,6 +42,7 @@ pub mod pubsub;
 mod reply;
 pub(crate) mod scripts;
 mod set;
+pub(crate) mod shards;
 mod sort;
 mod sorted_set;
 mod stream;
@@ -61,6 +62,7 @@ pub(crate) use definition::{Definition, Memory};
 #[doc(hidden)]
 pub use dump::{export, file as rdb};
 
+pub(crate) use hash::put_shifted;
 pub(crate) use words::Words;
 
 use super::answer::Encoding;
@@ -97,6 +99,7 @@ fn all() -> impl Iterator<Item = &'static Definition> {
         scripts::COMMANDS,
         notices::COMMANDS,
         set::COMMANDS,
+        shards::COMMANDS,
         sort::COMMANDS,
         sorted_set::COMMANDS,
         stream::COMMANDS,
@@ -134,6 +137,11 @@ impl Call {
     pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
         let call = Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))?;
         if call.definition().is_internal() { Err("ERR unknown command".into()) } else { Ok(call) }
+    }
+
+    /// Makes a call that a node needs for itself.
+    pub(crate) fn internal<'a>(words: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Self {
+        Self::new(0, true, Words::of(words.into_iter())).expect("the command is declared")
     }
 
     pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {

@@ -16,6 +16,8 @@ pub enum Availability {
     NoLeader,
     /// The node refuses requests, because its data may be wrong.
     NotServing,
+    /// The node belongs to a shard that isn't added, or was restored.
+    Unlisted,
 }
 
 impl Availability {
@@ -24,6 +26,9 @@ impl Availability {
         match self {
             Self::Serving | Self::Interrupted => None,
             Self::Loading => Some("LOADING this node hasn't caught up with a leader yet"),
+            Self::Unlisted => {
+                Some("LOADING this node's shard isn't a part of the cluster: see its status")
+            }
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),
         }

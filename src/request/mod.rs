@@ -30,6 +30,7 @@
 //! | [`bytes`](mod@bytes) | how requests and replies are encoded in the log and between nodes |
 //! | [`eviction`] | the memory limit, and which keys are evicted when it is reached |
 //! | [`settings`] | a change of the cluster's settings |
+//! | `shards` | slots, the map of the shards, and the requests about it |
 //! | [`glob`] | the patterns of KEYS and SCAN |
 //! | [`expected`] | keys to load into the processor's caches in advance |
 
@@ -56,6 +57,8 @@ mod rule;
 pub mod security;
 pub(crate) mod sentinel;
 pub mod settings;
+#[doc(hidden)]
+pub mod shards;
 pub mod syntax;
 pub mod tracking;
 pub mod value;
@@ -208,6 +211,8 @@ pub enum Request {
     /// Asks what is wrong with the members and their links. Every node answers it itself, with
     /// [`Reply::Problems`].
     Problems,
+    /// Concerns the shards of the cluster. Only nodes and `cachecli` make this request.
+    Shards(Box<shards::Order>),
 }
 
 /// The reason why a node wants to set its data aside.
@@ -236,6 +241,7 @@ impl Request {
             Self::Usage(key) => FIXED + key.name.len(),
             Self::Login { user, password } => FIXED + user.len() + password.0.len(),
             Self::Secure(change) => FIXED + change.size_bytes(),
+            Self::Shards(order) => FIXED + order.size_bytes(),
             Self::Ping
             | Self::Security
             | Self::OpenSession
@@ -276,6 +282,7 @@ impl Request {
             Self::Backup(_) => "backup",
             Self::Rebuild { .. } => "rebuild",
             Self::Configure(_) => "configure",
+            Self::Shards(_) => "shards",
         }
     }
 
@@ -286,6 +293,7 @@ impl Request {
             Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::Configure(_) => {
                 Format::V2
             }
+            Self::Shards(_) => Format::V3,
             _ => Format::V1,
         }
     }

@@ -5,12 +5,13 @@
 //! process were then paused, the turn could serve a read as of a time before it arrived, under a
 //! lease that has expired since.
 
+mod from_peers;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
-use super::forward_ids::Sender;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
 use super::sentinel::Sentinel;
@@ -18,16 +19,16 @@ use super::subscribers::Subscribers;
 use super::waiters::Waiters;
 use crate::acl::Claim;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
-use crate::group::{
-    Counts, Effects, Forward, Group, Input, Now, Outcome, PeerMessage, ReadPermit, Ticket,
-};
+use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
-use crate::raft::{NodeId, Time};
+use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
+use crate::request::event::Event;
 use crate::request::sentinel::Directory;
 use crate::request::{
     Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
 };
+use crate::shards::Shards;
 
 /// How long a connection waits for its node to catch up. After that, it is judged by the users that
 /// the node has, so that operators can log in to a node without a leader.
@@ -43,6 +44,7 @@ pub struct Router {
     inbox: Vec<Input>,
     monitor: Monitor,
     subscribers: Subscribers,
+    shards: Shards,
 }
 
 impl Router {
@@ -57,6 +59,7 @@ impl Router {
             inbox: Vec::new(),
             monitor: Monitor::default(),
             subscribers: Subscribers::default(),
+            shards: Shards::default(),
         }
     }
 
@@ -75,7 +78,8 @@ impl Router {
 
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
-        self.monitor.availability(&self.group, now)
+        let own = || self.monitor.availability(&self.group, now);
+        Shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
     }
 
     /// What this node knows about the other members.
@@ -97,6 +101,7 @@ impl Router {
         let mut status = self.group.status(now);
         let warning = monitor::warning(self.group.raft(), self.path(), &self.health(now.time));
         status.warnings.extend(warning);
+        status.warnings.extend(Shards::warning(&self.group));
         status.warnings.extend(self.monitor.warnings(&self.group, &self.clients.peers, now.time));
         status
     }
@@ -115,8 +120,19 @@ impl Router {
         inbox.extend(arrived);
         let now = read_clock();
         self.clients.waiters.now = now.time;
-        inbox.drain(..).for_each(|input| self.step(now, input));
+        if self.shards.begin_turn(&self.group, now.time) {
+            let Clients { waiters, trackers, closed, .. } = &mut self.clients;
+            waiters.requests().for_each(|pending| self.shards.adopt(pending));
+            trackers.on_events(&[Event::Gap], closed);
+        }
+        for input in inbox.drain(..) {
+            match self.shards.wants(&input) {
+                true => self.shards.take(&self.group, input),
+                false => self.step(now, input),
+            }
+        }
         self.inbox = inbox;
+        self.shards.inputs(&self.group).into_iter().for_each(|input| self.step(now, input));
 
         self.follow_leader(now);
         self.remove_subscriptions(now);
@@ -159,6 +175,9 @@ impl Router {
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         let times = times.into_iter().chain([pathfinder.wake_at(), clients.waiters.wake_at(group)]);
         effects.wake_at = times.flatten().min();
+        if self.shards.is_active() {
+            self.shards.end_turn(group, self.monitor.availability(group, now.time), &mut effects);
+        }
         effects
     }
 
@@ -198,7 +217,8 @@ impl Router {
             *permit = self.group.read_permit(read_clock());
         }
         let ReadPermit::Granted(view) = *permit else { return None };
-        if self.clients.queue.has(connection) || self.forwarding.has(connection) {
+        let is_behind = self.clients.queue.has(connection) || self.forwarding.has(connection);
+        if is_behind || !self.shards.lets_pass(connection, batch) {
             return None;
         }
         self.group.try_serve_read(view, connection, batch, claim)
@@ -258,49 +278,6 @@ impl Router {
         self.clients.take_outputs(&mut self.group);
     }
 
-    fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
-        let Self { group, clients, pathfinder, monitor, .. } = self;
-        clients.peers.set_reachable(group.raft(), from, true);
-        monitor.on_message(group.raft(), now.time, from, &message);
-        match message {
-            PeerMessage::Forward(_)
-            | PeerMessage::ForwardReply { .. }
-            | PeerMessage::Inquiry(_) => {
-                self.on_forwarding(now, from, None, message);
-            }
-            PeerMessage::PassedOn(sender, inner) => {
-                self.on_forwarding(now, sender, Some(from), *inner);
-            }
-            PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
-            PeerMessage::RelayQuestion => {
-                let offer = pathfinder.offer(group, now.time, from);
-                clients.messages.extend(offer.map(|offer| (from, offer)));
-            }
-            PeerMessage::RelayOffer { leader, term } => {
-                pathfinder.on_offer(group, from, leader, term);
-            }
-            _ => {
-                if let PeerMessage::Report(report) = &message
-                    && report.silent.contains(&group.raft().id())
-                {
-                    pathfinder.doubt(group, from);
-                }
-                let old_leader = (group.raft().term(), group.raft().leader());
-                group.step(now, Input::Peer { from, message });
-                // The other inputs of this turn depend on the role: a new leader must set its log
-                // time before it proposes, and requests that the last leader left unanswered have
-                // to be queued before new ones.
-                if (group.raft().term(), group.raft().leader()) != old_leader {
-                    self.follow_leader(now);
-                    if self.forwarding.sent.len() > 0 {
-                        // These requests wait for the first entry of the new term.
-                        self.group.ask_for_commit_index();
-                    }
-                }
-            }
-        }
-    }
-
     /// Handles a request from a client of this node.
     fn on_request(&mut self, now: Now, ticket: Ticket, request: Request, claim: Claim) {
         if let Some(changes) = changes_of(&request) {
@@ -325,51 +302,6 @@ impl Router {
             _ => return self.accept(now, ticket, request, claim, Duration::MAX),
         };
         self.clients.reply(&self.group, ticket, reply);
-    }
-
-    /// Handles a forwarded request, an inquiry, or a reply.
-    fn on_forwarding(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        relay: Option<NodeId>,
-        message: PeerMessage,
-    ) {
-        let Self { group, clients, forwarding, .. } = self;
-        match message {
-            PeerMessage::Forward(forward) => self.on_forward(now, from, relay, forward),
-            PeerMessage::ForwardReply { id, answer } => {
-                forwarding.on_reply(group, clients, now.time, (from, id), answer);
-            }
-            PeerMessage::Inquiry(inquiry) => clients.answer_inquiry(group, from, relay, &inquiry),
-            _ => unreachable!("the decoder lets a relay pass on nothing else"),
-        }
-    }
-
-    /// Handles a request that another node has forwarded: executes it or refuses it.
-    fn on_forward(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, forward: Forward) {
-        use Request::{Members, Ping, Status, Usage, Version};
-        let is_stranger = relay.is_some() && !self.group.raft().membership().contains(from);
-        if is_stranger || !self.clients.received.note_if_new(from, relay, &forward) {
-            return;
-        }
-        let leads = self.group.serves_as_leader(forward.term);
-        if leads && !self.clients.receipts.admit(from, &forward) {
-            return;
-        }
-        let Forward { id, timeout, connection, request, author, .. } = forward;
-        let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
-        let ticket =
-            self.clients.received.insert(Sender { node: from, run, id, relay }, connection);
-        let error = match request {
-            _ if !leads => no_leader(),
-            Ping | Status | Members | Version | Usage(_) => {
-                let reason = "this request can't be forwarded: every node answers it itself";
-                Reply::Error(ErrorKind::Invalid, reason.to_owned())
-            }
-            _ => return self.accept(now, ticket, request, claim.unwrap_or_default(), timeout),
-        };
-        self.clients.reply(&self.group, ticket, error);
     }
 
     /// Checks a request and sets its deadline, by the client's `timeout` or by this node's. Then

@@ -15,18 +15,12 @@ use super::clients::Clients;
 use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
-use crate::request::call::pubsub::{Changes, Owner, Topic, TopicKind, request_to_end};
+use crate::request::call::pubsub::{Changes, Owner, Topic, is_replicated, request_to_end};
 use crate::request::event::{Event, Push, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 
 /// The stream of the requests that change subscriptions.
 const STREAM: u64 = Ticket::OWN + 2;
-
-/// The channels of tracking and of Sentinel. Their subscriptions stay out of the log, so that they
-/// work without a leader.
-const LOCAL_CHANNELS: &str = "__redis__:invalidate __sentinel__:hello +switch-master +sdown -sdown \
-    +odown -odown +slave +sentinel +reboot +reset-master +failover-end +slave-reconf-done \
-    +replica-reconf-done +convert-to-slave";
 
 /// How long UNSUBSCRIBE waits for its event.
 const UNSUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -89,10 +83,6 @@ pub struct Subscribers {
     stuck: Option<(EntryId, Time)>,
     replies: Vec<(Ticket, Reply)>,
     deliveries: u64,
-}
-
-fn is_replicated((kind, name): &Topic) -> bool {
-    *kind != TopicKind::Channel || !LOCAL_CHANNELS.split(' ').any(|local| name == local)
 }
 
 fn adds(changes: &Changes) -> bool {

@@ -15,12 +15,13 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::acl::Claim;
-use crate::group::requests::pending::NO_LEADER;
+use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::call::Unblock;
 use crate::request::event::Event;
+use crate::request::shards::ELSEWHERE;
 use crate::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Key, Reply, Request, Value,
 };
@@ -171,6 +172,14 @@ impl Waiters {
         Some(self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt())
     }
 
+    /// Returns the request of each waiter, with the time at which it ends.
+    pub fn requests(&self) -> impl Iterator<Item = PendingRequest> {
+        self.by_connection.values().map(|it| {
+            let request = Request::run(Command::Call(it.call.clone()));
+            PendingRequest::new(it.ticket, request, it.claim.clone(), it.deadline)
+        })
+    }
+
     /// Whether this is the ticket of a waiter.
     #[inline]
     pub fn has(&self, ticket: Ticket) -> bool {
@@ -203,7 +212,9 @@ impl Waiters {
         let is_nil = matches!(&reply, Reply::Answers(answers) if answers.iter().all(is_nil));
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
-            Reply::Error(ErrorKind::Busy | ErrorKind::DiskFull, _) if is_queued => {
+            Reply::Error(ErrorKind::Busy | ErrorKind::DiskFull, ref why)
+                if is_queued && why != ELSEWHERE =>
+            {
                 self.now + RETRY_AFTER
             }
             _ if is_nil => Time::MAX,
@@ -330,8 +341,12 @@ impl Waiters {
         for Queue { query, places } in self.queues.get(&key).into_iter().flat_map(BTreeMap::values)
         {
             // A key of another type gives an error, and wakes no waiter.
-            let Reply::Answers(answers) = group.fsm().query(query, 0) else { continue };
-            let [Answer::Value(Value::Integer(count))] = answers[..] else { continue };
+            let count = match group.fsm().query(query, 0) {
+                Reply::Answers(it) if let [Answer::Value(Value::Integer(count))] = it[..] => count,
+                // The refusal of their attempts sends the waiters to the slot's next owner.
+                _ if group.fsm().refuses(query) => i64::MAX,
+                _ => continue,
+            };
             for (_, connection) in places.iter().take(count as usize) {
                 let waiter = self.by_connection.get_mut(connection).expect("a place has a waiter");
                 if waiter.timer == Some(waiter.deadline) {

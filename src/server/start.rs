@@ -150,6 +150,10 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
     group::Config {
         cluster,
         sentinel_name: Extras::of(&config.data_dir).sentinel_name.unwrap_or(defaults.sentinel_name),
+        shard: Extras::of(&config.data_dir).shard,
+        cluster_port: Extras::of(&config.data_dir)
+            .listen_cluster
+            .map_or(0, |it| crate::address::port_of(&it)),
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,

@@ -12,6 +12,7 @@ mod members;
 mod operating;
 mod security;
 mod serving;
+mod shards;
 #[path = "../support/mod.rs"]
 mod support;
 mod upgrades;

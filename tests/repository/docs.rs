@@ -165,7 +165,7 @@ fn redis_commands() -> Vec<String> {
 
 #[test]
 fn every_redis_command_is_in_the_manual() {
-    let pages = ["redis", "types", "scripts", "messages"];
+    let pages = ["redis", "types", "scripts", "messages", "shards"];
     let manual = pages.map(|page| read(&format!("src/docs/{page}.md"))).concat();
     let commands = redis_commands();
     assert!(commands.len() > 100, "only {commands:?} were found");

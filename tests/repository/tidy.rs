@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 15] = [
+const PURE: [&str; 16] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
@@ -20,6 +20,7 @@ const PURE: [&str; 15] = [
     "src/fsm",
     "src/wal",
     "src/group",
+    "src/shards",
     "src/router",
     "src/protocol",
     "src/storage",
@@ -46,7 +47,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 15] = [
+const LAYERS: [(&str, &str); 16] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
@@ -58,7 +59,8 @@ const LAYERS: [(&str, &str); 15] = [
     ("fsm", "encoding format collection request acl"),
     ("wal", "encoding format raft"),
     ("group", "encoding format request acl lua raft fsm old_paths"),
-    ("router", "format request acl raft group"),
+    ("shards", "encoding format request acl raft fsm group"),
+    ("router", "format request acl raft group shards"),
     ("protocol", "encoding format units collection request acl lua"),
     ("storage", "encoding format request raft fsm wal group"),
     ("frontend", "address format request acl group protocol tls"),
@@ -67,11 +69,12 @@ const LAYERS: [(&str, &str); 15] = [
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
 /// unless its files are listed.
-const FOLDERS: [(&str, &str); 6] = [
+const FOLDERS: [(&str, &str); 7] = [
+    ("shards", "net host task compound import route connections orders coordinator turns"),
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
-         requests/pending requests/long_calls snapshots/jobs messages effects capacity/key_usage capacity/eviction \
+         requests/pending requests/long_calls snapshots/jobs messages tunnels effects capacity/key_usage capacity/eviction \
          requests/reads requests/writes requests/large_entry auth/early_users core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
@@ -93,7 +96,7 @@ const FOLDERS: [(&str, &str); 6] = [
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
-         tracking connection clients sentinel server info settings config slow acl table in_script transaction",
+         tracking connection clients sentinel cluster server info settings config slow acl table in_script transaction",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
     ("protocol/resp/scripts", "lua reply known"),

@@ -199,7 +199,8 @@ impl Fake {
                 Request::AwaitDurable { .. }
                 | Request::Usage(_)
                 | Request::Rebuild { .. }
-                | Request::Configure(_),
+                | Request::Configure(_)
+                | Request::Shards(_),
                 _,
             ) => {
                 unreachable!("the binary protocol has no such request")

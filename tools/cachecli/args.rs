@@ -22,6 +22,7 @@ use crate::export::Export;
 use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
+use crate::shards;
 
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
@@ -68,7 +69,7 @@ pub fn without_tls_scheme(text: &str) -> Option<&str> {
 }
 
 /// Reads `HOST:PORT`, `HOST`, `:PORT`, `PORT`, or a URL of one of them.
-fn address(text: &str) -> Result<String, String> {
+pub fn address(text: &str) -> Result<String, String> {
     if let Some(rest) = without_tls_scheme(text) {
         return Ok(format!("rediss://{}", address(rest)?));
     }
@@ -317,6 +318,11 @@ pub enum Command {
     ///
     /// The file holds the keys and function libraries of one moment, but no users or settings.
     Export(Export),
+    /// Show the shards, or add, remove or relink them
+    Shards {
+        #[command(subcommand)]
+        change: Option<shards::Plan>,
+    },
     /// Hand leadership to another node
     Transfer {
         /// The next leader. By default it is the voter whose log is most complete

@@ -17,8 +17,8 @@ use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
-    backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd, seed, status,
-    subscribe, upgrade,
+    backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd, seed, shards,
+    status, subscribe, upgrade,
 };
 
 /// Why a command failed.
@@ -267,6 +267,7 @@ impl Session {
             Command::Bench(plan) => bench::run(&self.options, &plan),
             Command::Backup(plan) => backup::run(&self.options, &plan, self.is_prompt),
             Command::Import(plan) => import::run(self, &plan).await,
+            Command::Shards { change } => shards::run(self, change).await,
             Command::Export(plan) => export::run(&self.options, &plan),
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
@@ -309,19 +310,23 @@ impl Session {
         }
     }
 
+    /// Asks the user, who has to be at a terminal.
+    pub fn agrees(&self, warning: &str, question: &str) -> Result<bool, Failure> {
+        if self.is_prompt || !std::io::stdin().is_terminal() {
+            return Err(Failure::Usage(format!("{warning} Add --yes to confirm that")));
+        }
+        eprint!("{warning} {question} [y/N] ");
+        let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    }
+
     /// Asks back first: a node that is left out may be the last one that knows an earlier cluster.
     async fn found(&mut self, without: Vec<String>, is_confirmed: bool) -> Outcome {
         const WARNING: &str = "Only if that node never held data.";
         let names = without.join(", ");
-        if !is_confirmed {
-            if self.is_prompt || !std::io::stdin().is_terminal() {
-                return Err(Failure::Usage(format!("{WARNING} Add --yes to confirm that")));
-            }
-            eprint!("{WARNING} Found the cluster without {names}? [y/N] ");
-            let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-            if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-                return Err(Failure::Condition("no cluster was founded".to_owned()));
-            }
+        let question = format!("Found the cluster without {names}?");
+        if !is_confirmed && !self.agrees(WARNING, &question)? {
+            return Err(Failure::Condition("no cluster was founded".to_owned()));
         }
         self.client.found(without).await?;
         Ok(done(&format!("the cluster is founded without {names}")))

@@ -25,6 +25,7 @@ mod passwd;
 mod prompt;
 mod security;
 mod seed;
+mod shards;
 mod status;
 mod subscribe;
 mod upgrade;

@@ -42,7 +42,7 @@ impl Oracle {
         match &proposal.action {
             Action::Tick => Reply::Done,
             Action::Secure { .. } => unreachable!("the oracle has no users"),
-            Action::Scripted { .. } => unreachable!("the oracle has no scripts"),
+            Action::Scripted { .. } | Action::Shard(_) => unreachable!("the oracle has no scripts"),
             Action::OpenSession(_) => {
                 self.sessions.insert(self.index, Default::default());
                 Reply::SessionOpened { session: self.index }

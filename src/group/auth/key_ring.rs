@@ -11,6 +11,9 @@
 
 use std::fmt;
 
+use ring::hmac;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 
 /// The term of the leader that made a ring, and the number of the change in that term.
@@ -19,6 +22,15 @@ pub type Stamp = (u64, u64);
 /// The secret that members prove to each other. `Debug` doesn't show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeKey(pub [u8; 32]);
+
+impl NodeKey {
+    /// The key with which a node signs for its shard. The map has only its public half, so neither
+    /// a map nor a backup admits a node.
+    pub(crate) fn signer(&self) -> Ed25519KeyPair {
+        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"shard");
+        Ed25519KeyPair::from_seed_unchecked(seed.as_ref()).expect("the seed has 32 bytes")
+    }
+}
 
 impl fmt::Debug for NodeKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,6 +67,11 @@ pub enum KeyChange {
 }
 
 impl KeyRing {
+    /// The keys by which other shards know this one.
+    pub(crate) fn public_keys(&self) -> Vec<bytes::Bytes> {
+        self.keys.iter().map(|key| key.signer().public_key().as_ref().to_vec().into()).collect()
+    }
+
     /// Whether the ring has a new key beside the old one.
     pub fn is_changing(&self) -> bool {
         self.keys.len() > 1

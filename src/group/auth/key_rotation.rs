@@ -62,7 +62,18 @@ fn next_change(core: &Core, ring: &KeyRing) -> Option<KeyChange> {
     let stamps: Vec<_> = others(core).map(|node| core.keys.stamp_of(node)).collect();
     let change = ring.next_change(core.raft.term().0, core.fsm.users().key_epoch, &stamps);
     // A member whose removal isn't committed may come back, and have only the old key.
-    change.filter(|&change| change != KeyChange::Retire || !core.raft.is_changing())
+    let may_retire = || !core.raft.is_changing() && is_known_to_shards(core, ring);
+    change.filter(|&change| change != KeyChange::Retire || may_retire())
+}
+
+/// Whether all other shards accept the newest key.
+fn is_known_to_shards(core: &Core, ring: &KeyRing) -> bool {
+    let own = core
+        .fsm
+        .standing()
+        .filter(|it| it.is_listed() && it.map.revision > 0)
+        .and_then(|it| it.map.get(ring.cluster));
+    own.is_none_or(|it| it.keys_are_spread && it.keys.last() == ring.public_keys().last())
 }
 
 pub fn work(core: &Core, now: Time) -> Option<KeyWork> {

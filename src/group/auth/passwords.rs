@@ -44,7 +44,9 @@ impl Passwords {
                 core.send(node, PeerMessage::PasswordTag(tag));
             }
         }
-        if core.leads && self.offered <= core.applied && self.differing(core, tag).is_empty() {
+        // The first shard decides the users of all.
+        let decides = core.leads && core.fsm.standing().is_none_or(|own| own.is_first());
+        if decides && self.offered <= core.applied && self.differing(core, tag).is_empty() {
             let change = SecurityChange::OfferPassword(password);
             if let Ok((entry, _)) = core.propose(now, Action::Secure { change, by: None }) {
                 self.offered = entry;

@@ -22,6 +22,7 @@ use super::key_usage::Usage;
 use crate::fsm::Fsm;
 use crate::fsm::item::Item;
 use crate::raft::{EntryId, Time};
+use crate::request::shards::slot_of;
 use crate::request::{
     Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Key, Reply, Test,
 };
@@ -238,7 +239,7 @@ impl Evictions {
         let is_due = !item.is_live(fsm.log_time_ms());
         // An entry that is applied in part may write its keys again, with the same version. The
         // eviction wouldn't notice that, and could delete a key that has lost its deadline.
-        let may_change = item.version() > fsm.applied();
+        let may_change = item.version() > fsm.version_at(fsm.applied());
         if is_known || is_due || may_change || self.victim_hashes.contains(&hash) {
             return;
         }
@@ -273,7 +274,10 @@ impl Evictions {
     /// Whether a candidate has neither been written nor used since it was drawn.
     fn is_still_valid(&self, candidate: &Candidate, fsm: &Fsm, now: Time) -> bool {
         let Some(item) = fsm.find(&candidate.key) else { return false };
-        item.version() == candidate.version
+        // One key of a slot that is moving would make the shard refuse all victims of the entry.
+        let Key { db, name } = &candidate.key;
+        fsm.standing().is_none_or(|own| *db != 0 || own.serves(slot_of(name)))
+            && item.version() == candidate.version
             && item.is_live(fsm.log_time_ms())
             && self.score(candidate.hash, item, now) >= candidate.score
     }

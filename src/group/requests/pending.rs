@@ -139,7 +139,9 @@ pub fn is_retryable(request: &Request) -> bool {
 pub fn is_one_entry(request: &Request) -> bool {
     match request {
         Request::Run { batch, .. } => batch.is_write(),
-        Request::OpenSession | Request::Secure(_) | Request::Configure(_) => true,
+        Request::OpenSession | Request::Secure(_) | Request::Configure(_) | Request::Shards(_) => {
+            true
+        }
         _ => false,
     }
 }

@@ -22,6 +22,7 @@ use crate::lua::Stop;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
 use crate::request::bytes::encode_reply;
+use crate::request::shards::{ELSEWHERE, Place, elsewhere};
 use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, Value};
 
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
@@ -37,6 +38,8 @@ pub type Finished = Result<(Proposal, Growth), Reply>;
 struct Running {
     ticket: Ticket,
     is_full: bool,
+    /// The only data that it may use, if there are shards.
+    place: Option<Place>,
     /// The time up to which `spent` counts; `None` while it waits for an entry.
     ran_at: Option<Time>,
     /// The time that it has taken, with its jobs. A slow commit is not its fault.
@@ -150,7 +153,8 @@ impl Scripts {
             self.stack.insert(stack).slice.left.set(slice_of(core));
         }
         let (ticket, ran_at, spent) = (pending.ticket, None, Duration::ZERO);
-        self.running = Some(Running { ticket, is_full, ran_at, spent, stamp_ms: 0, need: None });
+        self.running =
+            Some(Running { ticket, is_full, place: None, ran_at, spent, stamp_ms: 0, need: None });
         core.is_script_running = true;
 
         self.preview.release(&core.fsm);
@@ -192,6 +196,10 @@ impl Scripts {
                     let Some(stamp_ms) = preview.begin(&core.fsm, core.log_time_ms(now)) else {
                         return Ok(None);
                     };
+                    if core.fsm.refuses(batch) {
+                        return Err(Stop(ELSEWHERE.to_owned()));
+                    }
+                    running.place = core.fsm.standing().map(|_| Place::of(batch).max(Place::First));
                     running.stamp_ms = stamp_ms;
                     let setting = Setting {
                         users: core.users().clone(),
@@ -208,7 +216,7 @@ impl Scripts {
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
                 Some(Need::Reply(commands)) => {
-                    check_commands(core, commands)?;
+                    check_commands(core, commands, running.place)?;
                     match preview.run(&core.fsm, commands, core.config.applied_bytes_per_turn) {
                         Ok(reply) => {
                             check_changes(core, preview)?;
@@ -286,7 +294,11 @@ fn slice_of(core: &Core) -> Duration {
     Duration::from_nanos(nanos).max(Duration::from_micros(5))
 }
 
-fn check_commands(core: &Core, batch: &Batch) -> Result<(), Stop> {
+fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<(), Stop> {
+    if place.is_some_and(|it| it.and(Place::of(batch)) != it || core.fsm.refuses(batch)) {
+        let reason = "CROSSSLOT a script reaches only the slot of its declared keys, not applied";
+        return Err(Stop(reason.to_owned()));
+    }
     if batch.commands.iter().any(|it| matches!(it, Command::Clear { .. })) {
         return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
     }
@@ -331,6 +343,7 @@ fn proposal_of(
 /// The reply to a batch that was stopped. A transaction fails as a whole.
 fn refusal(batch: &Batch, Stop(text): Stop) -> Reply {
     match batch.commands.len() {
+        _ if text == ELSEWHERE => elsewhere(),
         1 => Reply::Answers(vec![Answer::Value(Value::Error(text))]),
         _ => Reply::Error(ErrorKind::Refused, text.trim_start_matches("ERR ").to_owned()),
     }

@@ -16,6 +16,7 @@ use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
+use crate::request::shards::Order;
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
     max_answer_bytes,
@@ -261,6 +262,10 @@ impl Group {
                 self.core.reply(ticket, Reply::Done);
             }
             Request::Configure(change) => propose(self, Action::Configure(change)),
+            Request::Shards(order) => match *order {
+                Order::Change(change) => propose(self, Action::Shard(Box::new(change))),
+                _ => self.core.refuse(ticket, ErrorKind::Invalid, "every node answers that itself"),
+            },
             _ => self.tasks.start(&self.core, now.time, pending),
         }
     }

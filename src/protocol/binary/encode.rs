@@ -159,7 +159,8 @@ impl Writer<'_> {
             Request::AwaitDurable { .. }
             | Request::Usage(_)
             | Request::Rebuild { .. }
-            | Request::Configure(_) => Err(ProtocolError::Unspoken),
+            | Request::Configure(_)
+            | Request::Shards(_) => Err(ProtocolError::Unspoken),
         }
     }
 

@@ -296,7 +296,10 @@ impl Awaited {
             Request::Upgrade { .. } => Self::Upgrade,
             Request::Login { .. } | Request::Replace { .. } | Request::Found { .. } => Self::Done,
             Request::Backup(BackupStep::Read(_)) => Self::Backup,
-            Request::Backup(_) | Request::Rebuild { .. } | Request::Configure(_) => Self::Done,
+            Request::Backup(_)
+            | Request::Rebuild { .. }
+            | Request::Configure(_)
+            | Request::Shards(_) => Self::Done,
             Request::Problems => Self::Problems,
             Request::Security => Self::Security,
             Request::Secure(_) => Self::One(Form::Integer),

@@ -59,6 +59,8 @@ pub enum Intent {
     Rebuild,
     /// It leads another cluster, to which an administrator adds this node.
     Invite,
+    /// It belongs to another shard, and opens a tunnel. This needs format 3.
+    Tunnel,
 }
 
 wire_enum! { Intent, "unknown intent of a connection";
@@ -70,6 +72,7 @@ wire_enum! { Intent, "unknown intent of a connection";
     5 (Intent::Inspect);
     6 (Intent::Rebuild);
     7 (Intent::Invite);
+    8 (Intent::Tunnel);
 }
 
 /// An encrypted message. It has no `Debug`, because it may hold a password.
@@ -107,6 +110,8 @@ pub enum Step {
     Offer(Vec<u128>, KeyRing),
     /// The name of the node that is to leave its unused cluster; empty if any will do.
     Invitation(String),
+    /// A signature of the binding by each key of the sender's shard.
+    Signatures(Vec<Bytes>),
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -126,6 +131,7 @@ wire_enum! { Step, "unknown step of a handshake";
     13 (Step::LastEntry(term, index)) term, index;
     14 (Step::Rebuild(reason)) reason;
     15 (Step::Invitation(name)) name;
+    16 (Step::Signatures(all)) all;
 }
 
 /// An end of a connection.
@@ -147,6 +153,12 @@ fn mac(key: &[u8], parts: &[&[u8]]) -> Proof {
 pub struct Binding([u8; 32]);
 
 impl Binding {
+    /// The text that a node signs for its shard, in a tunnel from one shard to another.
+    pub(crate) fn to_sign(self, side: Side, shards: [u128; 2]) -> Vec<u8> {
+        [&b"tunnel"[..], &[side as u8], shards.map(u128::to_le_bytes).as_flattened(), &self.0]
+            .concat()
+    }
+
     /// Derives it from the result of the key exchange, and from all that was sent before.
     pub fn new(shared: &[u8], hello: &Hello, challenge: &[u8; 32], response: &[u8; 32]) -> Self {
         Self(mac(shared, &[b"raftcache handshake", challenge, response, &hello.encode()]))

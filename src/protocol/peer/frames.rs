@@ -208,7 +208,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
     }
 }
 
-fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>) {
+pub(super) fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>) {
     (login.user, login.password.map_or(0, u64::from)).encode(buffer);
     match calls {
         Calls::Implied => buffer.put_u8(0),
@@ -228,7 +228,7 @@ fn encode_claim(Claim { login, calls }: &Claim, buffer: &mut Vec<u8>) {
 }
 
 /// If only the sender's version knows a command, the request is judged by its effects.
-fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
+pub(super) fn decode_claim(reader: &mut Reader) -> Result<Claim, Malformed> {
     let login = Login { user: reader.u64()?, password: reader.u64()?.try_into().ok() };
     let calls = match reader.u8()? {
         0 => None,

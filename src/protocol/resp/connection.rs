@@ -104,6 +104,9 @@ commands! {
     };
     /// Selects a database.
     "select" 2 LOCAL [Fast Connection] => |call| {
+        if call.session.knows_slots && call.db(1)? != 0 {
+            return Err("ERR SELECT is not allowed in cluster mode".into());
+        }
         call.session.settings.db = call.db(1)?;
         call.ok()
     };
@@ -210,7 +213,8 @@ fn hello(call: &mut Call<'_>) -> PlanResult {
         out.bulk("id");
         out.integer(call.session.id.cast_signed());
         // Every node accepts writes, and forwards them if it isn't the leader.
-        out.bulks(["mode", "standalone", "role", "master", "modules"]);
+        let mode = if call.session.knows_slots { "cluster" } else { "standalone" };
+        out.bulks(["mode", mode, "role", "master", "modules"]);
         out.array(0);
     })
 }

@@ -189,6 +189,9 @@ pub(super) const NO_VALID_REPLY: &str = "UNKNOWN the node lost the answer";
 pub(super) fn write_error(reply: &Reply, out: &mut Writer<'_>) {
     let Reply::Error(kind, reason) = reply else { return out.error(NO_VALID_REPLY) };
     let word = match kind {
+        _ if ["MOVED ", "CROSSSLOT ", "TRYAGAIN "].iter().any(|it| reason.starts_with(it)) => {
+            return out.error(reason);
+        }
         ErrorKind::NoLeader | ErrorKind::NotServing => "CLUSTERDOWN",
         ErrorKind::Unknown => "UNKNOWN",
         ErrorKind::OutOfMemory => {

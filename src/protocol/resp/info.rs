@@ -23,6 +23,7 @@ const MAX_SECTIONS: usize = 64;
 /// Everything that INFO shows.
 struct Facts<'a> {
     node: &'a NodeInfo,
+    knows_slots: bool,
     availability: Availability,
     health: &'a Health,
     counts: ClientCounts,
@@ -45,7 +46,7 @@ const SECTIONS: [Section; 12] = [
     ("CPU", cpu),
     ("Modules", |_, _| ()),
     ("Commandstats", command_stats),
-    ("Cluster", |_, text| put(text, &[("cluster_enabled", &0)])),
+    ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.knows_slots))])),
     ("Raftcache", raftcache),
     ("Keyspace", keyspace),
 ];
@@ -63,11 +64,19 @@ fn info(call: &mut Call<'_>) -> PlanResult {
     let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
     let (node, availability) = (call.node.node_info(), call.node.availability());
     let (health, command_counts) = (call.node.health(), call.node.command_counts());
-    let counts = call.node.client_counts();
+    let (counts, knows_slots) = (call.node.client_counts(), call.session.knows_slots);
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
         let (node, health, command_counts) = (&node, &health, &command_counts[..]);
-        let facts =
-            Facts { node, counts, availability, health, command_counts, status, key_counts };
+        let facts = Facts {
+            node,
+            knows_slots,
+            counts,
+            availability,
+            health,
+            command_counts,
+            status,
+            key_counts,
+        };
         let mut text = String::new();
         for (title, append_fields) in &sections {
             let gap = if text.is_empty() { "" } else { "\r\n" };
@@ -103,10 +112,10 @@ fn put_zeros(text: &mut String, names: &str) {
     names.split(' ').for_each(|name| put(text, &[(name, &0)]));
 }
 
-fn server(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
+fn server(Facts { node, status, knows_slots, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("redis_version", &REDIS_VERSION),
-        ("redis_mode", &"standalone"),
+        ("redis_mode", if *knows_slots { &"cluster" } else { &"standalone" }),
         ("raftcache_version", &env!("CARGO_PKG_VERSION")),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),

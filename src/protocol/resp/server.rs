@@ -21,22 +21,6 @@ commands! {
         let is_valid = call.count() == 1 || (call.count() == 2 && call.is(1, "SCHEDULE"));
         if is_valid { call.reply(|out| out.simple("Background saving started")) } else { Err(SYNTAX) }
     };
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|countkeysinslot" 3 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|getkeysinslot" 4 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|info" 2 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|keyslot" 3 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|myid" 2 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|nodes" 2 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|shards" 2 LOCAL [] => cluster;
-    /// Fails, because this isn't a Redis Cluster.
-    "cluster|slots" 2 LOCAL [] => cluster;
     /// Returns the cluster's time, because every acknowledged write is saved.
     "lastsave" 1 NODE [Admin Fast] =>
         |_| about_node(|status, _, out| out.integer((status.log_time_ms / 1000).cast_signed()));
@@ -172,9 +156,4 @@ fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Ste
 /// Parses word `i` as a timeout, where 0 means no limit.
 fn parse_remaining(call: &Call<'_>, i: usize) -> Result<Option<Duration>, CommandError> {
     Ok(Some(clients::parse_timeout(call, i)?).filter(|remaining| !remaining.is_zero()))
-}
-
-/// Every node has all keys, so there are no cluster slots.
-fn cluster(_call: &mut Call<'_>) -> PlanResult {
-    Err("ERR This instance has cluster support disabled".into())
 }

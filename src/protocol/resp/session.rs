@@ -96,6 +96,8 @@ pub(super) struct Tracking {
 pub(super) struct Session {
     /// The number of the connection.
     pub(super) id: u64,
+    /// Whether the client has come to the port for Redis Cluster.
+    pub(super) knows_slots: bool,
     /// Whether the client has chosen RESP3 with HELLO.
     pub(super) resp3: bool,
     pub(super) settings: ConnectionSettings,
@@ -124,6 +126,7 @@ impl Session {
     pub(super) fn new(id: u64, seed: u64) -> Self {
         Self {
             id,
+            knows_slots: false,
             resp3: false,
             settings: ConnectionSettings::default(),
             reply_mode: ReplyMode::On,

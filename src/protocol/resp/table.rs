@@ -7,7 +7,7 @@ use hashbrown::HashMap;
 
 use super::call::{Call, PlanResult, Spec, commands, execute, flags};
 use super::format::Format;
-use super::parse::Words;
+use super::parse::{Words, verb_of};
 use super::subscriptions;
 use super::unknown::unknown_command;
 use super::write::Writer;
@@ -63,6 +63,7 @@ pub(super) static ALL: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     all.extend(acl::COMMANDS);
     all.extend(super::tracking::COMMANDS);
     all.extend(subscriptions::COMMANDS);
+    all.extend(super::cluster::COMMANDS);
     all.extend(super::sentinel::COMMANDS);
     all.extend(operation::definitions().map(of_operation));
     all.extend(calls::definitions().map(of_call));
@@ -158,6 +159,16 @@ pub(super) fn look_up(words: &Words) -> Result<&'static Spec, CommandError> {
         format!("ERR unknown subcommand '{word}'. Try {} HELP.", spec.name.to_uppercase())
     })?;
     if spec.fits(words.count()) { Ok(spec) } else { Err(wrong_arity(spec.name)) }
+}
+
+/// Refuses too many words. Each may become a command of the state machine, which is larger than it.
+#[inline]
+pub(super) fn check_length(spec: &Spec, count: usize, commands: usize) -> Result<(), CommandError> {
+    let usual = 2 * commands + 16;
+    if count > usual && verb_of(spec.name.as_bytes()).is_none() && !is_call(spec) {
+        return Err(format!("ERR {count} words exceed the limit of {usual}").into());
+    }
+    Ok(())
 }
 
 fn help(call: &mut Call<'_>) -> PlanResult {

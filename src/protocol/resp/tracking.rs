@@ -43,6 +43,9 @@ fn set(call: &mut Call<'_>, tracking: Option<Tracking>) {
 }
 
 fn tracking(call: &mut Call<'_>) -> PlanResult {
+    if call.is(2, "on") && !call.session.knows_slots && call.node.node_info().shards > 0 {
+        return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
+    }
     let (mut new, mut broadcasts, mut prefixes) = (Tracking::default(), false, Vec::new());
     let mut words = 3..call.count();
     while let Some(i) = words.next() {

@@ -50,7 +50,7 @@ commands! {
     "_putlibraries" -2 PLAIN [] [] => Change(put), hidden: HIDDEN;
 }
 
-const HIDDEN: &[&str] = &["functions"];
+pub const HIDDEN: &[&str] = &["functions"];
 const KEY: &[u8] = HIDDEN[0].as_bytes();
 
 const LIBRARIES: u8 = 0;

@@ -23,6 +23,9 @@ commands! {
 /// The name of the hidden key.
 pub const KEY: &str = "import";
 
+/// The end of the position that stands for different ones in several shards.
+pub const MIXED: &str = "mixed";
+
 /// The maximum length of a position.
 pub const POSITION_BYTES: usize = 256;
 

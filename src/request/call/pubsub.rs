@@ -18,6 +18,7 @@ use super::Call;
 use super::data::{Content, Data, Object, Outcome};
 use super::definition::commands;
 use super::reply::{count, ok};
+use super::shards::{OUTBOX, post};
 use super::words::Words;
 use crate::collection::{Kind, Name, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
@@ -32,7 +33,7 @@ commands! {
     group "pubsub"
     /// Sends a message to the subscribers of a channel, on all nodes.
     "publish" 3 PLAIN [PubSub Fast] [] =>
-        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: KEYS;
+        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX];
     /// Lists the channels that have subscribers.
     "pubsub|channels" -2 PLAIN [PubSub] [] =>
         Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
@@ -50,7 +51,7 @@ commands! {
         Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
     "spublish" 3 PLAIN [PubSub Fast] [] =>
-        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: KEYS;
+        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX];
     /// Adds and removes subscriptions of a connection.
     "_subscriptions" -2 PLAIN [] [] => Change(change), hidden: KEYS;
     /// Removes all subscriptions of a run.
@@ -99,6 +100,17 @@ impl TopicKind {
 
 /// A channel, a pattern or a shard channel.
 pub type Topic = (TopicKind, Bytes);
+
+/// The channels of tracking and of Sentinel. Their subscriptions stay out of the log, so that they
+/// work without a leader.
+const LOCAL_CHANNELS: &str = "__redis__:invalidate __sentinel__:hello +switch-master +sdown -sdown \
+    +odown -odown +slave +sentinel +reboot +reset-master +failover-end +slave-reconf-done \
+    +replica-reconf-done +convert-to-slave";
+
+/// Whether the subscriptions to a topic go through the log.
+pub(crate) fn is_replicated((kind, name): &Topic) -> bool {
+    *kind != TopicKind::Channel || !LOCAL_CHANNELS.split(' ').any(|local| name == local)
+}
 
 /// Topics, each with whether a connection subscribes to it from now on.
 pub type Changes = BTreeMap<Topic, bool>;
@@ -235,13 +247,15 @@ fn end_run(words: &Words, data: &mut Data) -> Outcome {
 }
 
 fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
-    let (channel, rows, is_shard) =
-        (&words[1], data.get(KEY, Kind::Set)?, kind == TopicKind::Shard);
+    let (channel, is_shard) = (&words[1], kind == TopicKind::Shard);
     kind.check(channel)?;
     // Some clients would connect, and log in, to any address in such a message.
     if channel == SWITCH_CHANNEL.as_bytes() {
         return Err(format!("ERR only nodes publish to {SWITCH_CHANNEL}").into());
+    } else if let Some(outcome) = post(words, data, is_shard) {
+        return outcome;
     }
+    let rows = data.get(KEY, Kind::Set)?;
     let mut receivers = subscribers(rows, kind.row(channel));
     for row in rows.range(if is_shard { 0..0 } else { rows.section(PATTERNS) }) {
         data.spend_row(row.name.bytes.len() * channel.len())?;

@@ -5,12 +5,13 @@
 //! | `TEXTS` | SHA-1 in hexadecimal | text |
 //! | `EVICTABLE` | serial, SHA-1 of a text that only EVAL has brought | its memory, varint |
 
+use super::Call;
 use super::data::{Data, Outcome};
 use super::definition::commands;
 use super::reply::{count, ok};
 use super::sorted_set::Score;
 use super::words::Words;
-use crate::collection::{Kind, Name, Row, put_varint, take_varint};
+use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 
 commands! {
     group "scripting"
@@ -43,7 +44,7 @@ commands! {
     "_putscript" 4 PLAIN [] [] => Change(put), hidden: HIDDEN;
 }
 
-const HIDDEN: &[&str] = &["scripts"];
+pub const HIDDEN: &[&str] = &["scripts"];
 const KEY: &[u8] = HIDDEN[0].as_bytes();
 
 const TEXTS: u8 = 0;
@@ -78,6 +79,16 @@ pub fn parse_digest(word: &[u8]) -> Option<Digest> {
 /// Prints a number of a script with all its digits.
 pub fn number_text(number: f64) -> String {
     if number.is_nan() { "nan".to_owned() } else { Score(number).to_string() }
+}
+
+/// Returns the calls that store these scripts in another shard.
+pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
+    rows.range(rows.section(TEXTS)).map(|Row { name, value }| {
+        let is_evictable =
+            rows.range(rows.section(EVICTABLE)).any(|it| it.name.bytes == name.bytes);
+        let way = if is_evictable { b"eval" } else { b"load" };
+        Call::internal([b"_putscript", name.bytes, value, way])
+    })
 }
 
 fn text<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {

@@ -55,7 +55,7 @@ pub fn parse_join_address(address: &str) -> Result<String, String> {
 
 /// Checks that an address is `HOST:PORT`. The host may be empty, which means all addresses of this
 /// machine. An IPv6 address gets its brackets.
-fn parse_address(flag: &str, address: &str) -> Result<String, String> {
+pub fn parse_address(flag: &str, address: &str) -> Result<String, String> {
     refuse_password(flag, address)?;
     let wrong = |advice: String| format!("{flag}: {address:?} is not HOST:PORT; {advice}");
     let is_port = |text: &str| text.parse::<u16>().is_ok();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 
+use super::addresses::parse_address;
 use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::sentinel::DEFAULT_NAME;
@@ -58,6 +59,19 @@ pub struct ClientFlags {
     #[arg(long, env = "CACHED_SENTINEL_NAME", default_value = DEFAULT_NAME, value_name = "NAME",
           value_parser = one_word)]
     pub(super) sentinel_name: String,
+
+    /// An address for clients of Redis Cluster.
+    ///
+    /// They are sent to this port at the host of --advertise. Give every node one.
+    #[arg(long, env = "CACHED_LISTEN_CLUSTER", value_name = "HOST:PORT",
+          value_parser = |text: &str| parse_address("--listen-cluster", text))]
+    pub(super) listen_cluster: Option<String>,
+
+    /// The name of a further shard.
+    ///
+    /// Its nodes have a --join list of their own, and serve no keys before `cachecli shards add`.
+    #[arg(long, env = "CACHED_SHARD", value_name = "NAME", value_parser = one_word)]
+    pub(super) shard: Option<String>,
 }
 
 fn one_word(text: &str) -> Result<String, &'static str> {

@@ -23,6 +23,10 @@ pub struct Extras {
     pub missing_password: Option<&'static str>,
     /// The value of `--sentinel-name`.
     pub sentinel_name: Option<String>,
+    /// The value of `--listen-cluster`.
+    pub listen_cluster: Option<String>,
+    /// The value of `--shard`.
+    pub shard: Option<String>,
 }
 
 impl Extras {
@@ -32,7 +36,9 @@ impl Extras {
             [log_file, &credentials.password_file, &tls.tls_cert, &tls.tls_key, &tls.tls_ca];
         let files = files.into_iter().flatten().cloned().collect();
         let sentinel_name = Some(clients.sentinel_name.clone());
-        Self { files, missing_password: credentials.missing_password(), sentinel_name }
+        let (listen_cluster, shard) = (clients.listen_cluster.clone(), clients.shard.clone());
+        let missing_password = credentials.missing_password();
+        Self { files, missing_password, sentinel_name, listen_cluster, shard }
     }
 
     /// Takes the files from the variables, for a subcommand, which doesn't get the node's flags.

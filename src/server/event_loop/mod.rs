@@ -66,7 +66,7 @@ use super::lifecycle::join::{Joiner, MembershipStatus};
 use super::lifecycle::{change_cluster, rebuild};
 use super::peer_auth::access::Access;
 use super::peer_auth::key_rotation;
-use super::peers::{Peers, checks, incoming};
+use super::peers::{Peers, checks, incoming, tunnels};
 use super::start::Started;
 use super::system::{memory, os};
 use super::{ServerConfig, StartError, start};
@@ -341,6 +341,8 @@ impl EventLoop {
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
         self.peers.access.observe(router.group());
+        let standing = router.group().fsm().standing();
+        tunnels::dispatch(&self.peers, standing, std::mem::take(&mut effects.tunnels));
         drop(router);
         // Messages go first, because a commit waits for a follower, whose way is the longer one.
         effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::address;
 use crate::frontend::{Frontend, TcpSockets, Worker};
+use crate::server::config::extras::Extras;
 use crate::server::system::{listen, os};
 use crate::server::{ServerConfig, StartError};
 
@@ -15,29 +16,36 @@ pub struct ClientPorts {
     pub usual: Vec<TcpListener>,
     /// The sockets of `--listen-cashe`.
     pub cashe: Vec<TcpListener>,
+    /// The sockets of `--listen-cluster`.
+    pub cluster: Vec<TcpListener>,
 }
 
 impl ClientPorts {
     /// Takes the addresses for clients.
     pub fn bind(config: &ServerConfig) -> Result<Self, StartError> {
         let usual = listen::bind("--listen", &config.listen)?;
-        Ok(Self { usual, cashe: listen::bind("--listen-cashe", &config.listen_cashe)? })
+        let cluster = Extras::of(&config.data_dir).listen_cluster;
+        let cluster = listen::bind("--listen-cluster", cluster.as_slice())?;
+        Ok(Self { usual, cluster, cashe: listen::bind("--listen-cashe", &config.listen_cashe)? })
     }
 
     /// Opens the ports and creates the front ends.
     pub fn open(self, config: &ServerConfig) -> Result<Vec<Frontend>, StartError> {
-        let Self { usual, cashe } = self;
+        let Self { usual, cashe, cluster } = self;
         let limits = &config.clients;
         if !limits.keepalive.is_zero() {
             usual
                 .iter()
                 .chain(&cashe)
+                .chain(&cluster)
                 .try_for_each(|it| listen::keep_alive(it, limits.keepalive))?;
         }
         listen::open("--listen", &usual)?;
         listen::open("--listen-cashe", &cashe)?;
         let cashe_addresses: Vec<_> = cashe.iter().flat_map(TcpListener::local_addr).collect();
-        let listeners = usual.into_iter().chain(cashe).collect();
+        listen::open("--listen-cluster", &cluster)?;
+        let cluster_addresses: Vec<_> = cluster.iter().flat_map(TcpListener::local_addr).collect();
+        let listeners = usual.into_iter().chain(cashe).chain(cluster).collect();
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port);
@@ -50,6 +58,7 @@ impl ClientPorts {
             frontend.set_up_logins(hasher.clone(), os::random_u128(), config.http.clone());
             frontend.set_peer_address(&config.peer_advertise);
             frontend.set_cashe_addresses(cashe_addresses.clone());
+            frontend.set_cluster_addresses(cluster_addresses.clone());
             if let Some(tls) = config.tls.clone() {
                 let worker =
                     Worker::start("tls", os::lower_priority, frontend.sockets().reporter())?;

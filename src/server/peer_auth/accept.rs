@@ -77,7 +77,8 @@ pub async fn greet(
 
 /// The result of the exchange of proofs.
 pub struct Opening {
-    intent: Intent,
+    /// The purpose of the connection.
+    pub intent: Intent,
     proofs: Vec<Proof>,
     /// Whether the other node has proved a node key.
     pub is_proved: bool,
@@ -162,6 +163,7 @@ pub async fn check(
         }
         Intent::Invite if is_proved => Ok(None),
         Intent::Invite => invitation::answer(talk, hello, source, peers).await.map(|()| None),
+        Intent::Tunnel => Err(out_of_turn()),
         Intent::Ask => questions::answer(talk, hello, is_proved, peers).await.map(|()| None),
         Intent::Found => questions::consider(talk, hello, peers).await.map(|()| None),
     }

@@ -22,14 +22,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
-use super::Peers;
 use super::dial::configure_socket;
 use super::frame_queue::PIECE_BYTES;
+use super::{Peers, tunnels};
 use crate::format::{Format, Program};
 use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
-    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, LARGE_FRAME_BYTES, PeerError, Proof, Refusal,
-    Side, Step, Welcome,
+    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, LARGE_FRAME_BYTES, PeerError, Proof,
+    Refusal, Side, Step, Welcome,
 };
 use crate::raft::NodeId;
 use crate::server::lifecycle::invitation;
@@ -124,6 +124,11 @@ async fn exchange(
     let (mut talk, hello) = places.greeting.run(limit, source, greeting).await??;
     let opening = accept::open(&mut talk, &hello, source, peers);
     let opening = places.unproved.run(limit, source, opening).await??;
+    if opening.intent == Intent::Tunnel {
+        let admission = tunnels::admit(&mut talk, &hello, peers);
+        let guest = places.unproved.run(limit, source, admission).await??;
+        return Ok(tunnels::serve(talk, guest, peers).await?);
+    }
     let stage = if opening.is_proved { &places.proved } else { &places.unproved };
     let handshake = async {
         let Some(proofs) = accept::check(&mut talk, &hello, opening, source, peers).await? else {

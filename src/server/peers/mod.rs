@@ -28,6 +28,7 @@ mod frame_queue;
 pub mod incoming;
 pub(crate) mod names;
 pub mod outgoing;
+pub(crate) mod tunnels;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -92,6 +93,7 @@ pub struct Peers {
     pub invitations: invitation::Shared,
     /// Returns the replica's verdict on a run of a node.
     pub run_verdict: Box<dyn Fn(NodeId, Run) -> RunVerdict>,
+    tunnels: tunnels::Tunnels,
     /// Describes this node to the others.
     own: RefCell<Peer>,
     own_peer_address: String,
@@ -133,6 +135,7 @@ impl Peers {
             founding: founding::Shared::default(),
             invitations: invitation::Shared::default(),
             run_verdict: Box::new(|_, _| RunVerdict::Admitted),
+            tunnels: tunnels::Tunnels::default(),
             own: RefCell::new(own),
             own_peer_address,
             journal,

@@ -18,8 +18,17 @@ use crate::commands::Failure;
 const BATCH_BYTES: usize = 256 << 10;
 
 /// The beginnings of the errors that another attempt wouldn't change.
-const FINAL: [&str; 8] =
-    ["ERR", "EXECABORT", "NOAUTH", "NOPERM", "OOM", "WRONGPASS", "WRONGTYPE", "BUSYKEY"];
+const FINAL: [&str; 9] = [
+    "ERR",
+    "EXECABORT",
+    "NOAUTH",
+    "NOPERM",
+    "OOM",
+    "WRONGPASS",
+    "WRONGTYPE",
+    "BUSYKEY",
+    "CROSSSLOT",
+];
 
 /// Encoded commands.
 #[derive(Default)]
@@ -115,7 +124,10 @@ impl<'a> Target<'a> {
             self.may_have_failed = true;
             return match self.state()?.0 {
                 position if position == self.position => Ok(()),
-                position if position.is_empty() && self.position.split(' ').skip(2).eq(["0"]) => {
+                position
+                    if (position.is_empty() || position.ends_with(" mixed"))
+                        && self.position.split(' ').skip(2).eq(["0"]) =>
+                {
                     Err(refused("--follow needs a cluster without keys"))
                 }
                 _ => Err(refused("another command has ended this import, or has taken it over")),

@@ -110,6 +110,16 @@ pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
     serial.is_none()
 }
 
+/// Adds the row of a hash from another shard, whose deadlines `shift` turns into this log time.
+pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
+    if row.name.section == MEMBERS {
+        let field = Field::of(row);
+        let deadline_ms = field.deadline_ms.map(shift);
+        deadline_ms.map(|ms| hash.put(Name::new(DEADLINES, ms, field.name), &[]));
+        hash.put(row.name, &Field { deadline_ms, ..field }.encode(serial(row.value)));
+    }
+}
+
 /// Removes a field if it is live, and returns whether it was.
 pub fn remove(hash: &mut Rows, name: &[u8], now_ms: u64) -> bool {
     let Some(Field { deadline_ms, .. }) = find(hash, name, now_ms) else { return false };

@@ -1,0 +1,81 @@
+//! Sessions in several shards. A move carries the numbers of their executed writes, without the
+//! replies. So a write that is repeated after a move has an unknown outcome, and never runs twice.
+
+use std::sync::Arc;
+
+use super::{Session, Sessions};
+use crate::encoding::{Malformed, Reader, wire_structs};
+use crate::format::Format;
+use crate::fsm::limits::SessionLimits;
+
+/// A session without its replies.
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub id: u64,
+    owner: u64,
+    floor: u64,
+    executed: Vec<u64>,
+}
+
+wire_structs! { Summary { id, owner, floor, executed } }
+
+impl Sessions {
+    /// Returns all sessions, in the order of their ids.
+    pub(crate) fn summaries(&self) -> impl Iterator<Item = Summary> {
+        self.sessions.iter().map(|(&id, it)| {
+            let executed = it.executed.keys().copied().collect();
+            Summary { id, owner: it.owner, floor: it.floor, executed }
+        })
+    }
+
+    /// Whether another user than `default` has a session.
+    pub(crate) fn has_owners(&self) -> bool {
+        self.shares.keys().any(|&user| user != 0)
+    }
+
+    /// Adds a session of the first shard, unless it is here already.
+    pub(crate) fn adopt(&mut self, id: u64, owner: u64, index: u64, now_ms: u64) {
+        if !self.sessions.contains_key(&id) {
+            self.insert(id, Arc::new(Session { owner, ..Session::new(index, now_ms) }));
+        }
+    }
+
+    /// Unites the sessions from one id to another with those of the source. One that has ended on
+    /// either side is dropped, because its executed writes are no longer known.
+    pub(crate) fn unite(
+        &mut self,
+        (first, last): (u64, u64),
+        theirs: Vec<Summary>,
+        [own_horizon, their_horizon]: [u64; 2],
+        (index, now_ms): (u64, u64),
+        limits: &SessionLimits,
+    ) {
+        let own = self.sessions.range(first..).map(|(&id, _)| id);
+        let old = own.take_while(|&id| id <= last.min(their_horizon));
+        for id in Vec::from_iter(old.filter(|&id| theirs.iter().all(|it| it.id != id))) {
+            self.remove(id);
+        }
+        for Summary { id, owner, floor, executed } in theirs {
+            if id > own_horizon {
+                self.adopt(id, owner, index, now_ms);
+            }
+            self.update(id, |session| {
+                session.floor = session.floor.max(floor);
+                let highest = executed.iter().copied().fold(floor, u64::max);
+                session.extend_window(id, highest, limits.window);
+                for sequence in executed {
+                    if sequence > session.floor && !session.executed.contains_key(&sequence) {
+                        session.insert(id, sequence, None);
+                    }
+                }
+            });
+        }
+    }
+
+    /// Brings the sessions of all users within their limits.
+    pub(crate) fn evict_all(&mut self, limits: &SessionLimits, format: Format) {
+        for user in Vec::from_iter(self.shares.keys().copied()) {
+            self.evict(user, limits, format);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! What shards and `cachecli shards` ask of a node. It is no promised API.
+
+mod crc16;
+mod map;
+mod place;
+mod slots;
+
+use bytes::Bytes;
+
+pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage, Standing};
+pub(crate) use place::Place;
+pub use slots::{SLOTS, Slots, slot_of};
+
+use super::{Answer, ErrorKind, Reply, Request, Value};
+use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+
+/// The name of the first shard.
+pub const FIRST_NAME: &str = "first";
+
+/// The reason with which a shard refuses data that it doesn't serve at the moment.
+pub const ELSEWHERE: &str = "TRYAGAIN the slot is moving to another shard, not applied";
+
+/// The reason why a request can't be atomic.
+pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// The error with the reason [`ELSEWHERE`].
+pub fn elsewhere() -> Reply {
+    Reply::Error(ErrorKind::Busy, ELSEWHERE.to_owned())
+}
+
+/// A request about shards. Its result is encoded by [`answer`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Order {
+    /// Puts a change into the log.
+    Change(Change),
+    /// Returns a linearizable [`Report`].
+    Report,
+    /// Returns the ids of the node and of its shard, and the map as the node knows it.
+    Layout,
+    /// Returns the [`Change::Common`] for the other shards.
+    Common,
+    /// Returns the user who has opened this session, if it exists.
+    Owner(u64),
+    /// Chooses at most this many slots for a move, and returns them with their size in bytes.
+    Pick(u32),
+    /// Copies the slots of the open move with this id and size to its target.
+    Copy(u64, u64),
+}
+
+/// An entry of the log that concerns shards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Change {
+    /// Tells a cluster which shard it is, and which is the first.
+    Link {
+        /// The id of the cluster.
+        id: ShardId,
+        /// Its name, if it is being added, and otherwise nothing.
+        name: String,
+        /// The first shard.
+        first: Shard,
+        /// The sessions up to this id count as ended, if one of the two clusters was restored.
+        horizon: u64,
+    },
+    /// Stores a newer map. In the first shard, it has to replace the given revision.
+    Map(u64, Map),
+    /// Stores the users, functions and hash secret that this first shard had at this index.
+    Common(ShardId, u64, Bytes),
+    /// Stores a part of the data of an open move.
+    Piece {
+        /// The id of the move.
+        id: u64,
+        /// The number of the piece, from 0.
+        number: u32,
+        /// The memory that has to be free for the whole move.
+        growth_bytes: u64,
+        /// The data.
+        records: Bytes,
+    },
+    /// Opens the first shard's session with this id and user, unless it is known or has ended.
+    Session(u64, u64),
+    /// Stores a node's port for clients of Redis Cluster.
+    Port(u128, u32),
+}
+
+/// The state of a shard, or of a cluster that may become one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Its present id, voters and keys, and the name in `--shard`.
+    pub shard: Shard,
+    /// What it has stored, if it was ever linked.
+    pub standing: Option<Standing>,
+    /// The index of its last entry.
+    pub index: u64,
+    /// The number of its keys.
+    pub keys: u64,
+    /// The size of its data set.
+    pub memory_bytes: u64,
+    /// The limit of that size.
+    pub limit_bytes: u64,
+    /// The settings that all shards need alike, in words.
+    pub settings: String,
+    /// The hash of its users, functions and hash secret.
+    pub common_hash: u64,
+    /// Whether it has messages that the first shard has yet to publish.
+    pub has_messages: bool,
+}
+
+impl Order {
+    /// The size of its large parts.
+    pub fn size_bytes(&self) -> usize {
+        match self {
+            Self::Change(Change::Common(.., it) | Change::Piece { records: it, .. }) => it.len(),
+            _ => 0,
+        }
+    }
+
+    /// Whether an administrator may give it. The others are for nodes.
+    pub fn is_for_operators(&self) -> bool {
+        matches!(self, Self::Report | Self::Change(Change::Link { .. } | Change::Map(..)))
+    }
+}
+
+impl From<Order> for Request {
+    fn from(order: Order) -> Self {
+        Self::Shards(Box::new(order))
+    }
+}
+
+impl From<Change> for Request {
+    fn from(change: Change) -> Self {
+        Order::Change(change).into()
+    }
+}
+
+/// The reply with the result of an order.
+pub fn answer(result: &impl Wire) -> Reply {
+    Reply::Answers(vec![Answer::Value(Value::Bytes(result.encoded().into()))])
+}
+
+/// Reads the result in the last of these answers.
+pub fn result_of<T: Wire>(answers: &[Answer]) -> Option<T> {
+    let Answer::Value(Value::Bytes(bytes)) = answers.last()? else { return None };
+    T::decode_all(bytes.clone()).ok()
+}
+
+wire_enum! { Order, "unknown order";
+    0 (Order::Change(change)) change;
+    1 (Order::Report);
+    2 (Order::Layout);
+    3 (Order::Common);
+    4 (Order::Owner(session)) session;
+    5 (Order::Pick(count)) count;
+    6 (Order::Copy(id, bytes)) id, bytes;
+}
+
+wire_enum! { Change, "unknown change of a shard";
+    0 (Change::Link { id, name, first, horizon }) id, name, first, horizon;
+    1 (Change::Map(replaces, map)) replaces, map;
+    2 (Change::Common(first, index, common)) first, index, common;
+    3 (Change::Piece { id, number, growth_bytes, records }) id, number, growth_bytes, records;
+    4 (Change::Session(id, owner)) id, owner;
+    5 (Change::Port(node, port)) node, port;
+}
+
+wire_structs! {
+    Report {
+        shard, standing, index, keys, memory_bytes, limit_bytes, settings, common_hash, has_messages
+    }
+}

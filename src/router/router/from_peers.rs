@@ -1,0 +1,98 @@
+//! Handles the messages of other nodes, and the requests that they forward.
+
+use super::Router;
+use crate::group::{Forward, Input, Now, PeerMessage};
+use crate::raft::NodeId;
+use crate::request::{ErrorKind, Reply, Request};
+use crate::router::clients::no_leader;
+use crate::router::forward_ids::Sender;
+
+impl Router {
+    pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
+        let Self { group, clients, pathfinder, monitor, .. } = self;
+        clients.peers.set_reachable(group.raft(), from, true);
+        monitor.on_message(group.raft(), now.time, from, &message);
+        match message {
+            PeerMessage::Forward(_)
+            | PeerMessage::ForwardReply { .. }
+            | PeerMessage::Inquiry(_) => {
+                self.on_forwarding(now, from, None, message);
+            }
+            PeerMessage::PassedOn(sender, inner) => {
+                self.on_forwarding(now, sender, Some(from), *inner);
+            }
+            PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
+            PeerMessage::RelayQuestion => {
+                let offer = pathfinder.offer(group, now.time, from);
+                clients.messages.extend(offer.map(|offer| (from, offer)));
+            }
+            PeerMessage::RelayOffer { leader, term } => {
+                pathfinder.on_offer(group, from, leader, term);
+            }
+            _ => {
+                if let PeerMessage::Report(report) = &message
+                    && report.silent.contains(&group.raft().id())
+                {
+                    pathfinder.doubt(group, from);
+                }
+                let old_leader = (group.raft().term(), group.raft().leader());
+                group.step(now, Input::Peer { from, message });
+                // The other inputs of this turn depend on the role: a new leader must set its log
+                // time before it proposes, and requests that the last leader left unanswered have
+                // to be queued before new ones.
+                if (group.raft().term(), group.raft().leader()) != old_leader {
+                    self.follow_leader(now);
+                    if self.forwarding.sent.len() > 0 {
+                        // These requests wait for the first entry of the new term.
+                        self.group.ask_for_commit_index();
+                    }
+                }
+            }
+        }
+    }
+
+    /// Handles a forwarded request, an inquiry, or a reply.
+    fn on_forwarding(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        relay: Option<NodeId>,
+        message: PeerMessage,
+    ) {
+        let Self { group, clients, forwarding, .. } = self;
+        match message {
+            PeerMessage::Forward(forward) => self.on_forward(now, from, relay, forward),
+            PeerMessage::ForwardReply { id, answer } => {
+                forwarding.on_reply(group, clients, now.time, (from, id), answer);
+            }
+            PeerMessage::Inquiry(inquiry) => clients.answer_inquiry(group, from, relay, &inquiry),
+            _ => unreachable!("the decoder lets a relay pass on nothing else"),
+        }
+    }
+
+    /// Handles a request that another node has forwarded: executes it or refuses it.
+    fn on_forward(&mut self, now: Now, from: NodeId, relay: Option<NodeId>, forward: Forward) {
+        use Request::{Members, Ping, Status, Usage, Version};
+        let is_stranger = relay.is_some() && !self.group.raft().membership().contains(from);
+        if is_stranger || !self.clients.received.note_if_new(from, relay, &forward) {
+            return;
+        }
+        let leads = self.group.serves_as_leader(forward.term);
+        if leads && !self.clients.receipts.admit(from, &forward) {
+            return;
+        }
+        let Forward { id, timeout, connection, request, author, .. } = forward;
+        let (claim, run) = author.map(|author| (author.claim, author.run)).unzip();
+        let ticket =
+            self.clients.received.insert(Sender { node: from, run, id, relay }, connection);
+        let error = match request {
+            _ if !leads => no_leader(),
+            Ping | Status | Members | Version | Usage(_) => {
+                let reason = "this request can't be forwarded: every node answers it itself";
+                Reply::Error(ErrorKind::Invalid, reason.to_owned())
+            }
+            _ => return self.accept(now, ticket, request, claim.unwrap_or_default(), timeout),
+        };
+        self.clients.reply(&self.group, ticket, error);
+    }
+}

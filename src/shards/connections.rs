@@ -1,0 +1,279 @@
+//! Keeps the requests of a client in order, and repeats those that a shard has refused.
+//!
+//! Requests with a slot go to their shards side by side, or a pipeline would take a commit for each.
+//! So effects keep their order within a slot. Any other request waits for those, and they for it.
+//! After a refusal or a new map, nothing is sent until all requests under way have ended.
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::task::Poll;
+
+use super::net::{Net, RETRY_AFTER, is_elsewhere, is_unserved, unreachable};
+use super::route::{Client, Finish, Way};
+use super::task::{Cx, Outcome, Task, poll};
+use crate::group::Ticket;
+use crate::group::requests::pending::PendingRequest;
+use crate::mutants::{self, Mutant};
+use crate::raft::Time;
+use crate::request::call::Unblock;
+use crate::request::call::scripts::NO_SCRIPT;
+use crate::request::shards::{ShardId, elsewhere};
+use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
+
+/// The requests that may be under way together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    /// Those with a slot that were routed since this revision last changed an owner.
+    Slots(u64),
+    /// Those without a slot that go to this shard.
+    Shard(ShardId),
+}
+
+#[derive(Debug)]
+struct Sent {
+    /// The number of its reply.
+    number: u64,
+    shard: ShardId,
+    slot: Option<usize>,
+    /// `None` once the client has the reply.
+    pending: Option<PendingRequest>,
+    refusal: Option<Reply>,
+}
+
+/// A blocking command, which is always the last request of its connection.
+#[derive(Debug)]
+struct Block {
+    ticket: Ticket,
+    ends_at: Time,
+    ending: Option<Unblock>,
+    /// Whether it had to wait or was sent again, so that its shard's timeout began too late.
+    is_delayed: bool,
+}
+
+/// The replies for clients, and the size of the requests that have none yet.
+#[derive(Debug, Default)]
+pub struct Ledger {
+    pub replies: Vec<(Ticket, Reply)>,
+    pub bytes: usize,
+    pub limit_bytes: usize,
+}
+
+impl Ledger {
+    fn reply(&mut self, pending: &PendingRequest, reply: Reply) {
+        self.bytes -= pending.request.size_bytes();
+        self.replies.push((pending.ticket, reply));
+    }
+}
+
+/// The requests of one client.
+#[derive(Default)]
+pub struct Connection {
+    pub client: Client,
+    waiting: VecDeque<PendingRequest>,
+    sent: VecDeque<Sent>,
+    unanswered: usize,
+    /// The lane of `sent`; `None` after a refusal.
+    lane: Option<Lane>,
+    task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
+    block: Option<Block>,
+    pub is_closed: bool,
+}
+
+impl Connection {
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.sent.is_empty() && self.task.is_none()
+    }
+
+    pub fn add(&mut self, ledger: &mut Ledger, now: Time, pending: PendingRequest) {
+        let (ticket, blocking) = (pending.ticket, pending.claim.blocking_call(&pending.request));
+        let block = |ends_at| Block { ticket, ends_at, ending: None, is_delayed: false };
+        (self.block, self.client.has_ids) = (blocking.map(|it| block(now + it.1)), false);
+        ledger.bytes += pending.request.size_bytes();
+        self.waiting.push_back(pending);
+    }
+
+    /// Takes over a blocking command that the router has got before there were shards.
+    pub fn adopt(&mut self, ledger: &mut Ledger, net: &Net, pending: PendingRequest) {
+        let (number, ends_at) = (pending.ticket.number, pending.deadline);
+        self.add(ledger, net.now, pending);
+        self.block.iter_mut().for_each(|block| block.ends_at = ends_at);
+        let pending = self.waiting.pop_back();
+        self.sent.push_back(Sent { number, shard: net.own, slot: None, pending, refusal: None });
+        self.unanswered += 1;
+    }
+
+    pub fn unblock(&mut self, how: Unblock) {
+        self.block.iter_mut().for_each(|block| block.ending = Some(how));
+    }
+
+    /// Drops all requests. A task goes on, so that it leaves no shard out.
+    pub fn close(&mut self, ledger: &mut Ledger) {
+        let all = self.waiting.drain(..).chain(self.sent.drain(..).flat_map(|it| it.pending));
+        ledger.bytes -= all.map(|it| it.request.size_bytes()).sum::<usize>();
+        (self.unanswered, self.block, self.is_closed) = (0, None, true);
+    }
+
+    fn place_of(&self, number: u64) -> Option<usize> {
+        self.sent.binary_search_by_key(&number, |it| it.number).ok()
+    }
+
+    /// The client's own number for a request that is under way.
+    pub fn number_of(&self, number: u64) -> Option<u64> {
+        Some(self.sent[self.place_of(number)?].pending.as_ref()?.ticket.number)
+    }
+
+    /// Takes the reply to a request that is under way.
+    pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
+        let Some(sent) = self.place_of(number).map(|place| &mut self.sent[place]) else { return };
+        self.unanswered -= 1;
+        if is_elsewhere(&reply) || (is_unserved(&reply) && sent.shard != net.own) {
+            (sent.refusal, self.lane) = (Some(reply), None);
+        } else if let Some(pending) = sent.pending.take() {
+            let was_blocked = self.block.take_if(|it| it.ticket == pending.ticket).is_some();
+            match &reply {
+                // Workers reconnect by themselves, whereas an error ends some of them.
+                Reply::Error(ErrorKind::Unknown, _) if was_blocked && sent.shard != net.own => {
+                    net.closed.push(pending.ticket.connection);
+                }
+                Reply::Answers(answers) if answers.iter().any(lacks_script) => net.scripts.clear(),
+                _ => {}
+            }
+            ledger.reply(&pending, reply);
+        }
+        while self.sent.pop_front_if(|it| it.pending.is_none()).is_some() {}
+        if self.unanswered == 0 {
+            self.repeat_refused(ledger, net);
+        }
+    }
+
+    /// Queues the refused requests again, unless a later one for the same data wasn't refused.
+    fn repeat_refused(&mut self, ledger: &mut Ledger, net: &Net) {
+        let mut ended = BTreeSet::new();
+        while let Some(Sent { slot, pending, refusal, .. }) = self.sent.pop_back() {
+            let Some((mut pending, refusal)) = pending.zip(refusal) else {
+                ended.insert(slot);
+                continue;
+            };
+            if mutants::on(Mutant::RefusedRequestOvertaken) {
+                ended.clear();
+            }
+            if let Some(block) = self.block.as_mut().filter(|it| it.ticket == pending.ticket) {
+                (block.is_delayed, pending.deadline) = (true, net.now + net.timeout);
+            }
+            if ended.contains(&slot) || pending.deadline <= net.now {
+                ledger.reply(&pending, refusal);
+            } else {
+                pending.not_before = net.now + RETRY_AFTER;
+                self.waiting.push_front(pending);
+            }
+        }
+    }
+
+    /// Sends what may be sent. `unlisted` is the error of a node that knows that it is in no shard.
+    pub fn advance(
+        &mut self,
+        ledger: &mut Ledger,
+        shared: &Rc<RefCell<Net>>,
+        unlisted: Option<&str>,
+    ) {
+        loop {
+            if let Some((_, task)) = &mut self.task {
+                let Poll::Ready(result) = poll(task) else { return };
+                self.finish_task(ledger, result.unwrap_or_else(Finish::Reply));
+            }
+            let Some(pending) = self.waiting.pop_front() else { break };
+            if let Some(pending) = self.start(ledger, shared, pending, unlisted) {
+                self.block.iter_mut().for_each(|block| block.is_delayed = true);
+                return self.waiting.push_front(pending);
+            }
+        }
+        if let Some((block, sent)) = self.block.as_mut().zip(self.sent.back()) {
+            let (net, stream) = (&mut shared.borrow_mut(), block.ticket.connection);
+            let is_late = block.is_delayed && block.ends_at <= net.now;
+            if let Some(how) = block.ending.or(is_late.then_some(Unblock::Timeout)) {
+                net.unblock(stream, sent.shard, how);
+            } else if block.is_delayed && block.ends_at < Time::MAX {
+                net.timers.insert((block.ends_at, stream));
+            }
+        }
+    }
+
+    fn finish_task(&mut self, ledger: &mut Ledger, finish: Finish) {
+        let Some((mut pending, _)) = self.task.take() else { return };
+        match finish {
+            Finish::Reply(reply) => return ledger.reply(&pending, reply),
+            _ if self.is_closed => return ledger.reply(&pending, unreachable()),
+            Finish::Introduced(id, shard) if self.client.session.0 == id => {
+                self.client.session.1.insert(shard);
+            }
+            Finish::Introduced(id, shard) => self.client.session = (id, [shard].into()),
+            Finish::Resolved(call) => {
+                ledger.bytes -= pending.request.size_bytes();
+                (pending.request, self.client.has_ids) = (Request::run(Command::Call(call)), true);
+                ledger.bytes += pending.request.size_bytes();
+            }
+        }
+        self.waiting.push_front(pending);
+    }
+
+    /// Sends or refuses the next request, or returns it if it has to wait.
+    fn start(
+        &mut self,
+        ledger: &mut Ledger,
+        shared: &Rc<RefCell<Net>>,
+        pending: PendingRequest,
+        unlisted: Option<&str>,
+    ) -> Option<PendingRequest> {
+        let (net, stream) = (&mut shared.borrow_mut(), pending.ticket.connection);
+        if pending.not_before > net.now {
+            net.timers.insert((pending.not_before, stream));
+            return Some(pending);
+        }
+        let block = self.block.as_ref().filter(|it| it.ticket == pending.ticket);
+        let (error, may_wait) = match self.client.way(net, &pending) {
+            _ if block.is_some_and(|it| it.is_delayed && it.ending == Some(Unblock::Close)) => {
+                (unreachable(), false)
+            }
+            Way::To(shard, slot) if net.reaches(shard) => {
+                let lane =
+                    slot.map_or(Lane::Shard(shard), |_| Lane::Slots(net.standing.map.moved_at));
+                // A refused request would never be repeated while a blocking command waits for it.
+                if !self.sent.is_empty() && (self.lane != Some(lane) || block.is_some()) {
+                    return Some(pending);
+                }
+                let (request, claim) = (pending.request.clone(), pending.claim.clone());
+                let (number, pending) =
+                    (net.send(stream, shard, request, claim).number, Some(pending));
+                self.sent.push_back(Sent { number, shard, slot, pending, refusal: None });
+                (self.lane, self.unanswered) = (Some(lane), self.unanswered + 1);
+                return None;
+            }
+            Way::Task(_) if !self.sent.is_empty() => return Some(pending),
+            Way::Task(begin) => {
+                let (claim, deadline) = (pending.claim.clone(), Some(net.now + net.timeout));
+                let task = begin(Cx { shared: Rc::clone(shared), stream, claim, deadline });
+                self.task = Some((pending, task));
+                return None;
+            }
+            // A dead shard must not take the memory that the others need.
+            Way::To(..) => (unreachable(), ledger.bytes < ledger.limit_bytes / 2),
+            Way::Held => (elsewhere(), true),
+            Way::Refused(error) => (error, false),
+            Way::Unlisted => unlisted.map_or((unreachable(), true), |reason| {
+                (Reply::Error(ErrorKind::NotServing, reason.to_owned()), false)
+            }),
+        };
+        if may_wait && net.now < pending.deadline {
+            net.watch(stream, pending.deadline);
+            return Some(pending);
+        }
+        self.block.take_if(|it| it.ticket == pending.ticket);
+        ledger.reply(&pending, error);
+        None
+    }
+}
+
+fn lacks_script(answer: &Answer) -> bool {
+    matches!(answer, Answer::Value(Value::Error(text)) if text == NO_SCRIPT)
+}

@@ -1,0 +1,121 @@
+//! Serves the tunnels that nodes of other shards have opened. To the router, each of their streams is
+//! a connection of this node.
+
+use std::collections::BTreeMap;
+
+use super::net::{Net, Pulse};
+use crate::group::{Input, Ticket, Tunnel};
+use crate::raft::Time;
+use crate::request::Reply;
+use crate::request::call::Unblock;
+use crate::request::event::Push;
+
+#[derive(Debug, Default)]
+struct Guest {
+    pulse: Pulse,
+    is_leaving: bool,
+    /// The connection of each of its streams.
+    connections: BTreeMap<u64, u64>,
+}
+
+/// All guests.
+#[derive(Debug, Default)]
+pub struct Host {
+    /// Whether this node can serve guests.
+    pub serves: bool,
+    guests: BTreeMap<u64, Guest>,
+    /// The tunnel and the stream of each connection.
+    origins: BTreeMap<u64, (u64, u64)>,
+}
+
+impl Host {
+    pub fn is_empty(&self) -> bool {
+        self.guests.is_empty()
+    }
+
+    /// Handles an event of a tunnel that this node has accepted.
+    pub fn on_tunnel(&mut self, net: &mut Net, tunnel: u64, event: Tunnel) {
+        if let Tunnel::Open(..) = event {
+            match self.serves {
+                true => _ = self.guests.insert(tunnel, Guest::default()),
+                false => net.tunnels.push((tunnel, Tunnel::Closed)),
+            }
+        }
+        let Some(guest) = self.guests.get_mut(&tunnel) else { return };
+        guest.pulse.heard_at = net.now;
+        let mut close = |connection| {
+            self.origins.remove(&connection);
+            Input::ConnectionClosed { connection }
+        };
+        match event {
+            Tunnel::Request(Ticket { connection: stream, number }, request, claim) => {
+                let connection = *guest.connections.entry(stream).or_insert(net.next_number());
+                self.origins.insert(connection, (tunnel, stream));
+                let ticket = Ticket { connection, number };
+                net.local.push(Input::Request { ticket, request, claim });
+                net.local
+                    .extend(guest.is_leaving.then(|| Input::Unblock(connection, Unblock::Close)));
+            }
+            Tunnel::Unblock(stream, how) => {
+                net.local.extend(guest.connections.get(&stream).map(|&it| Input::Unblock(it, how)));
+            }
+            Tunnel::Leaving if !guest.is_leaving => {
+                guest.is_leaving = true;
+                net.tunnels.push((tunnel, Tunnel::Leaving));
+                let all = guest.connections.values();
+                net.local.extend(all.map(|&it| Input::Unblock(it, Unblock::Close)));
+            }
+            Tunnel::End(stream) => net.local.extend(guest.connections.remove(&stream).map(close)),
+            Tunnel::Closed => {
+                net.local.extend(guest.connections.values().map(|&it| close(it)));
+                self.guests.remove(&tunnel);
+            }
+            _ => {}
+        }
+    }
+
+    /// Sends signs of life, and sends the guests away if this node can't serve them.
+    pub fn advance(&mut self, net: &mut Net) {
+        let mut events = Vec::new();
+        for (&tunnel, guest) in &mut self.guests {
+            let beat = guest.pulse.beat(net.now, net.timeout);
+            if beat == Some(Tunnel::Closed) {
+                events.push((tunnel, Tunnel::Closed));
+            } else if !self.serves && !guest.is_leaving {
+                events.push((tunnel, Tunnel::Leaving));
+            }
+            net.tunnels.extend(beat.map(|event| (tunnel, event)));
+        }
+        events.into_iter().for_each(|(tunnel, event)| self.on_tunnel(net, tunnel, event));
+    }
+
+    pub fn wake_at(&self) -> Option<Time> {
+        self.guests.values().map(|guest| guest.pulse.due_at).min()
+    }
+
+    /// Sends a reply to its guest, or returns it if it isn't for one.
+    pub fn reply(&self, net: &mut Net, ticket: Ticket, reply: Reply) -> Option<Reply> {
+        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else {
+            return Some(reply);
+        };
+        net.tunnels.push((tunnel, Tunnel::Reply(Ticket { connection, ..ticket }, reply)));
+        None
+    }
+
+    /// Sends messages once to each guest that has a receiver.
+    pub fn push(&self, net: &mut Net, push: &Push) {
+        let mut streams = BTreeMap::<_, Vec<_>>::new();
+        for &(tunnel, stream) in push.to.iter().filter_map(|it| self.origins.get(it)) {
+            streams.entry(tunnel).or_default().push(stream);
+        }
+        for (tunnel, to) in streams {
+            net.tunnels.push((tunnel, Tunnel::Push(Push { to: to.into(), ..push.clone() })));
+        }
+    }
+
+    /// Tells a guest that the router has closed one of its streams.
+    pub fn close(&self, net: &mut Net, connection: u64) {
+        let origin = self.origins.get(&connection);
+        net.tunnels.extend(origin.map(|&(tunnel, stream)| (tunnel, Tunnel::End(stream))));
+    }
+}

@@ -1,0 +1,205 @@
+//! What clients can do at any node. Of two shards, the first has the key `b`, and the second `a`.
+
+use super::{Shards, ask, check, cluster_address};
+use crate::support::processes::eventually;
+use crate::support::resp_client::{Reply, RespClient, command};
+
+fn send(client: &mut RespClient, line: &str) {
+    client.send(&command(&Vec::from_iter(line.split(' ').map(Vec::from))));
+}
+
+fn two() -> Shards {
+    let shards = Shards::start(2, 1, &[]);
+    shards.add(1);
+    shards
+}
+
+fn numbered(count: usize, word: impl Fn(usize) -> String) -> String {
+    Vec::from_iter((0..count).map(word)).join(" ")
+}
+
+#[test]
+fn values_versions_scripts_and_waiters_outlast_adding_and_removing_a_shard() {
+    let shards = Shards::start(2, 1, &[]);
+    let [first, popper, reader, watcher] = &mut [0; 4].map(|it| shards.client(it));
+    let pairs = numbered(30_000, |i| format!("{i} {i:040}"));
+    check(
+        first,
+        &format!("MSET {pairs} => +OK\nHSET {{a}}h {pairs} => :\nZADD {{a}}z {pairs} => :"),
+    );
+    check(
+        first,
+        "SET a 1 EX 900 => +OK
+         HEXPIRE {a}h 900 FIELDS 1 7 => *[:1]
+         SETBIT {a}bits 9000000 1 => :0
+         XADD {a}x 1 k v => $
+         XGROUP CREATE {a}x g 0 => +OK",
+    );
+    let digest = ask(first, "SCRIPT LOAD return(7)").replace('$', "");
+    let contents = |client: &mut _| {
+        ["DUMP {a}z", "DUMP {a}x", "GET {a}bits", "HGETALL {a}h"].map(|line| ask(client, line))
+    };
+    let before = contents(first);
+    check(watcher, "WATCH a => +OK");
+    send(popper, "BLPOP {a}list 0");
+    send(reader, "XREAD BLOCK 0 STREAMS {a}x $");
+    check(&mut shards.client(1), "PING => -LOADING\nGET a => -CLUSTERDOWN");
+    assert!(shards.cli(2, &format!("shards add {}", shards.address(1))).contains("CROSSSLOT"));
+
+    shards.add(1);
+    let second = &mut shards.client(1);
+    assert!((14_000..16_000).contains(&shards.all.nodes[0].user().status().unwrap().keys));
+    assert!(contents(second) == before);
+    check(watcher, "MULTI => +OK\nINCR a => +QUEUED\nEXEC => *[:2]");
+    check(
+        second,
+        &format!("EVALSHA {digest} 1 a => :7\nDBSIZE => :30005\nRPUSH {{a}}list x => :1"),
+    );
+    assert_eq!(popper.receive().text(), "*[${a}list $x]");
+
+    shards.cli(0, "shards remove b");
+    assert!(contents(first) == before);
+    check(
+        first,
+        "TTL a => :8\nHTTL {a}h FIELDS 1 7 => *[:8\nDBSIZE => :30005\nXADD {a}x 2 k w => $",
+    );
+    assert_eq!(reader.receive().text(), "*[*[${a}x *[*[$2-0 *[$k $w]]]]]");
+    check(second, "PING => -LOADING");
+    assert_eq!(shards.all.nodes[1].user().status().unwrap().keys, 0);
+}
+
+#[test]
+fn commands_on_several_slots_are_split_or_refused() {
+    let shards = two();
+    let keys = numbered(12_000, |i| i.to_string());
+    for client in &mut [0, 1].map(|it| shards.client(it)) {
+        check(
+            client,
+            "MSET a 1 b 2 => +OK
+             MGET b none a => *[$2 $-1 $1]
+             EXISTS a b a => :3
+             KEYS * => *[$b $a]
+             RANDOMKEY => $
+             OBJECT IDLETIME a => :
+             RENAME a b => -CROSSSLOT
+             BLPOP a b 0 => -CROSSSLOT
+             EVAL return(redis.call('get','b')) 1 a => -CROSSSLOT
+             EVAL return(redis.call('get','b')) 0 => -CROSSSLOT
+             EVAL return(redis.call('get','a')) 1 {a}other => $1
+             MULTI => +OK
+             INCR a => +QUEUED
+             INCR b => +QUEUED
+             EXEC => -CROSSSLOT
+             CLIENT TRACKING on => -ERR with shards
+             CLUSTER SLOTS => -ERR This instance has cluster support disabled
+             SELECT 1 => +OK
+             SET a x => +OK
+             RENAME a b => +OK
+             WAIT 0 0 => :0
+             DBSIZE => :1
+             SELECT 0 => +OK
+             DEL a b => :2",
+        );
+        check(client, &format!("MSET b 1 {{a}}{} 1 => -ERR\nEXISTS b => :0", "x".repeat(70_000)));
+        check(client, &format!("MSET {} => +OK", numbered(12_000, |i| format!("{i} {i}"))));
+        assert!(ask(client, &format!("MGET {keys}")).replace('$', "") == format!("*[{keys}]"));
+        let Reply::Many(_, all) = client.ask(&["KEYS", "*"]) else { panic!() };
+        assert_eq!(all.len(), 12_000);
+        check(client, &format!("EXISTS {keys} => :12000\nFLUSHALL => +OK\nDBSIZE => :0"));
+    }
+    assert_eq!(
+        ["incr a", "incr a", "flushall", "incr a"].map(|it| shards.cli(0, it)),
+        ["1\n", "2\n", "OK\n", "1\n"]
+    );
+}
+
+#[test]
+fn messages_users_scripts_and_functions_reach_all_shards() {
+    let shards = two();
+    let [first, second, near, far] = &mut [0, 1, 0, 1].map(|it| shards.client(it));
+    let similar = &mut shards.client(1);
+    check(similar, "SUBSCRIBE __keys => *[$subscribe");
+    check(first, "PUBLISH __keys 1 => :1");
+    check(near, "SUBSCRIBE news => *[$subscribe");
+    check(far, "SUBSCRIBE news __keyevent@0__:set => *[$subscribe");
+    far.receive();
+    check(second, "PUBLISH news 1 => :2\nEVAL return(redis.call('publish','news',2)) 1 a => :0");
+    for number in [1, 2] {
+        let expected = format!("*[$message $news ${number}]");
+        assert_eq!([near.receive().text(), far.receive().text()], [expected.clone(), expected]);
+    }
+    check(second, "CONFIG SET notify-keyspace-events EA => +OK\nSET a 1 => +OK");
+    assert_eq!(far.receive().text(), "*[$message $__keyevent@0__:set $a]");
+
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 7 end)";
+    assert_eq!(second.ask(&["FUNCTION", "LOAD", library]).text(), "$lib");
+    let digest = ask(first, "EVAL return(redis.sha1hex('return(5)')) 0").replace('$', "");
+    check(
+        first,
+        &format!("FCALL f 1 a => :7\nEVAL return(5) 1 b => :5\nEVALSHA {digest} 1 a => :5"),
+    );
+    check(first, &format!("SCRIPT FLUSH => +OK\nEVALSHA {digest} 1 a => -NOSCRIPT"));
+    check(first, "ACL SETUSER ann on >secret ~b +get => +OK");
+    check(second, "AUTH ann secret => +OK\nGET b => $-1\nGET a => -NOPERM\nSET b 1 => -NOPERM");
+    let direct = &mut RespClient::to(&cluster_address(&shards.all.nodes[1]));
+    assert_eq!(direct.ask(&["FUNCTION", "LOAD", library]).text(), "$lib");
+}
+
+#[test]
+fn the_cluster_port_names_the_owners_and_redirects() {
+    let shards = Shards::start(2, 1, &[]);
+    let [own, other] = [0, 1].map(|it| cluster_address(&shards.all.nodes[it]));
+    let [client, blocked] = &mut [0; 2].map(|_| RespClient::to(&own));
+    eventually("the port is stored", || {
+        let slots = ask(client, "CLUSTER SLOTS");
+        if slots.starts_with("*[*[:0 :16383 *[$127.") { Ok(()) } else { Err(slots) }
+    });
+    check(client, "SET a 1 => +OK\nSET b 2 => +OK");
+    send(blocked, "BLPOP {a}list 0");
+    shards.add(1);
+    assert_eq!(blocked.receive().text(), format!("-MOVED 15495 {other}"));
+    check(
+        client,
+        "GET a => -MOVED 15495
+         GET b => $2
+         MGET a b => -CROSSSLOT
+         CLUSTER KEYSLOT a => :15495
+         CLUSTER INFO => $cluster_state:ok
+         CLUSTER SHARDS => *[*[$slots *[:0 :8191]
+         MULTI => +OK
+         CLUSTER SHARDS => +QUEUED
+         EXEC => *[-ERR
+         DBSIZE => :1
+         KEYS * => *[$b]
+         SELECT 1 => -ERR SELECT is not allowed",
+    );
+    assert!(ask(client, "CLUSTER NODES").contains(&format!("{other}@0 master -")));
+    assert!(ask(client, "INFO").contains("cluster_enabled:1"));
+}
+
+#[test]
+fn a_shard_with_raised_versions_evicts() {
+    let shards =
+        Shards::start(2, 1, &["--max-memory-bytes=2mb", "--max-memory-policy=allkeys-lru"]);
+    let client = &mut shards.client(0);
+    (0..5000).for_each(|_| send(client, "INCR a"));
+    (0..5000).for_each(|_| _ = client.receive());
+    shards.add(1);
+    (0..100).for_each(|i| check(client, &format!("SET {{a}}{i} {:050000} => +OK", 0)));
+}
+
+#[test]
+fn a_write_that_a_blocked_command_waits_for_is_repeated_after_a_move() {
+    let shards = Shards::start(2, 1, &[]);
+    let line = format!("shards add --yes {}", shards.address(1));
+    let (mut adding, client) = (shards.command(&line).spawn().unwrap(), &mut shards.client(0));
+    let other = &mut shards.client(0);
+    while adding.try_wait().unwrap().is_none() {
+        (0..200).for_each(|i| send(client, &format!("INCR {i}")));
+        send(client, "BLPOP b 0");
+        (0..200).for_each(|_| assert!(client.receive().integer().is_some()));
+        check(other, "RPUSH b x => :1");
+        assert_eq!(client.receive().text(), "*[$b $x]");
+    }
+    assert!(adding.wait().unwrap().success());
+}
