@@ -12,8 +12,11 @@ mod tests {
     use super::super::*;
     use crate::encoding::Wire;
     use crate::format::Program;
-    use crate::group::{KeyRing, NodeKey, Peer};
+    use crate::group::{KeyRing, NodeKey, Peer, Ticket, Tunnel};
     use crate::raft::{ClusterId, NodeId};
+    use crate::request::Request;
+    use crate::request::event::Push;
+    use crate::request::shards::{Change, Map, Order, SLOTS, Shard, Slots};
 
     fn ring(rng: &mut SmallRng) -> KeyRing {
         let keys = vec![NodeKey(rng.random())];
@@ -157,13 +160,38 @@ mod tests {
         assert!(rings.iter().all(|ring| ring.keys.len() == 1 && ring.epoch == epoch), "{rings:?}");
     }
 
+    fn tunnel_frames(rng: &mut SmallRng) {
+        let shard = Shard {
+            slots: Slots::of(0..SLOTS),
+            nodes: vec![Default::default()],
+            ..Shard::default()
+        };
+        let map = Map { shards: vec![shard], moving: Some(Default::default()), ..Map::default() };
+        let ticket = Ticket { connection: rng.random(), number: rng.random() };
+        let request = Tunnel::Request(ticket, Change::Map(1, map).into(), Default::default());
+        for event in [request, Tunnel::Push(Push { to: [1, 2].into(), ..Push::default() })] {
+            let (mut good, decode) = (Vec::new(), |it: &[u8]| decode_tunnel(&mut it.into(), 1000));
+            encode_tunnel(&event, 1000, &mut good);
+            assert_eq!(decode(&good[..rng.random_range(0..good.len())]), Ok(None));
+            assert!(decode(&damaged(rng, &good)).ok().flatten().is_none_or(|it| it == event));
+            assert_eq!(decode(&good), Ok(Some(event)));
+            let body = damaged(rng, &good[FRAME_HEAD_BYTES..]);
+            if let Ok(Tunnel::Request(_, Request::Shards(order), _)) =
+                Tunnel::decode_all(body.into())
+                && let Order::Change(Change::Map(_, map)) = *order
+            {
+                assert!(!map.is_valid() || map.excesses().map(|it| it.1).sum::<isize>() == 0);
+            }
+        }
+    }
+
     #[test]
     fn fuzz_the_handshake_and_key_changes() {
         let number = |name| std::env::var(name).map_or(0, |it| it.parse::<u64>().unwrap());
         let (first, seconds) = (number("FUZZ_SEED"), number("FUZZ_SECONDS"));
         let until = Instant::now() + Duration::from_secs(seconds);
         for seed in (first..).take_while(|seed| seed - first < 1000 || Instant::now() < until) {
-            let parts = [plain_messages, proofs_and_steps, key_changes];
+            let parts = [plain_messages, proofs_and_steps, key_changes, tunnel_frames];
             let run = || parts.map(|part| part(&mut SmallRng::seed_from_u64(seed)));
             assert!(
                 std::panic::catch_unwind(run).is_ok(),

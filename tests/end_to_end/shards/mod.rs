@@ -1,6 +1,7 @@
 //! Clusters with several shards.
 
 mod commands;
+mod faults;
 
 use std::process::{Command, Output};
 
