@@ -374,3 +374,51 @@ fn an_import_that_does_not_fit_evicts_nothing_and_lets_eviction_go_on() {
     assert_eq!(ask(ours, "EXISTS own").integer(), Some(1));
     write(ours);
 }
+
+#[test]
+fn two_shards_take_an_import_follow_a_server_and_are_exported() {
+    let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
+    let mut cluster = Cluster::one(&[]);
+    cluster.add();
+    cluster.nodes[1].flags.push("--shard=b".to_owned());
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_warning("shards add");
+    let ([first, second], dir) =
+        (&[0, 1].map(|it| cluster.nodes[it].address.clone()), cluster.dir.path().to_owned());
+    let cli = |line: String| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+        let output = command.env_clear().current_dir(&dir).args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    cli(format!("--addr {first} shards add --yes {second}"));
+    fill_large(&mut client);
+    run(&mut client, "HPERSIST hash FIELDS 1 f1");
+    for key in ["list", "set", "zset", "hash", "stream"] {
+        run(&mut client, &format!("COPY {key} {{a}}{key} DB 0; DEL {key}"));
+    }
+    fill(&mut client);
+    import(second, &[&url(&theirs)]).ends(0, &["1 libraries", "; 0 left out"]);
+    assert_same(first, &theirs);
+
+    cli(format!("--addr {second} export dump.rdb"));
+    assert_same(first, &server(REDIS_8, &["--dir", dir.to_str().unwrap()]).unwrap().0);
+
+    run(&mut RespClient::to(first), "FLUSHALL; FUNCTION FLUSH");
+    let mut running = Import::follow(first, &theirs);
+    run(&mut client, "SELECT 0; FLUSHDB");
+    for round in 0..30 {
+        run(&mut client, "MULTI; INCR a; INCR b; EXEC; MSET {a}1 x {b}1 y {a}2 z; DEL {a}1 {b}1");
+        if round == 10 {
+            cluster.nodes[1].restart();
+        } else if round == 20 {
+            assert_same(first, &theirs);
+            drop(running);
+            running = Import::follow(second, &theirs);
+        }
+    }
+    assert_same(second, &theirs);
+    run(&mut client, "RENAME a b");
+    running.ends(4, &["CROSSSLOT"]);
+    import(first, &["--finish"]).ends(0, &[]);
+    assert!(cluster.statuses().iter().all(|(_, it)| !it.warnings.concat().contains("import")));
+}

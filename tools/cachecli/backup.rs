@@ -1,47 +1,68 @@
-//! `backup`: copies the state of the cluster into a file, or checks such a file.
+//! `backup`: copies the state of the cluster into a file, or one for each shard, or checks them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, IsTerminal, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use jiff::Timestamp;
-use raftcache::fsm::SnapshotHead;
+use parking_lot::Mutex;
+use raftcache::request::call::export::{Dialect, Writer};
+use raftcache::request::shards::FIRST_NAME;
 use raftcache::storage::{self, backup};
-use raftcache::wal::{DiskFile, SnapshotReader, WalError};
-use serde_json::json;
 
 use crate::args::{Options, Output};
 use crate::commands::{Failure, Outcome};
-use crate::output::{Shown, size};
+use crate::export;
+use crate::output::Shown;
 
 mod download;
+mod parts;
 
-pub use download::Product;
 use download::Target;
+use parts::{Part, describe, file_name, next_shard};
+
+/// The seconds before each new beginning, after slots have moved.
+const PAUSES_S: [u64; 3] = [1, 4, 16];
+
+/// The form in which the state is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Product {
+    Backup,
+    /// A backup that leaves out the other shards.
+    OneShard,
+    Rdb(Dialect),
+}
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Backup {
-    /// The file, or - for standard output, and with --check for standard input
+    /// The file, or - for standard output, and with --check for standard input. Shards need a
+    /// directory
     file: PathBuf,
     /// Load this backup and compare its state hash. This needs no cluster, but as much memory as a
     /// node
     #[arg(long)]
     check: bool,
+    /// Copy only the shard of --addr, into a file or to standard output
+    #[arg(long, conflicts_with = "check")]
+    one_shard: bool,
 }
 
 /// Executes `backup`.
-pub fn run(options: &Options, Backup { file, check }: &Backup, is_prompt: bool) -> Outcome {
+pub fn run(
+    options: &Options,
+    Backup { file, check, one_shard }: &Backup,
+    is_prompt: bool,
+) -> Outcome {
     on_own_thread(|| match (check, file == Path::new("-")) {
         (true, true) if is_prompt => {
             Err(Failure::Usage("standard input holds commands: name a file".to_owned()))
         }
-        (true, true) => load(io::stdin(), "standard input"),
-        (true, false) => {
-            let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;
-            load(BufReader::new(source), &file.display().to_string())
-        }
+        (true, true) => Ok(describe(&[load(io::stdin(), "standard input")?], "intact")),
+        (true, false) if file.is_dir() => check_directory(file),
+        (true, false) => Ok(describe(&[load_file(file)?], "intact")),
+        (false, _) if *one_shard => save(options, file, Product::OneShard),
         (false, _) => save(options, file, Product::Backup),
     })
 }
@@ -54,46 +75,84 @@ pub fn on_own_thread(work: impl FnOnce() -> Outcome + Send) -> Outcome {
 /// Downloads the state of the cluster into a file, or for `-` to standard output.
 pub fn save(options: &Options, file: &Path, product: Product) -> Outcome {
     if file == Path::new("-") || links_to_standard_output(file) {
-        to_standard_output(options, product)
-    } else {
-        to_file(options, file, product)
+        return to_standard_output(options, product);
     }
+    for seconds in PAUSES_S {
+        match to_files(options, file, product) {
+            Err(moved @ Failure::Moved) => {
+                eprintln!("cachecli: warning: {moved}; beginning anew in {seconds} s");
+                std::thread::sleep(Duration::from_secs(seconds));
+            }
+            outcome => return outcome,
+        }
+    }
+    to_files(options, file, product)
 }
 
 fn cannot(verb: &str, file: &Path, error: io::Error) -> String {
     format!("cannot {verb} {}: {error}", file.display())
 }
 
-fn load(source: impl Read + Send, name: &str) -> Outcome {
+fn not_written(file: &Path) -> impl Fn(io::Error) -> Failure + Copy {
+    move |error| Failure::Condition(cannot("write", file, error))
+}
+
+fn load(source: impl Read + Send, name: &str) -> Result<Part, Failure> {
     let loaded = backup::open(source, name).and_then(|mut reader| {
-        storage::restore(&mut reader)?;
-        describe(&reader, "the backup is intact")
+        let standing = storage::restore(&mut reader)?.standing().map(|it| (**it).clone());
+        Part::of(&reader, standing, None)
     });
     loaded.map_err(|error| Failure::Damaged(backup::explain(&error)))
 }
 
-/// Describes a backup that was read to its end.
-fn describe<F: DiskFile>(reader: &SnapshotReader<F>, result: &str) -> Result<Shown, WalError> {
-    let head: SnapshotHead = backup::head_of(reader)?;
-    let (keys, bytes, hash) = (head.keys(), reader.read_bytes(), head.contents_hash);
-    let members = reader.meta().membership.iter().map(|(_, member)| &member.name);
-    let mut members: Vec<_> = members.collect();
-    members.sort();
-    let written = match Timestamp::from_second((head.written_ms() / 1000) as i64) {
-        Ok(time) if head.written_ms() > 0 => format!(", last written at {time}"),
-        _ => String::new(),
-    };
-    let json = json!({
-        "keys": keys,
-        "bytes": bytes,
-        "index": head.applied,
-        "written_ms": head.written_ms(),
-        "state_hash": format!("{hash:016x}"),
-        "cluster": reader.cluster().to_string(),
-        "members": members,
-    });
-    let (bytes, index) = (size(bytes), head.applied);
-    Ok(Shown::text(format!("{result}: {keys} keys in {bytes}, at index {index}{written}"), json))
+fn load_file(file: &Path) -> Result<Part, Failure> {
+    let source = File::open(file).map_err(|it| Failure::Usage(cannot("read", file, it)))?;
+    load(BufReader::new(source), &file.display().to_string())
+}
+
+fn check_directory(dir: &Path) -> Outcome {
+    let damaged = |failure: Failure| Failure::Damaged(failure.to_string());
+    let (mut parts, mut next) = (Vec::new(), Some(FIRST_NAME.to_owned()));
+    while let Some(name) = next {
+        parts.push(load_file(&dir.join(file_name(&name))).map_err(damaged)?);
+        next = next_shard(&parts).map_err(damaged)?.map(|shard| shard.name);
+    }
+    Ok(describe(&parts, "intact"))
+}
+
+/// Downloads the shard of `--addr`, and then the others. `target_after` returns the place for the part
+/// that follows the given ones, and `store` makes all of them durable.
+fn gather(
+    options: &Options,
+    product: Product,
+    name: &Path,
+    mut target_after: impl FnMut(&[Part]) -> Result<Target, Failure>,
+    store: impl Fn(&[Part]) -> Result<(), Failure> + Sync,
+) -> Outcome {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime with one thread can always be built");
+    let (mut options, mut parts) = (options.clone(), Vec::new());
+    let mut writer = if let Product::Rdb(it) = product { Some(Writer::new(it)) } else { None };
+    loop {
+        let target = target_after(&parts)?;
+        let (part, mut attempt) = download::run(&runtime, &options, writer, &target, name)?;
+        writer = parts.push_mut(part).writer.take();
+        if product != Product::OneShard
+            && let Some(shard) = next_shard(&parts)?
+        {
+            options.addr = shard.nodes.into_iter().map(|node| node.client_address).collect();
+            continue;
+        }
+        let Some((end, counts)) = writer.map(Writer::finish) else {
+            return attempt.finish(|| store(&parts)).map(|()| describe(&parts, "complete"));
+        };
+        target.write(&end).map_err(not_written(name))?;
+        return store(&parts).map(|()| export::describe(counts, parts[0].index, parts.len()));
+    }
+}
+
+fn needs_directory() -> Failure {
+    Failure::Usage("the cluster has shards: name a directory, or add --one-shard".to_owned())
 }
 
 /// Whether this is a link such as `/dev/stdout`.
@@ -105,11 +164,14 @@ fn links_to_standard_output(path: &Path) -> bool {
 
 fn to_standard_output(options: &Options, product: Product) -> Outcome {
     if io::stdout().is_terminal() {
-        let what = if product == Product::Backup { "a backup" } else { "an RDB file" };
+        let what = if let Product::Rdb(_) = product { "an RDB file" } else { "a backup" };
         return Err(Failure::Usage(format!("{what} isn't text: name a file, or add a pipe")));
     }
-    let shown =
-        download::run(options, product, Target::Stdout, Path::new("standard output"), || Ok(()))?;
+    let target_after = |parts: &[Part]| match (parts, product) {
+        ([_, ..], Product::Backup) => Err(needs_directory()),
+        _ => Ok(Target::Stdout),
+    };
+    let shown = gather(options, product, Path::new("standard output"), target_after, |_| Ok(()))?;
     if options.output != Output::Raw {
         // Standard error may be closed, which does the backup no harm.
         let _ = io::stderr().write_all(&shown.to_bytes(options.output));
@@ -117,25 +179,56 @@ fn to_standard_output(options: &Options, product: Product) -> Outcome {
     Ok(Shown::nothing())
 }
 
-/// Writes under another name first, so that a failure doesn't destroy an earlier file.
-fn to_file(options: &Options, file: &Path, product: Product) -> Outcome {
-    if file.metadata().is_ok_and(|found| !found.is_file()) {
-        return Err(Failure::Usage(format!("{} isn't a file: name one, or -", file.display())));
+/// Writes under other names first, so that a failure doesn't destroy earlier files.
+fn to_files(options: &Options, path: &Path, product: Product) -> Outcome {
+    let no_file = || Failure::Usage(format!("{} isn't a file: name one, or -", path.display()));
+    let (is_dir, is_export) =
+        (product == Product::Backup && path.is_dir(), matches!(product, Product::Rdb(_)));
+    if !is_dir && path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(no_file());
     }
-    let file = &follow_links(file).map_err(|it| Failure::Usage(cannot("create", file, it)))?;
-    let temporary = file.with_added_extension("tmp");
-    let target =
-        create(&temporary).map_err(|it| Failure::Usage(cannot("create", &temporary, it)))?;
-    let store = || {
-        target.sync_all()?;
-        if product == Product::Backup {
-            keep_other_cluster(file, &temporary)?;
-        }
-        fs::rename(&temporary, file)?;
-        File::open(file.with_file_name("."))?.sync_all()
+    let path = &follow_links(path).map_err(|it| Failure::Usage(cannot("create", path, it)))?;
+    let stem = if is_dir { &path.join("new") } else { path };
+    let temporary = |number: usize| match number {
+        0 => stem.with_added_extension("tmp"),
+        _ => stem.with_added_extension(format!("{number}.tmp")),
     };
-    let outcome = download::run(options, product, Target::File(&target), file, store);
-    outcome.inspect_err(|_| drop(fs::remove_file(&temporary)))
+    // The files stay open, and so locked, until all have their names.
+    let files = Mutex::new(Vec::new());
+    let target_after = |parts: &[Part]| {
+        let (name, mut files) = (temporary(parts.len()), files.lock());
+        if !parts.is_empty() && !is_export && path.is_file() {
+            return Err(needs_directory());
+        } else if parts.is_empty() || !is_export {
+            files.push(create(&name).map_err(|it| Failure::Usage(cannot("create", &name, it)))?);
+        }
+        files[files.len() - 1].try_clone().map(Target::File).map_err(not_written(path))
+    };
+    let rename = |parts: &[Part]| {
+        let (files, mut names) = (files.lock(), vec![path.clone()]);
+        files.iter().try_for_each(File::sync_all)?;
+        if is_dir || files.len() > 1 {
+            names = parts.iter().map(|it| path.join(file_name(it.name()))).collect();
+        }
+        if !is_dir && files.len() > 1 {
+            fs::create_dir(path)?;
+            File::open(path.with_file_name("."))?.sync_all()?;
+        }
+        for (number, name) in names.iter().enumerate() {
+            if !is_export {
+                keep_other_cluster(name, &temporary(number))?;
+            }
+            fs::rename(temporary(number), name)?;
+        }
+        File::open(names[0].with_file_name("."))?.sync_all()
+    };
+    let store = |parts: &[Part]| match parts[0].standing {
+        None if is_dir => Err(no_file()),
+        _ => rename(parts).map_err(not_written(path)),
+    };
+    gather(options, product, path, target_after, store).inspect_err(|_| {
+        (0..files.lock().len()).rev().for_each(|it| drop(fs::remove_file(temporary(it))))
+    })
 }
 
 /// Returns the file that a path leads to, which need not exist yet. The system reports a circle of

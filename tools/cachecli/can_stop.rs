@@ -14,6 +14,7 @@ use raftcache::request::{
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::across;
 use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::status::{PATIENCE, ask, ask_members, statuses};
@@ -103,10 +104,7 @@ impl Survey {
 
     /// Checks that the cluster survives the stop of a node. An error tells whether waiting may help.
     fn judge(&self, name: &str) -> Result<(), (String, bool)> {
-        let id = |it: &MemberInfo| format!("{:032x}", it.node);
-        let is_meant = |it: &&MemberInfo| {
-            [&it.name, &it.client_address, &it.peer_address, &id(it)].iter().any(|it| *it == name)
-        };
+        let is_meant = |it: &&MemberInfo| is_called(it, name);
         let member = match self.members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
             [member] => member,
             [] => return Err((format!("no member is known as {name}"), !self.has_leader)),
@@ -129,6 +127,28 @@ impl Survey {
         let reasons: BTreeSet<_> =
             self.problems.iter().filter(matters).map(|it| &*it.text).collect();
         Err((format!("{refusal}:\n  {}", Vec::from_iter(reasons).join("\n  ")), true))
+    }
+}
+
+fn id(member: &MemberInfo) -> String {
+    format!("{:032x}", member.node)
+}
+
+fn is_called(it: &MemberInfo, name: &str) -> bool {
+    [&it.name, &it.client_address, &it.peer_address, &id(it)].iter().any(|it| *it == name)
+}
+
+/// Returns the members of the shard that has this node, or else those of the session's.
+async fn members_around(session: &mut Session, name: &str) -> Result<Vec<MemberInfo>, Failure> {
+    let mut all = vec![ask_members(session).await?];
+    let (own, shards) = across::shards(session).await?;
+    for shard in shards.iter().filter(|it| it.id != own) {
+        all.push(across::members_of(&session.options, shard).await);
+    }
+    let mut found = all.iter().filter(|members| members.iter().any(|it| is_called(it, name)));
+    match (found.next(), found.next()) {
+        (only, None) => Ok(only.unwrap_or(&all[0]).clone()),
+        _ => Err(Failure::Condition(format!("several shards have a {name}: name its address"))),
     }
 }
 
@@ -169,7 +189,7 @@ fn explain_unfit(
 pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
     let begun = Instant::now();
     loop {
-        let failure = match ask_members(session).await {
+        let failure = match members_around(session, name).await {
             Ok(members) => {
                 let ends = |it: &Survey| !matches!(it.judge(name), Err((_, true)));
                 match Survey::take(&session.options, members, ends).await.judge(name) {
@@ -178,8 +198,8 @@ pub async fn run(session: &mut Session, name: &str, wait: Duration) -> Outcome {
                     Err((reason, false)) => return Err(Failure::Condition(reason)),
                 }
             }
-            Err(error @ Error::Unreachable(_)) => error.into(),
-            Err(error) => return Err(error.into()),
+            Err(failure) if failure.is_unreachable() => failure,
+            Err(failure) => return Err(failure),
         };
         if begun.elapsed() >= wait {
             return Err(failure);

@@ -9,7 +9,7 @@ use raftcache::protocol::calls::declaration_of;
 use raftcache::raft::Membership;
 use raftcache::request::security::SecurityChange;
 use raftcache::request::{
-    self, Answer, Batch, Condition, Consistency, Expiry, Item, Key, Operation, Ttl,
+    self, Answer, Condition, Consistency, ErrorKind, Expiry, Item, Key, Operation, Ttl,
 };
 use serde_json::{Value, json};
 
@@ -17,8 +17,8 @@ use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
-    backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd, seed, shards,
-    status, subscribe, upgrade,
+    across, backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd,
+    security, seed, shards, status, subscribe, upgrade,
 };
 
 /// Why a command failed.
@@ -36,6 +36,9 @@ pub enum Failure {
     /// A condition of the command did not hold.
     #[error("{0}")]
     Condition(String),
+    /// The snapshots of the shards don't have each slot once.
+    #[error("slots have moved between the snapshots of the shards, so these don't fit together")]
+    Moved,
     /// The cluster refused the request, or could not be reached.
     #[error(transparent)]
     Client(#[from] Error),
@@ -57,7 +60,8 @@ impl Failure {
             Self::Missing(_) | Self::Damaged(_) => 1,
             Self::Usage(_) => 2,
             Self::Client(Error::Unreachable(_)) => 3,
-            Self::Condition(_) | Self::Client(Error::Refused(..) | Error::Failed(_)) => 4,
+            Self::Condition(_) | Self::Moved => 4,
+            Self::Client(Error::Refused(..) | Error::Failed(_)) => 4,
             Self::Client(Error::Unknown(_)) => 5,
             Self::Load(error) => match error.kind.as_str() {
                 load::tally::Error::UNREACHABLE => 3,
@@ -78,7 +82,7 @@ impl Failure {
             Self::Missing(_) => "missing",
             Self::Damaged(_) => "damaged",
             Self::Usage(_) => "usage",
-            Self::Condition(_) => "condition",
+            Self::Condition(_) | Self::Moved => "condition",
             Self::Client(error) => name_of(error),
             Self::Load(error) => &error.kind,
         }
@@ -250,8 +254,8 @@ impl Session {
             Command::Ssubscribe(it) => subscribe::run(&self.options, "ssubscribe", it).await,
             Command::Call { words, stale } if lacks_cursor(&words) => self.scan(words, stale).await,
             Command::Call { words, stale } => {
-                let (db, words) = (self.options.db, self.with_keys(words)?);
-                let value = self.client.run_call_with(db, &words, consistency(stale)).await?;
+                let words = self.with_keys(words)?;
+                let value = across::run_call(self, &words, consistency(stale)).await?;
                 Ok(Shown::result(&value).exiting(u8::from(value == request::Value::Null)))
             }
             Command::Operation(Words(words)) => {
@@ -271,12 +275,7 @@ impl Session {
             Command::Export(plan) => export::run(&self.options, &plan),
             Command::Cert(plan) => cert::run(&plan),
             Command::Passwd(plan) => passwd::run(self, &plan).await,
-            Command::Tls { policy } => {
-                let is_required = policy == TlsPolicy::Require;
-                self.client.secure(SecurityChange::RequireTls(is_required)).await?;
-                let state = if is_required { "required" } else { "optional" };
-                Ok(done(&format!("TLS between nodes is {state}")))
-            }
+            Command::Tls { policy } => security::set_tls(self, policy == TlsPolicy::Require).await,
             Command::NodeKey => {
                 self.client.secure(SecurityChange::NewNodeKey).await?;
                 Ok(done("the leader draws a new key; `cachecli status` names members that lack it"))
@@ -361,8 +360,15 @@ impl Session {
 
     /// Shows a line for each key; raw output leaves missing keys out.
     async fn mget(&mut self, names: Vec<Bytes>, stale: bool) -> Outcome {
-        let keys = self.keys(&names)?;
-        let items = self.client.get_many(keys, consistency(stale)).await?;
+        let commands = self.keys(&names)?.into_iter().map(request::Command::Get).collect();
+        let answers = across::run_batch(self, commands, consistency(stale)).await?;
+        let item = |answer| match answer {
+            Answer::Item(item) => Ok(item),
+            other => {
+                Err(Error::Refused(ErrorKind::Invalid, format!("unexpected reply: {other:?}")))
+            }
+        };
+        let items = answers.into_iter().map(item).collect::<Result<Vec<_>, _>>()?;
         let missing = items.iter().any(Option::is_none);
         let json: serde_json::Map<String, Value> = names
             .iter()
@@ -397,10 +403,9 @@ impl Session {
 
     async fn del(&mut self, names: Vec<Bytes>) -> Outcome {
         let commands = self.keys(&names)?.into_iter().map(request::Command::Delete).collect();
-        let batch = Batch::all(commands);
-        let answers = self.client.run_batch(batch, Consistency::Linearizable).await?;
+        let answers = across::run_batch(self, commands, Consistency::Linearizable).await?;
         let removed = |answer: &Answer| matches!(answer, Answer::Integer(1));
-        let removed = answers.unwrap_or_default().iter().filter(|answer| removed(answer)).count();
+        let removed = answers.iter().filter(|answer| removed(answer)).count();
         let exit = u8::from(removed == 0);
         Ok(Shown::text(format!("{removed} removed"), json!({ "removed": removed })).exiting(exit))
     }

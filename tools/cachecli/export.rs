@@ -39,11 +39,14 @@ pub fn run(options: &Options, Export { file, server }: &Export) -> Outcome {
     backup::on_own_thread(|| backup::save(options, file, Product::Rdb(dialect)))
 }
 
-/// Describes a complete export of the state at this log index.
-pub fn describe(Counts { keys, expired, libraries, bytes }: Counts, index: u64) -> Shown {
+/// Describes a complete export of this many shards. A single one was at this log index.
+pub fn describe(counts: Counts, index: u64, shards: usize) -> Shown {
+    let (Counts { keys, expired, libraries, bytes }, index) =
+        (counts, (shards == 1).then_some(index));
+    let source = index.map_or(format!("from {shards} shards"), |it| format!("at index {it}"));
     let text = format!(
-        "the export is complete: {keys} keys and {libraries} function libraries in {}, at index \
-         {index}; {expired} expired keys were left out",
+        "the export is complete: {keys} keys and {libraries} function libraries in {}, {source}; \
+         {expired} expired keys were left out",
         size(bytes)
     );
     let json = json!({

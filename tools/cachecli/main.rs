@@ -5,6 +5,7 @@
 //! returns an [`output::Shown`], which is printed in the format that the user chose, or a
 //! [`commands::Failure`], which determines the exit code.
 
+mod across;
 mod args;
 mod backup;
 mod bench;

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use crate::commands::{Failure, Outcome, Session};
 use crate::login::{self, Login};
 use crate::output::Shown;
-use crate::security;
+use crate::{across, security};
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Passwd {
@@ -135,7 +135,14 @@ async fn retire(session: &mut Session) -> Outcome {
 type Watched = (String, Result<(u64, u64), Error>);
 
 async fn watch_all(session: &mut Session, plan: &Passwd) -> Result<Vec<Watched>, Error> {
-    let members = session.client.members().await?;
+    let mut members = session.client.members().await?;
+    let (own, shards) = across::shards(session).await?;
+    for shard in shards.iter().filter(|it| it.id != own) {
+        for mut member in across::members_of(&session.options, shard).await {
+            member.name = format!("{}/{}", shard.name, member.name);
+            members.push(member);
+        }
+    }
     // Its node would count this connection, if it has no valid password.
     session.client.disconnect();
     let mut watched = JoinSet::new();

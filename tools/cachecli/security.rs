@@ -1,11 +1,14 @@
-//! Asks nodes about their security, and words the answers for `status`.
+//! Asks nodes about their security, for `status`, `passwd` and `tls`.
 
 use std::time::Duration;
 
 use raftcache::client::{Client, Error};
 use raftcache::request::security::LoginMode;
-use raftcache::request::{Reply, Request, Security};
+use raftcache::request::{Reply, Request, Security, SecurityChange};
 use serde_json::{Value, json};
+
+use crate::across;
+use crate::commands::{Failure, Outcome, Session, done};
 
 /// Number of requests that [`ask`] sends. Other clients may be served between two of them.
 const SAMPLES: usize = 4;
@@ -51,7 +54,7 @@ pub async fn watch(mut client: Client, time: Duration) -> Result<(u64, u64), Err
 
 /// Returns the lines below the status table, for the nodes with these names. `latest` is the report
 /// of the node that has applied most, or `None` if all are empty.
-pub fn summary(nodes: &[(&str, Security)], latest: Option<Security>) -> String {
+pub fn summary(nodes: &[(String, Security)], latest: Option<Security>) -> String {
     let all = || nodes.iter().map(|(_, security)| security);
     let any_is = |mode| all().any(|it| it.login == mode);
     let clients = all().map(|it| it.anonymous_clients).fold(0, u64::saturating_add);
@@ -67,7 +70,7 @@ pub fn summary(nodes: &[(&str, Security)], latest: Option<Security>) -> String {
         "login: required\n".to_owned()
     };
     let days =
-        |(name, it): &(&str, Security)| Some(format!("{name} {}", it.certificate_days_left?));
+        |(name, it): &(String, Security)| Some(format!("{name} {}", it.certificate_days_left?));
     let days = nodes.iter().filter_map(days).collect::<Vec<_>>().join(", ");
     if !days.is_empty() {
         let state = latest
@@ -85,4 +88,24 @@ pub fn add_fields(json: &mut Value, security: Option<Security>) {
     json["failed_logins"] = json!(security.map(|it| it.failed_logins));
     json["requires_tls"] = json!(security.map(|it| it.requires_tls));
     json["certificate_days_left"] = json!(security.and_then(|it| it.certificate_days_left));
+}
+
+/// Executes `tls`. The first shard's leader checks only its own members, so this asks the others.
+pub async fn set_tls(session: &mut Session, is_required: bool) -> Outcome {
+    session.client.reach().await?;
+    let shards = if is_required { across::shards(session).await?.1 } else { Vec::new() };
+    for shard in shards.iter().skip(1) {
+        for member in across::members_of(&session.options, shard).await {
+            let problem = match session.options.client(&[member.client_address]).security().await {
+                Ok(Security { certificate_days_left: Some(0..), .. }) => continue,
+                Ok(_) => "has no valid certificate".to_owned(),
+                Err(error) => format!("can't be asked ({error})"),
+            };
+            let reason = format!("TLS stays as it is: {}/{} {problem}", shard.name, member.name);
+            return Err(Failure::Condition(reason));
+        }
+    }
+    session.client.secure(SecurityChange::RequireTls(is_required)).await?;
+    let state = if is_required { "required" } else { "optional" };
+    Ok(done(&format!("TLS between nodes is {state}")))
 }

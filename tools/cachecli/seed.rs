@@ -6,10 +6,11 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
-use raftcache::client::{Client, Error};
+use raftcache::client::Error;
 use raftcache::request::{Answer, Batch, Command, Consistency, Key, Reply, Request, RoleName};
 use serde_json::json;
 
+use crate::across;
 use crate::args::Many;
 use crate::commands::{Failure, Outcome, Session};
 use crate::load::values;
@@ -48,12 +49,12 @@ fn batches(many: &Many) -> Vec<std::ops::Range<u64>> {
 
 /// Sends one request per range of keys, several in flight, and passes each answer to `check`.
 async fn sweep(
-    client: &mut Client,
+    Session { client, options, .. }: &mut Session,
     many: &Many,
     request: impl Fn(u64) -> Command,
     mut check: impl FnMut(u64, Answer),
 ) -> Result<(), Error> {
-    let bar = progress(many.keys);
+    let (bar, mut plain) = (progress(many.keys), options.client(&options.addr));
     for ranges in batches(many).chunks(PIPELINE) {
         let batch = |range: &std::ops::Range<u64>| Request::Run {
             batch: Batch::all(range.clone().map(&request).collect()),
@@ -62,7 +63,14 @@ async fn sweep(
         };
         let results = client.call_many(ranges.iter().map(batch).collect()).await;
         for (range, result) in ranges.iter().zip(results) {
-            let Reply::Answers(answers) = result? else { continue };
+            let answers = match result {
+                Ok(Reply::Answers(answers)) => answers,
+                Ok(_) => continue,
+                Err(error) => {
+                    let commands = range.clone().map(&request).collect();
+                    across::split(error, &mut plain, commands, Consistency::Linearizable).await?
+                }
+            };
             range.clone().zip(answers).for_each(|(number, answer)| check(number, answer));
             bar.inc(range.end - range.start);
         }
@@ -72,21 +80,21 @@ async fn sweep(
 }
 
 /// Writes every key once.
-pub async fn prepare(client: &mut Client, many: &Many, db: u8) -> Result<(), Error> {
-    let size = many.value_bytes as usize;
+async fn prepare(session: &mut Session, many: &Many) -> Result<(), Error> {
+    let (size, db) = (many.value_bytes as usize, session.options.db);
     let set = |number| {
         let name = name_of(number);
         let mut value = Vec::with_capacity(size);
         values::put_value(&name, 0, size, &mut value);
         Command::set(Key { db, name: name.into() }, value)
     };
-    sweep(client, many, set, |_, _| ()).await
+    sweep(session, many, set, |_, _| ()).await
 }
 
 /// Executes `seed`.
 pub async fn write(session: &mut Session, many: &Many) -> Outcome {
     let start = Instant::now();
-    prepare(&mut session.client, many, session.options.db).await?;
+    prepare(session, many).await?;
     let seconds = start.elapsed().as_secs_f64();
     let rate = many.keys as f64 / seconds;
     let text = format!("{} keys written in {seconds:.1} s, {rate:.0} keys/s", many.keys);
@@ -99,7 +107,7 @@ pub async fn read(session: &mut Session, many: &Many) -> Outcome {
     let db = session.options.db;
     let (mut good, mut missing, mut wrong) = (0u64, 0u64, 0u64);
     let get = |number| Command::Get(Key { db, name: name_of(number).into() });
-    sweep(&mut session.client, many, get, |number, answer| {
+    sweep(session, many, get, |number, answer| {
         let Answer::Item(Some(item)) = answer else { return missing += 1 };
         let has_size = item.value.len() == many.value_bytes as usize;
         match has_size && values::is_valid(&name_of(number), &item.value) {

@@ -11,7 +11,7 @@ use raftcache::encoding::Wire;
 use raftcache::request::shards::{
     Change, FIRST_NAME, MAX_SHARDS, Map, Order, Report, Shard, ShardId, Stage,
 };
-use raftcache::request::{ErrorKind, Value};
+use raftcache::request::{ErrorKind, SecurityChange, Value};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -319,6 +319,9 @@ async fn add(session: &Session, addresses: &[String], is_confirmed: bool) -> Out
                 format!("a cluster has at most {MAX_SHARDS} shards")
             }
             None if *settings == first.report.settings => continue,
+            None if settings.replace("not required", "required") == first.report.settings => {
+                continue;
+            }
             None => format!("it has {settings}; the cluster has {}", first.report.settings),
         };
         return Err(refused(format!("cannot add {}: {reason}", contact.client.address())));
@@ -327,6 +330,10 @@ async fn add(session: &Session, addresses: &[String], is_confirmed: bool) -> Out
         return Err(refused("no shard was added"));
     }
     for contact in new.iter_mut().filter(|it| map.get(it.report.shard.id).is_none()) {
+        // Only the requirement of TLS can still differ. The shard's leader checks the certificates.
+        if contact.report.settings != first.report.settings {
+            contact.client.secure(SecurityChange::RequireTls(true)).await?;
+        }
         contact.link(first.shard(), 0, true).await?;
     }
     if map.revision == 0 {

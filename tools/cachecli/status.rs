@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raftcache::client::Error;
 use raftcache::format::Program;
+use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -17,7 +18,7 @@ use crate::args::{Options, Output};
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
 use crate::upgrade::version_at;
-use crate::{memory, security};
+use crate::{across, memory, security};
 
 /// How long to wait for a node's status. A healthy node answers at once.
 pub const PATIENCE: Duration = Duration::from_secs(1);
@@ -39,9 +40,16 @@ pub struct Node {
     pub security: Option<Security>,
     /// The eviction policy, if the node has its own and has told it.
     pub policy: Option<EvictionPolicy>,
+    /// The name of its shard, in the status of a cluster with shards.
+    shard: Option<String>,
 }
 
 impl Node {
+    /// Its name in the lines below the table.
+    fn name(&self) -> String {
+        self.shard.as_ref().map(|it| format!("{it}/")).unwrap_or_default() + &self.member.name
+    }
+
     /// The status of the node at the member's address, whichever that is.
     fn answer(&self) -> Option<&Status> {
         self.status.as_ref().ok().or(self.stranger.as_ref())
@@ -105,7 +113,7 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
-    Node { member, status, stranger, version, security, policy }
+    Node { member, status, stranger, version, security, policy, shard: None }
 }
 
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
@@ -113,11 +121,14 @@ pub async fn ask_all(session: &mut Session) -> Result<Vec<Node>, Error> {
     let members = ask_members(session).await?;
     // Its node would count this connection among the clients without a password.
     session.client.disconnect();
-    let asked: JoinSet<_> =
-        members.into_iter().map(|member| ask(session.options.clone(), member)).collect();
+    Ok(ask_each(&session.options, members).await)
+}
+
+async fn ask_each(options: &Options, members: Vec<MemberInfo>) -> Vec<Node> {
+    let asked: JoinSet<_> = members.into_iter().map(|it| ask(options.clone(), it)).collect();
     let mut nodes = asked.join_all().await;
     nodes.sort_by(|a, b| (&a.member.name, a.member.node).cmp(&(&b.member.name, b.member.node)));
-    Ok(nodes)
+    nodes
 }
 
 /// Asks the node of the session, which knows no members because it hasn't joined a cluster.
@@ -133,29 +144,46 @@ async fn ask_newcomer(session: &mut Session) -> Result<Node, Error> {
 /// `status`
 pub async fn show(session: &mut Session) -> Outcome {
     let mut nodes = ask_all(session).await?;
-    if nodes.is_empty() {
+    let (own, shards) = if nodes.is_empty() {
         nodes.push(ask_newcomer(session).await?);
+        Default::default()
+    } else {
+        across::shards(session).await?
+    };
+    let mut near = if shards.is_empty() { Vec::new() } else { std::mem::take(&mut nodes) };
+    for shard in &shards {
+        let options = &session.options;
+        let found = match shard.id == own {
+            true => std::mem::take(&mut near),
+            false => ask_each(options, across::members_of(options, shard).await).await,
+        };
+        nodes.extend(found.into_iter().map(|it| Node { shard: Some(shard.name.clone()), ..it }));
     }
     let is_denied = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
     if let Some(denial) = nodes.iter().filter_map(|node| node.status.as_ref().err()).find(is_denied)
     {
         return Err(denial.clone().into());
     }
-    let home = home(&nodes);
-    let commit = nodes.iter().filter_map(|node| Some(node.of(home)?.commit)).max().unwrap_or(0);
-    let lag = |node: &Node| Some(commit.saturating_sub(node.of(home)?.applied));
-    let rows: Vec<_> = nodes.iter().map(|node| row(node, lag(node))).collect();
-    let json: Vec<_> = nodes.iter().map(|node| node_json(node, lag(node))).collect();
-    let warnings: String = nodes.iter().map(|node| warnings(node, home)).collect();
-    let own = nodes.iter().filter(|node| node.of(home).is_some());
-    let reports: Vec<_> =
-        own.filter_map(|node| Some((&*node.member.name, node.security?))).collect();
-    let applied = nodes.iter().filter_map(|node| Some((node.of(home)?.applied, node.security?)));
-    let latest = applied.filter(|&(index, _)| index > 0).max_by_key(|&(index, _)| index);
-    let summary = security::summary(&reports, latest.map(|(_, security)| security));
-    let note = summary + &warnings + &memory_warnings(&nodes, home);
-    let has_leader = nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
-    let is_split = warn_of_several_clusters(&session.options, &nodes).await;
+    let (mut rows, mut json, mut reports) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut note, mut latest, mut has_leader) = (String::new(), None, true);
+    for nodes in nodes.chunk_by(|a, b| a.shard == b.shard) {
+        let shard = shards.iter().find(|it| Some(&it.name) == nodes[0].shard.as_ref());
+        let home = shard.map_or_else(|| home(nodes), |it| it.id);
+        let commit = nodes.iter().filter_map(|it| Some(it.of(home)?.commit)).max().unwrap_or(0);
+        let lag = |node: &Node| Some(commit.saturating_sub(node.of(home)?.applied));
+        rows.extend(nodes.iter().map(|node| row(node, lag(node))));
+        json.extend(nodes.iter().map(|node| node_json(node, lag(node))));
+        note.extend(
+            nodes.iter().map(|it| warnings(it, home)).chain([memory_warnings(nodes, home)]),
+        );
+        let own = nodes.iter().filter(|node| node.of(home).is_some());
+        reports.extend(own.filter_map(|node| Some((node.name(), node.security?))));
+        let applied = nodes.iter().filter_map(|it| Some((it.of(home)?.applied, it.security?)));
+        latest = latest.or(applied.filter(|it| it.0 > 0).max_by_key(|it| it.0));
+        has_leader &= nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
+    }
+    let note = security::summary(&reports, latest.map(|(_, security)| security)) + &note;
+    let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let exit = if has_leader && !is_split { 0 } else { UNHEALTHY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
 }
@@ -173,14 +201,16 @@ pub async fn statuses(
 }
 
 /// Warns if the addresses of `--addr` lead to different clusters, and returns whether they do.
-async fn warn_of_several_clusters(options: &Options, nodes: &[Node]) -> bool {
+async fn warn_of_several_clusters(options: &Options, nodes: &[Node], shards: &[Shard]) -> bool {
     let is_silent = |address: &String| {
         nodes.iter().any(|it| it.member.client_address == *address && it.answer().is_none())
     };
     let addresses = options.addr.iter().filter(|it| options.addr.len() > 1 && !is_silent(it));
     let mut clusters: BTreeMap<u128, Vec<String>> = BTreeMap::new();
     for (address, status) in statuses(options, addresses).await {
-        clusters.entry(status.cluster).or_default().push(address);
+        let is_shard = shards.iter().any(|it| it.id == status.cluster);
+        let cluster = if is_shard { shards[0].id } else { status.cluster };
+        clusters.entry(cluster).or_default().push(address);
     }
     clusters.remove(&0);
     if clusters.len() > 1 {
@@ -194,8 +224,8 @@ async fn warn_of_several_clusters(options: &Options, nodes: &[Node]) -> bool {
     clusters.len() > 1
 }
 
-/// Builds a table with a row for each node, and adds its version and format. Raw output doesn't get
-/// these columns, because scripts may rely on the last one.
+/// Builds a table with a row for each node, and adds its version, format and shard. Raw output
+/// doesn't get these columns, because scripts may rely on the last one.
 fn with_versions(
     nodes: &[Node],
     header: &[&str],
@@ -210,8 +240,11 @@ fn with_versions(
         json["version"] = json!(version.map(|it| &it.program.version));
         json["max_format"] = json!(version.map(|it| it.program.reads.0));
         json["cluster_format"] = json!(version.map(|it| it.format.0));
+        row.extend(node.shard.clone().inspect(|shard| json["shard"] = json!(shard)));
     }
-    Shown::rows(&[header, &["version", "format"]].concat(), &rows, json.into()).with_raw(raw)
+    let shard = nodes.iter().any(|it| it.shard.is_some()).then_some("shard");
+    Shown::rows(&[header, &["version", "format"], shard.as_slice()].concat(), &rows, json.into())
+        .with_raw(raw)
 }
 
 /// Returns the warnings that a node reports, and one if it belongs to another cluster or doesn't
@@ -224,7 +257,7 @@ fn warnings(node: &Node, home: u128) -> String {
             texts.push(format!("belongs to another cluster ({:032x})", status.cluster));
         }
     }
-    texts.iter().map(|text| format!("warning: {}: {text}\n", node.member.name)).collect()
+    texts.iter().map(|text| format!("warning: {}: {text}\n", node.name())).collect()
 }
 
 /// Returns warnings if nodes have their own memory settings, and these differ.

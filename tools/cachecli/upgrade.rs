@@ -2,11 +2,14 @@
 
 use raftcache::client::{Client, Error};
 use raftcache::format::{Format, Program};
+use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, Upgrade, Version};
 use serde_json::json;
 
-use crate::commands::{Outcome, Session};
+use crate::across;
+use crate::commands::{Failure, Outcome, Session};
 use crate::output::Shown;
+use crate::shards::client_of;
 use crate::status::ask_all;
 
 /// Asks a node for its version. `None` if it doesn't answer.
@@ -24,9 +27,11 @@ pub async fn version_at(client: &mut Client) -> Option<Version> {
 /// `upgrade`
 pub async fn run(session: &mut Session, check: bool) -> Outcome {
     refuse_first_version(session).await?;
-    let client = &mut session.client;
-    let Upgrade { from, to } =
-        if check { client.check_upgrade().await? } else { client.upgrade().await? };
+    let Upgrade { from, to } = match &across::shards(session).await?.1[..] {
+        [] if check => session.client.check_upgrade().await?,
+        [] => session.client.upgrade().await?,
+        shards => upgrade_all(session, shards, check).await?,
+    };
     let text = if from == to {
         format!("the cluster has {to}, the newest that its nodes read")
     } else if check {
@@ -35,6 +40,25 @@ pub async fn run(session: &mut Session, check: bool) -> Outcome {
         format!("the cluster has {to} now; its nodes need {}", to.readers())
     };
     Ok(Shown::text(text, json!({ "from": from.0, "to": to.0, "changed": !check && from != to })))
+}
+
+/// Checks all shards, and then raises the first one last, because the others get entries from it.
+async fn upgrade_all(session: &Session, shards: &[Shard], check: bool) -> Result<Upgrade, Failure> {
+    let mut plans = Vec::new();
+    for shard in shards {
+        let plan = client_of(&session.options, shard).check_upgrade().await;
+        plans.push(plan.inspect_err(|_| eprintln!("cachecli: shard {} isn't ready", shard.name))?);
+    }
+    let to = plans[0].to;
+    if let Some((Shard { name, .. }, plan)) = shards.iter().zip(&plans).find(|it| it.1.to != to) {
+        let reason =
+            format!("shard {name} reads {}, and the first {to}: install one version", plan.to);
+        return Err(Failure::Condition(reason));
+    }
+    for shard in shards.iter().rev().filter(|_| !check) {
+        client_of(&session.options, shard).upgrade().await?;
+    }
+    Ok(Upgrade { from: plans.iter().map(|it| it.from).fold(to, Format::min), to })
 }
 
 /// A node of version 0.1 can't even refuse an upgrade, so this does it if the client is connected

@@ -3,8 +3,12 @@
 use bytes::Bytes;
 
 use super::{Check, RestoreError, SnapshotHead};
+use crate::encoding::Wire;
 use crate::request::Key;
-use crate::request::call::export::{Counts, Dialect, Writer};
+use crate::request::call::export::Writer;
+use crate::request::call::{Object, functions};
+use crate::request::key::HIDDEN;
+use crate::request::shards::Standing;
 
 /// Why a snapshot can't be exported.
 #[derive(Debug)]
@@ -19,31 +23,54 @@ pub enum ExportError {
 #[derive(Debug)]
 pub struct Export {
     check: Check,
-    writer: Writer,
+    writer: Option<Writer>,
+    standing: Option<Bytes>,
+    /// The functions. They come last, because only those of the first shard count.
+    libraries: Option<Object>,
 }
 
 impl Export {
-    /// Begins with the head.
-    pub fn new(head: SnapshotHead, dialect: Dialect) -> Self {
-        let writer = Writer::new(dialect, head.log_time_ms, head.wall_offset_ms);
-        Self { check: Check::with_trees(head), writer }
+    /// Begins with the head, and with a file that may have the keys of other shards. Without a file,
+    /// this only checks the snapshot and finds its standing.
+    pub fn new(head: SnapshotHead, writer: Option<Writer>) -> Result<Self, ExportError> {
+        let writer = writer.map(|it| it.at(head.log_time_ms, head.wall_offset_ms));
+        let check = match writer {
+            Some(_) => Check::with_trees(head),
+            None => Check::new(head.encoded().into()).map_err(ExportError::Damaged)?,
+        };
+        Ok(Self { check, writer, standing: None, libraries: None })
     }
 
     /// Returns the next bytes of the file, with the keys that this piece completes.
     pub fn push(&mut self, piece: Bytes) -> Result<Vec<u8>, ExportError> {
         let mut refused = None;
         let checked = self.check.push_and_see(piece, |db, item| {
-            if refused.is_none() && self.writer.add(db, item.name(), &item.object()).is_err() {
+            let is_hidden = |name: &str| db == HIDDEN && item.name() == name.as_bytes();
+            if is_hidden(Standing::KEY) {
+                self.standing = Some(item.value_bytes());
+            }
+            let Some(writer) = &mut self.writer else { return };
+            if is_hidden(functions::HIDDEN[0]) {
+                self.libraries = Some(item.object());
+            } else if refused.is_none() && writer.add(db, item.name(), &item.object()).is_err() {
                 refused = Some(Key { db, name: Bytes::copy_from_slice(item.name()) });
             }
         });
         checked.map_err(ExportError::Damaged)?;
-        refused.map_or_else(|| Ok(self.writer.take()), |key| Err(ExportError::TimedField(key)))
+        let bytes = self.writer.as_mut().map(Writer::take).unwrap_or_default();
+        refused.map_or(Ok(bytes), |key| Err(ExportError::TimedField(key)))
     }
 
-    /// Returns the last bytes of the file, if no key of the snapshot is missing or differs.
-    pub fn finish(self) -> Result<(Vec<u8>, Counts), ExportError> {
+    /// Returns the unfinished file and the standing of a shard, if no key is missing or differs.
+    pub fn finish(mut self) -> Result<(Option<Writer>, Option<Standing>), ExportError> {
         self.check.finish().map_err(ExportError::Damaged)?;
-        Ok(self.writer.finish())
+        let standing = self.standing.map(Standing::decode_all).transpose();
+        let standing = standing.map_err(|error| ExportError::Damaged(error.into()))?;
+        if let (Some(writer), Some(all)) = (&mut self.writer, &self.libraries)
+            && standing.as_ref().is_none_or(Standing::is_first)
+        {
+            writer.add(HIDDEN, functions::HIDDEN[0].as_bytes(), all).expect("it is no hash");
+        }
+        Ok((self.writer, standing))
     }
 }

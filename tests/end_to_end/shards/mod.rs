@@ -2,6 +2,7 @@
 
 mod commands;
 mod faults;
+mod operating;
 
 use std::process::{Command, Output};
 

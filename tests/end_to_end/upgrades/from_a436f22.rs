@@ -10,7 +10,7 @@ const OLD: &str = "0.2.0";
 
 #[test]
 #[ignore = "needs version 0.2: run `make upgrades`"]
-fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
+fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded_and_grows() {
     let mut rollout = Rollout::start(assert_executes_new_command);
     let (old, new) = (released("cached"), Path::new(CACHED));
     let restart = rollout.roll(&old);
@@ -26,6 +26,30 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
         &restart,
         &[("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)],
     );
+    grow(&mut rollout.cluster);
+}
+
+/// Adds a shard while a client of each node counts, and gets no error.
+fn grow(cluster: &mut Cluster) {
+    let new = cluster.add();
+    cluster.nodes[new].flags.push("--shard=b".to_owned());
+    cluster.nodes[new].start();
+    cluster.nodes[new].wait_warning("shards add");
+    let (old, new) = (&cluster.nodes[..new], &cluster.nodes[new]);
+    let mut clients = Vec::from_iter(old.iter().map(|it| RespClient::to(&it.address)));
+    let keys = clients[0].ask(&["DBSIZE"]).integer().unwrap();
+    let line = format!("shards add --yes {}", new.address);
+    std::thread::scope(|scope| {
+        let adding = scope.spawn(|| cli(CACHECLI, &old[0], &line, 0));
+        for round in (1..).take_while(|&round| round == 1 || !adding.is_finished()) {
+            for key in 0..100 {
+                let reply = clients[key % 3].ask(&["INCR", &format!("counter{key}")]);
+                assert_eq!(reply.text(), format!(":{round}"));
+            }
+        }
+    });
+    assert_eq!(RespClient::to(&new.address).ask(&["DBSIZE"]).integer(), Some(keys + 100));
+    assert!(new.user().status().unwrap().keys as i64 > keys / 3);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Mutex, MutexGuard};
@@ -15,17 +15,15 @@ use bytes::{Buf, Bytes};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::client::{Client, Error};
 use raftcache::fsm::snapshot::{Export, ExportError};
-use raftcache::request::call::export::Dialect;
+use raftcache::request::call::export::Writer;
 use raftcache::request::{BackupChunk, BackupStep, Reply, Request};
 use raftcache::storage::backup;
 use raftcache::wal::WalError;
 use tokio::runtime::Runtime;
 
-use super::{cannot, describe};
+use super::{Part, not_written};
 use crate::args::{Options, Output};
-use crate::commands::{Failure, Outcome};
-use crate::export;
-use crate::output::Shown;
+use crate::commands::Failure;
 
 /// The time after which a node that still prepares the backup is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
@@ -33,27 +31,22 @@ const ASK_AGAIN: Duration = Duration::from_millis(20);
 /// The time between requests while the target is slow. The shortest idle timeout is one second.
 const KEEP_ALIVE: Duration = Duration::from_millis(250);
 
-/// The form in which the state is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Product {
-    Backup,
-    Rdb(Dialect),
-}
-
-/// The place that a backup is written to. Only a file can be emptied for another attempt.
-#[derive(Clone, Copy)]
-pub enum Target<'a> {
-    File(&'a File),
+/// The place that a backup is written to. Only a file can be cut back for another attempt.
+pub enum Target {
+    File(File),
     Stdout,
 }
 
-impl Target<'_> {
-    fn write(self, bytes: &[u8]) -> Result<(), Stop> {
-        let written = match self {
-            Self::File(mut file) => file.write_all(bytes),
-            Self::Stdout => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
-        };
-        written.map_err(Stop::Target)
+impl Target {
+    pub fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        match self.file() {
+            Some(mut file) => file.write_all(bytes),
+            None => io::stdout().write_all(bytes).and_then(|()| io::stdout().flush()),
+        }
+    }
+
+    fn file(&self) -> Option<&File> {
+        if let Self::File(file) = self { Some(file) } else { None }
     }
 }
 
@@ -82,26 +75,25 @@ impl From<ExportError> for Stop {
     }
 }
 
-/// Copies a backup to the target, which errors call `name`. Then `store` makes it durable.
-pub fn run(
+/// Appends a backup to the target, which errors call `name`. A writer converts it on the way.
+pub fn run<'a>(
+    runtime: &'a Runtime,
     options: &Options,
-    product: Product,
-    target: Target,
+    writer: Option<Writer>,
+    target: &'a Target,
     name: &Path,
-    store: impl FnOnce() -> io::Result<()> + Send,
-) -> Outcome {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime with one thread can always be built");
-    let not_written = |error| Failure::Condition(cannot("write", name, error));
+) -> Result<(Part, Attempt<'a>), Failure> {
+    let not_written = not_written(name);
+    let start = target.file().map_or(Ok(0), |mut it| it.stream_position()).map_err(not_written)?;
     let mut queue: VecDeque<_> = options.addr.iter().map(|it| options.client(&[it])).collect();
     let (mut patience, mut refusal) = (options.timeout(), None);
     loop {
         let client = queue.pop_front().expect("the failure of the last address ends the loop");
         let address = client.address().to_owned();
         let mut attempt =
-            Attempt::new(&runtime, client, product, target, queue.front().map(|_| patience));
+            Attempt::new(runtime, client, writer.clone(), target, queue.front().map(|_| patience));
         match attempt.copy() {
-            Ok(shown) => return attempt.finish(store).map(|()| shown).map_err(not_written),
+            Ok(part) => return Ok((part, attempt)),
             Err(Stop::Target(error)) => return Err(not_written(error)),
             Err(Stop::Data(failure)) => return Err(failure),
             Err(Stop::Stalled) => {
@@ -125,8 +117,10 @@ pub fn run(
                 refusal = Some(failure);
             }
         }
-        if let Target::File(mut file) = target {
-            file.set_len(0).and_then(|()| file.rewind()).map_err(not_written)?;
+        if let Some(mut file) = target.file() {
+            file.set_len(start)
+                .and_then(|()| file.seek(SeekFrom::Start(start)))
+                .map_err(not_written)?;
         }
     }
 }
@@ -137,11 +131,11 @@ fn is_denial(failure: &Failure) -> bool {
 }
 
 /// Reads a backup from one node, and writes the product to the target.
-struct Attempt<'a> {
+pub struct Attempt<'a> {
     runtime: &'a Runtime,
     client: Client,
-    product: Product,
-    target: Target<'a>,
+    writer: Option<Writer>,
+    target: &'a Target,
     /// The time to wait for a chunk; `None` if no other node is left.
     patience: Option<Duration>,
     /// The size of the backup; 0 before the first chunk.
@@ -158,8 +152,8 @@ impl<'a> Attempt<'a> {
     fn new(
         runtime: &'a Runtime,
         client: Client,
-        product: Product,
-        target: Target<'a>,
+        writer: Option<Writer>,
+        target: &'a Target,
         patience: Option<Duration>,
     ) -> Self {
         let style = ProgressStyle::with_template("{wide_bar} {bytes}/{total_bytes} {eta} {msg}");
@@ -168,7 +162,7 @@ impl<'a> Attempt<'a> {
         Self {
             runtime,
             client,
-            product,
+            writer,
             target,
             patience,
             size_bytes,
@@ -184,44 +178,37 @@ impl<'a> Attempt<'a> {
     }
 
     /// Copies the backup, and compares its checksums on the way.
-    fn copy(&mut self) -> Result<Shown, Stop> {
+    fn copy(&mut self) -> Result<Part, Stop> {
         if !self.client.is_connected() {
             self.step(BackupStep::Begin).map_err(Stop::Node)?;
         }
         let name = format!("the snapshot of {}", self.client.address());
-        let copied = match self.product {
-            Product::Backup => self.read_backup(&name),
-            Product::Rdb(dialect) => self.convert(&name, dialect),
-        };
+        let copied = self.read_blocks(&name);
         self.progress.finish_and_clear();
         self.stop.take().map_or(copied, Err)
     }
 
-    fn read_backup(&mut self, name: &str) -> Result<Shown, Stop> {
-        let mut reader = backup::open(self, name)?;
-        while reader.next_block()?.is_some() {}
-        Ok(describe(&reader, "the backup is complete")?)
-    }
-
-    /// Writes each block of the backup as a part of an RDB file.
-    fn convert(&mut self, name: &str, dialect: Dialect) -> Result<Shown, Stop> {
-        let (target, attempt) = (self.target, Shared(Mutex::new(self)));
+    /// Checks each block of the backup, and for an export writes it as a part of the RDB file.
+    fn read_blocks(&mut self, name: &str) -> Result<Part, Stop> {
+        let (target, writer) = (self.target, self.writer.clone());
+        let attempt = Shared(Mutex::new(self));
         let mut reader = backup::open(&attempt, name)?;
-        let head = backup::head_of(&reader)?;
-        let (index, mut export) = (head.applied, Export::new(head, dialect));
+        let mut export = Export::new(backup::head_of(&reader)?, writer)?;
         while let Some(block) = reader.next_block()? {
-            attempt.lock().keep_alive_during(|| target.write(&export.push(block)?))?;
+            let write = || target.write(&export.push(block)?).map_err(Stop::Target);
+            attempt.lock().keep_alive_during(write)?;
         }
-        let (end, counts) = export.finish()?;
-        target.write(&end).map(|()| export::describe(counts, index))
+        let (writer, standing) = export.finish()?;
+        Ok(Part::of(&reader, standing, writer)?)
     }
 
-    /// Stores the product. The node's metrics count only a backup, which `cached restore` can use.
-    fn finish(&mut self, store: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    /// Stores a backup, and has the node's metrics count it.
+    pub fn finish(
+        &mut self,
+        store: impl FnOnce() -> Result<(), Failure> + Send,
+    ) -> Result<(), Failure> {
         self.keep_alive_during(store)?;
-        if self.product == Product::Backup
-            && let Err(error) = self.step(BackupStep::Finish)
-        {
+        if let Err(error) = self.step(BackupStep::Finish) {
             eprintln!("cachecli: warning: the node's metrics won't show this backup: {error}");
         }
         Ok(())
@@ -272,8 +259,8 @@ impl<'a> Attempt<'a> {
             std::thread::sleep(ASK_AGAIN);
         };
         self.size_bytes = size_bytes;
-        if let (Product::Backup, target) = (self.product, self.target) {
-            self.keep_alive_during(|| target.write(&bytes))?;
+        if let (None, target) = (&self.writer, self.target) {
+            self.keep_alive_during(|| target.write(&bytes)).map_err(Stop::Target)?;
         }
         self.offset += bytes.len() as u64;
         self.progress.set_message("");

@@ -51,8 +51,8 @@ pub struct Counts {
 pub(crate) struct TimedField;
 
 /// Collects the bytes of a file until they are taken.
-#[derive(Debug)]
-pub(crate) struct Writer {
+#[derive(Debug, Clone)]
+pub struct Writer {
     dialect: Dialect,
     context: Context,
     /// The selected database; `None` before the first key.
@@ -64,20 +64,24 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Begins a file of the data at the log time `now_ms`, when the wall clock is `offset_ms` ahead.
-    pub fn new(dialect: Dialect, now_ms: u64, offset_ms: i64) -> Self {
+    /// Begins a file.
+    pub fn new(dialect: Dialect) -> Self {
         let magic = match dialect {
             Dialect::Common => b"REDIS0010",
             Dialect::Redis => b"REDIS0012",
             Dialect::Valkey => b"VALKEY080",
         };
-        let (context, counts) =
-            (Context { now_ms, offset_ms, ..Context::default() }, Counts::default());
+        let (context, counts) = Default::default();
         Self { dialect, context, db: None, pending: magic.into(), checksum: 0, counts }
     }
 
+    /// Goes on with data of the log time `now_ms`, when the wall clock is `offset_ms` ahead.
+    pub(crate) fn at(self, now_ms: u64, offset_ms: i64) -> Self {
+        Self { context: Context { now_ms, offset_ms, ..Context::default() }, ..self }
+    }
+
     /// Adds a key unless it has expired. Of the hidden database, it adds only the libraries.
-    pub fn add(&mut self, db: u8, name: &[u8], object: &Object) -> Result<(), TimedField> {
+    pub(crate) fn add(&mut self, db: u8, name: &[u8], object: &Object) -> Result<(), TimedField> {
         let mut events = Events::default();
         let data = &Data::new(&mut [], None, self.context, Budget::UNLIMITED, false, &mut events);
         if db == HIDDEN {
@@ -108,7 +112,7 @@ impl Writer {
     }
 
     /// Returns the next bytes of the file.
-    pub fn take(&mut self) -> Vec<u8> {
+    pub(crate) fn take(&mut self) -> Vec<u8> {
         // This CRC is reflected, so its state is its result in reverse.
         let mut digest = CHECKSUM.digest_with_initial(self.checksum.reverse_bits());
         digest.update(&self.pending);

@@ -1,0 +1,110 @@
+//! Lets the commands that were made for one cluster reach all its shards.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use raftcache::client::{Client, Error};
+use raftcache::format::Format;
+use raftcache::request::shards::{CROSSSLOT, Shard, ShardId, slot_of};
+use raftcache::request::{Answer, Batch, Command, Consistency, MemberInfo, Reply, Request, Value};
+
+use crate::args::Options;
+use crate::commands::Session;
+use crate::shards::{client_of, map_at};
+use crate::status::PATIENCE;
+
+/// Returns the id of the session's cluster, and all shards, the first one first. There are none if
+/// that cluster isn't a shard of its map, or doesn't show the map to this user.
+pub async fn shards(session: &Session) -> Result<(ShardId, Vec<Shard>), Error> {
+    let client = &mut session.options.client(&[session.client.address()]);
+    // Older versions close the connection at a request that they don't know.
+    if !client.version().await.is_ok_and(|it| it.format >= Format::V3) {
+        return Ok(Default::default());
+    }
+    match map_at(client).await {
+        Ok((own, map)) if map.revision > 0 && map.get(own).is_some() => Ok((own, map.shards)),
+        Err(Error::Unreachable(why) | Error::Unknown(why)) => Err(Error::Unreachable(why)),
+        _ => Ok(Default::default()),
+    }
+}
+
+/// Asks a shard for its members. Without an answer, they are the map's voters, named by address.
+pub async fn members_of(options: &Options, shard: &Shard) -> Vec<MemberInfo> {
+    let mut client = client_of(options, shard).with_timeout(options.timeout().min(PATIENCE));
+    let listed = shard.nodes.iter().cloned().map(|it| MemberInfo {
+        name: it.client_address.clone(),
+        node: it.id,
+        peer_address: it.peer_address,
+        client_address: it.client_address,
+        voter: true,
+        leader: false,
+        durable: None,
+    });
+    client.members().await.ok().filter(|it| !it.is_empty()).unwrap_or_else(|| listed.collect())
+}
+
+fn crosses_slots(error: &Error) -> bool {
+    matches!(error, Error::Refused(_, reason) if reason == CROSSSLOT)
+}
+
+/// Runs a command of Redis. A node splits a write by slots only if it comes without a session.
+pub async fn run_call(
+    Session { client, options, .. }: &mut Session,
+    words: &[Bytes],
+    consistency: Consistency,
+) -> Result<Value, Error> {
+    let is_split = matches!(&words[0].to_ascii_lowercase()[..], b"mset" | b"del" | b"unlink");
+    match client.run_call_with(options.db, words, consistency).await {
+        Err(error) if is_split && crosses_slots(&error) => {
+            options.client(&[client.address()]).run_call(options.db, words).await
+        }
+        result => result,
+    }
+}
+
+/// Runs commands that have one key each: together, or with shards those of each slot.
+pub async fn run_batch(
+    Session { client, options, .. }: &mut Session,
+    commands: Vec<Command>,
+    consistency: Consistency,
+) -> Result<Vec<Answer>, Error> {
+    match client.run_batch(Batch::all(commands.clone()), consistency).await {
+        Ok(answers) => Ok(answers.unwrap_or_default()),
+        Err(it) => split(it, &mut options.client(&[client.address()]), commands, consistency).await,
+    }
+}
+
+/// Sends a batch for each slot, if the error of the whole batch is CROSSSLOT. The client should have
+/// no session, which would wait for each write.
+pub async fn split(
+    error: Error,
+    client: &mut Client,
+    commands: Vec<Command>,
+    consistency: Consistency,
+) -> Result<Vec<Answer>, Error> {
+    if !crosses_slots(&error) {
+        return Err(error);
+    }
+    let mut parts = BTreeMap::<_, Vec<_>>::new();
+    for (i, command) in commands.iter().enumerate() {
+        command.each_key(&mut |key| parts.entry(slot_of(&key.name)).or_default().push(i));
+    }
+    let requests = parts.values().map(|part| {
+        let batch = Batch::all(part.iter().map(|&i| commands[i].clone()).collect());
+        Request::Run { batch, consistency, session: None }
+    });
+    let results = client.call_many(requests.collect()).await;
+    let has_written = commands[0].is_write()
+        && results.iter().any(|it| matches!(it, Ok(_) | Err(Error::Unknown(_))));
+    let mut answers = vec![Answer::Done; commands.len()];
+    for (part, result) in parts.into_values().zip(results) {
+        match result {
+            Ok(Reply::Answers(all)) => {
+                part.into_iter().zip(all).for_each(|it| answers[it.0] = it.1)
+            }
+            Err(it) if has_written => return Err(Error::Unknown(format!("for some keys: {it}"))),
+            result => _ = result?,
+        }
+    }
+    Ok(answers)
+}

@@ -1,0 +1,110 @@
+//! The snapshots that together have all data: that of a cluster, or one of each shard.
+//!
+//! A shard's snapshot has the map, and names the slots whose keys it stores. So the first snapshot
+//! leads to the others with no right but `backup`, and the files themselves show that they fit.
+
+use jiff::Timestamp;
+use raftcache::request::call::export::Writer;
+use raftcache::request::shards::{FIRST_NAME, Shard, Standing};
+use raftcache::storage::backup;
+use raftcache::wal::{DiskFile, SnapshotReader, WalError};
+use serde_json::{Value, json};
+
+use crate::commands::Failure;
+use crate::output::{Shown, size};
+
+/// A snapshot that was read to its end.
+pub struct Part {
+    cluster: u128,
+    /// `None` in a cluster that never had shards.
+    pub standing: Option<Standing>,
+    /// The unfinished RDB file of an export, with this part and those before it.
+    pub writer: Option<Writer>,
+    pub index: u64,
+    text: String,
+    json: Value,
+}
+
+impl Part {
+    pub fn of<F: DiskFile>(
+        reader: &SnapshotReader<F>,
+        standing: Option<Standing>,
+        writer: Option<Writer>,
+    ) -> Result<Self, WalError> {
+        let head = backup::head_of(reader)?;
+        let (keys, bytes, index) = (head.keys(), reader.read_bytes(), head.applied);
+        let members = reader.meta().membership.iter().map(|(_, member)| &member.name);
+        let mut members: Vec<_> = members.collect();
+        members.sort();
+        let written = match Timestamp::from_second((head.written_ms() / 1000) as i64) {
+            Ok(time) if head.written_ms() > 0 => format!(", last written at {time}"),
+            _ => String::new(),
+        };
+        let mut json = json!({
+            "keys": keys,
+            "bytes": bytes,
+            "index": index,
+            "written_ms": head.written_ms(),
+            "state_hash": format!("{:016x}", head.contents_hash),
+            "cluster": reader.cluster().to_string(),
+            "members": members,
+        });
+        standing.iter().for_each(|it| json["shard"] = json!(it.name));
+        let text = format!("{keys} keys in {}, at index {index}{written}", size(bytes));
+        Ok(Self { cluster: reader.cluster().0, standing, writer, index, text, json })
+    }
+
+    /// The name of its shard.
+    pub fn name(&self) -> &str {
+        self.standing.as_ref().map_or(FIRST_NAME, |it| &it.name)
+    }
+
+    /// The other shards that have slots.
+    pub fn others(&self) -> impl Iterator<Item = &Shard> {
+        let all = self.standing.iter().flat_map(|it| it.map.shards.iter().map(|s| (it.id, s)));
+        all.filter(|(own, it)| it.id != *own && it.slots.count() > 0).map(|(_, it)| it)
+    }
+}
+
+/// The name of a shard's file in a directory.
+pub fn file_name(shard: &str) -> String {
+    shard.replace('%', "%25").replace('/', "%2F") + ".backup"
+}
+
+/// Checks that the parts so far have each of their slots once. Returns the next shard, if any.
+pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
+    let Some(own) = parts[0].standing.as_ref().filter(|_| parts[0].others().count() > 0) else {
+        return Ok(None);
+    };
+    let mut shards = [own.map.get(own.id)].into_iter().chain(parts[0].others().map(Some));
+    for (part, shard) in parts.iter().zip(&mut shards) {
+        match (shard, &part.standing) {
+            (Some(shard), Some(it)) if (part.cluster, it.first) == (shard.id, own.first) => {
+                if (it.map.moved_at, &it.slots) != (own.map.moved_at, &shard.slots) {
+                    return Err(Failure::Moved);
+                }
+            }
+            _ => {
+                let name = shard.map_or(&own.name, |it| &it.name);
+                return Err(Failure::Condition(format!(
+                    "the snapshot for shard {name} is of a cluster that isn't linked with the others"
+                )));
+            }
+        }
+    }
+    Ok(shards.next().flatten().cloned())
+}
+
+/// Describes a backup that is in this state.
+pub fn describe(parts: &[Part], state: &str) -> Shown {
+    if let [part] = parts {
+        let only = part.others().next().map(|_| format!(" of shard {} alone", part.name()));
+        let text = format!("the backup{} is {state}: {}", only.unwrap_or_default(), part.text);
+        return Shown::text(text, part.json.clone());
+    }
+    let lines = String::from_iter(parts.iter().map(|it| format!("\n  {}: {}", it.name(), it.text)));
+    let all = Vec::from_iter(parts.iter().map(|it| &it.json));
+    let sum = |field| all.iter().filter_map(|it| it.get(field)?.as_u64()).sum::<u64>();
+    let json = json!({ "keys": sum("keys"), "bytes": sum("bytes"), "shards": all });
+    Shown::text(format!("the backup of {} shards is {state}:{lines}", parts.len()), json)
+}
