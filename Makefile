@@ -85,7 +85,7 @@ clean: ## remove all build results
 clean-data: ## delete the data of the nodes
 	rm -rf '$(DATA)'
 
-sim: ## simulate SEEDS clusters with faults; SEED=7 VERBOSE=1 repeats one and prints its events
+sim: ## simulate SEEDS clusters with faults, and a tenth as many or SHARD_SEEDS with shards; SEED=7 VERBOSE=1 repeats one and prints its events
 	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(shell date +%s)000) \
 		$(SIM) seeds -- --nocapture
 
@@ -103,7 +103,7 @@ check: lint test ## check format, lints, documentation and tests; changes no fil
 	$(CARGO) test --locked $(COMPARISON)
 
 verify: ## run the long checks that .ci/run leaves out
-	$(MAKE) sim SEEDS=2000
+	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) mutants
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored

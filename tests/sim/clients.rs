@@ -13,7 +13,7 @@ use raftcache::request::{
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
-use super::checkers::linearizability::{Action, Operation, Value};
+use super::checkers::linearizability::{Action, History, Operation, Value};
 use super::checkers::{atomicity, stale, ttl};
 use super::collections::{as_for_string, call, write_pair};
 use super::plan::{MS, Plan, SECOND};
@@ -79,7 +79,21 @@ struct Waiting {
     is_retry: bool,
 }
 
+/// The replies to all clients, for the checkers.
+#[derive(Default)]
+pub struct Told {
+    pub history: History,
+    pub mortal: Vec<ttl::Event>,
+    pub stale: Vec<stale::Seen>,
+    /// The results of acknowledged increments, and the number of those with an unknown outcome.
+    pub increments: Vec<i64>,
+    pub unknown_increments: usize,
+    /// The versions of each key, each after its place in the order of events.
+    versions: BTreeMap<&'static str, Vec<(u64, u64)>>,
+}
+
 pub struct Client {
+    shard: usize,
     /// The machine that it is connected to, and the number of the process.
     at: Option<(usize, u64)>,
     connection: u64,
@@ -103,6 +117,7 @@ pub struct Client {
 impl Client {
     pub fn new(rng: &mut Xoshiro256PlusPlus, plan: &Plan) -> Self {
         Self {
+            shard: 0,
             at: None,
             connection: 0,
             waiting: None,
@@ -134,7 +149,9 @@ impl Client {
         self.session.filter(|_| act.is_write()).map(|session| SessionStamp { session, sequence })
     }
 
-    fn request(&self, act: &Act) -> Request {
+    fn request(&self, act: &Act, plan: &Plan) -> Request {
+        let tagged = |name: &str| plan.tag(if PAIR.contains(&name) { "p" } else { name }) + name;
+        let key = |name: &str| Key::new(tagged(name));
         let get = |name: &&'static str| Command::Get(key(name));
         let text = |value: Value| format!("{value}{:1$}", "", self.padding_bytes).into();
         let set = |name: &'static str, value: Value, expiry, condition| Command::Set {
@@ -153,11 +170,13 @@ impl Client {
                 vec![set(name, *new, Expiry::Never, Condition::IfValue(text(*old)))]
             }
             Act::Increment if self.has_collections => {
-                vec![call(&format!("RPUSH {COUNTER} {:040}", self.connection))]
+                vec![call(&format!("RPUSH {} {:040}", tagged(COUNTER), self.connection))]
             }
-            Act::WritePair(value) if self.has_collections => write_pair(PAIR, *value),
+            Act::WritePair(value) if self.has_collections => {
+                write_pair(PAIR, *value, &plan.tag("p"))
+            }
             Act::ReadPair if self.has_collections => {
-                PAIR.map(|name| call(&format!("HGETALL {name}"))).into()
+                PAIR.map(|name| call(&format!("HGETALL {}", tagged(name)))).into()
             }
             Act::Increment => vec![Command::Increment { key: key(COUNTER), by: 1 }],
             Act::WritePair(value) => PAIR.iter().map(|name| plain(name, *value)).collect(),
@@ -177,13 +196,9 @@ impl Client {
     }
 }
 
-fn key(name: &'static str) -> Key {
-    Key::new(name)
-}
-
 /// The key with a TTL.
 pub fn mortal() -> Key {
-    key(MORTAL)
+    Key::new(MORTAL)
 }
 
 /// The number that a value contains.
@@ -283,7 +298,7 @@ impl World {
         };
         let it = &mut self.clients[client];
         let ticket = Ticket { connection: it.connection, number };
-        let request = Box::new(it.request(&act));
+        let request = Box::new(it.request(&act, &self.plan));
         let first = again.as_ref().map_or((called_at, now), |w| (w.called_at, w.called_us));
         it.waiting = Some(Waiting {
             ticket,
@@ -295,7 +310,7 @@ impl World {
         });
         let delay = self.within(self.plan.delay_us);
         self.after(delay, Event::Request { machine, epoch, ticket, request });
-        self.after(TIMEOUT_US, Event::ClientTimeout { client, ticket });
+        self.after(TIMEOUT_US * self.plan.timeouts(), Event::ClientTimeout { client, ticket });
     }
 
     /// Checks that a node that runs and is not suspended replies in time, if only to say that the
@@ -310,7 +325,7 @@ impl World {
         let slack = self.plan.delay_us.1 + self.plan.drift_ppm as u64 * 4;
         if self.process(machine, epoch).is_some() && !was_paused {
             assert!(
-                now - delivered <= ANSWERED_WITHIN_US + slack,
+                now - delivered <= (ANSWERED_WITHIN_US + slack) * self.plan.timeouts(),
                 "n{} did not reply in time to {waiting:?}",
                 machine + 1
             );
@@ -318,6 +333,7 @@ impl World {
     }
 
     fn connect(&mut self, client: usize) {
+        self.enter(self.clients[client].shard);
         let at = self.clients[client].at;
         let alive = at.is_some_and(|(machine, epoch)| self.process(machine, epoch).is_some());
         if alive && !self.rng.random_bool(0.02) {
@@ -329,10 +345,15 @@ impl World {
             let connection = self.clients[client].connection;
             self.input(machine, Input::ConnectionClosed { connection });
         }
-        let machine = self.rng.random_range(0..self.machines.len());
+        let machine = self.enter_any_machine();
         let it = &mut self.clients[client];
         it.connection = ((client as u64 + 1) << 32) + (it.connection & 0xffff_ffff) + 1;
         it.at = self.machines[machine].process.as_ref().map(|process| (machine, process.epoch));
+        it.shard = self.shard;
+        if self.plan.has_shards() && self.rng.random_bool(0.2) {
+            let connection = it.connection;
+            self.input(machine, Input::ClusterClient(connection));
+        }
     }
 
     fn choose(&mut self, client: usize) -> Act {
@@ -364,7 +385,10 @@ impl World {
     /// Checks a reply about the key with a TTL. The node that sends it had applied entries up to
     /// `applied`, or it passes on a reply of the leader.
     pub fn client_is_told(&self, ticket: Ticket, reply: &Reply, applied: u64) {
-        let Some(client) = self.client_of(ticket) else { return };
+        // With shards, no single log has the history of the key.
+        let Some(client) = self.client_of(ticket).filter(|_| !self.plan.has_shards()) else {
+            return;
+        };
         let waiting = self.clients[client].waiting.as_ref().filter(|it| it.ticket == ticket);
         let Some(Waiting { act: Act::GetMortal, .. }) = waiting else { return };
         let Reply::Answers(answers) = reply else { return };
@@ -400,6 +424,20 @@ impl World {
         let Some(waiting) = it.waiting.take_if(|waiting| waiting.ticket == ticket) else { return };
         self.trace.record(self.now, "reply", &[client as u64, ticket.number, kind_of(&reply)]);
         self.trace.log(self.now, || format!("client {client}: {:?} -> {reply:?}", waiting.act));
+        if self.plan.has_shards() && it.stamp(&waiting.act).is_some() {
+            let is_error = matches!(reply, Reply::Error(..));
+            if is_error && waiting.is_retry && self.rng.random_bool(0.3) {
+                // A move carries no replies, so the outcome may stay unknown for good.
+                (it.sequence, it.at) = (it.sequence + 1, None);
+                self.record(&waiting, None);
+                return self.rest(client);
+            } else if !is_error && self.has_faults && self.rng.random_bool(0.1) {
+                // The reply is lost, and the slot may move before the write is repeated.
+                it.unknown_outcome = Some(waiting);
+                let pause = self.within((MS, SECOND));
+                return self.client_later(client, pause);
+            }
+        }
         match reply {
             Reply::Error(ErrorKind::Unknown, _) => return self.unknown(client, waiting),
             Reply::Error(ErrorKind::SessionExpired, why) => {
@@ -474,7 +512,7 @@ impl World {
                 let (connection, key) = (it.connection, (*name).to_owned());
                 let version = found(answer).map(|item| item.version);
                 let seen = stale::Seen { connection, node, incarnation, key, version };
-                self.invariants.stale.push(seen);
+                self.told.stale.push(seen);
             }
             (Act::Set(name, value) | Act::Swap(name, _, value), [Answer::Stored { .. }]) => {
                 it.seen.insert(name, *value);
@@ -508,8 +546,8 @@ impl World {
                     other => panic!("unexpected answer {other:?} to {waiting:?}"),
                 });
                 match result {
-                    Some(result) => self.invariants.increments.push(result),
-                    None => self.invariants.unknown_increments += 1,
+                    Some(result) => self.told.increments.push(result),
+                    None => self.told.unknown_increments += 1,
                 }
                 (COUNTER, Some(Action::Increment { by: 1, result }))
             }
@@ -532,10 +570,26 @@ impl World {
             }
         };
         if let (name, Some(action)) = action {
+            if let Some((answer, at)) = one.zip(returned_at).filter(|_| self.plan.has_shards()) {
+                self.check_version(name, answer, waiting.called_at, at);
+            }
             let client = (waiting.ticket.connection >> 32) - 1;
             let operation = Operation { client, called_at: waiting.called_at, returned_at, action };
-            self.invariants.history.record(name, operation);
+            self.told.history.record(name, operation);
         }
+    }
+
+    /// Checks that no version is below one that was told before the call, and that a write raises it.
+    fn check_version(&mut self, name: &'static str, answer: &Answer, called_at: u64, at: u64) {
+        let (version, rise) = match answer {
+            Answer::Stored { version } => (*version, 1),
+            Answer::Item(Some(item)) => (item.version, 0),
+            _ => return,
+        };
+        let all = self.told.versions.entry(name).or_default();
+        let before = all.iter().filter(|it| it.0 < called_at).map(|it| it.1).max().unwrap_or(0);
+        assert!(version >= before + rise, "{name} has version {version} after {before}");
+        all.push((at, version));
     }
 
     fn record_mortal(&mut self, waiting: &Waiting, outcome: Option<Option<Value>>) {
@@ -560,7 +614,7 @@ impl World {
                 None => return,
             },
         };
-        self.invariants.mortal.push(event);
+        self.told.mortal.push(event);
     }
 
     /// Stops all clients from starting new requests, or lets them continue.
@@ -595,12 +649,13 @@ impl World {
             (self.next_number(), self.next_number(), self.operations());
         let it = &mut self.clients[client];
         it.connection += 1;
-        (it.at, it.session) = (Some((machine, epoch)), None);
-        let (ticket, request) = (Ticket { connection: it.connection, number }, it.request(&act));
+        (it.shard, it.at, it.session) = (self.shard, Some((machine, epoch)), None);
+        let (ticket, request) =
+            (Ticket { connection: it.connection, number }, it.request(&act, &self.plan));
         let (delivered_us, is_retry) = (Some(called_us), false);
         it.waiting = Some(Waiting { ticket, act, called_at, called_us, delivered_us, is_retry });
         self.input(machine, Input::Request { ticket, request, claim: Default::default() });
-        let until = self.now + 4 * SECOND;
+        let until = self.now + 4 * SECOND * self.plan.timeouts();
         let is_told = self.run_until(until, |world| world.clients[client].waiting.is_none());
         assert!(is_told, "n{} sends no reply:\n{}", machine + 1, self.states());
         self.operations() > before

@@ -1,7 +1,9 @@
 //! In some seeds, the pair is a field in each of two large hashes, and the counter is the length of
 //! a list. So the checkers notice a stale or torn read, and an element that is lost or doubled.
 
-use raftcache::request::{Answer, Call, Command, Item, Value};
+use raftcache::acl::{Calls, Claim};
+use raftcache::group::{Input, Ticket};
+use raftcache::request::{Answer, Batch, Call, Command, Consistency, Item, Request, Value};
 use rand::{SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 use super::templates;
@@ -10,14 +12,30 @@ pub fn call(line: &str) -> Command {
     Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap())
 }
 
+pub fn script(text: &str, keys: &[&str]) -> Command {
+    let count = keys.len().to_string();
+    Command::Call(Call::parse(0, &[&["EVAL", text, &count], keys].concat()).unwrap())
+}
+
+/// A batch as a client of Redis sends it.
+pub fn input_for(ticket: Ticket, batch: Batch) -> Input {
+    let calls = match &batch.commands[..] {
+        [Command::Call(call)] => Calls::One(call.declaration()),
+        _ => Calls::Implied,
+    };
+    let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+    Input::Request { ticket, request, claim: Claim { calls, ..Claim::default() } }
+}
+
 /// Sets the field `value` of both hashes, lets them grow, and runs random commands on other keys.
-pub fn write_pair(pair: [&str; 2], value: u64) -> Vec<Command> {
+/// With a hash tag, it leaves those out, because they are in other slots.
+pub fn write_pair(pair: [&str; 2], value: u64, tag: &str) -> Vec<Command> {
     let fields = Vec::from_iter((0..20).map(|n| format!("{} {value:040}", (value + n * 7) % 300)));
-    let write = |key| call(&format!("HSET {key} value {value} {}", fields.join(" ")));
+    let write = |key| call(&format!("HSET {tag}{key} value {value} {}", fields.join(" ")));
     let mut commands = Vec::from(pair.map(write));
-    commands.push(call(&format!("HPEXPIRE {} 500 FIELDS 1 {}", pair[0], value % 300)));
+    commands.push(call(&format!("HPEXPIRE {tag}{} 500 FIELDS 1 {}", pair[0], value % 300)));
     let rng = &mut SmallRng::seed_from_u64(value);
-    for _ in 0..3 {
+    for _ in (0..3).filter(|_| tag.is_empty()) {
         let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
         commands.extend(Call::parse(0, &words).map(Command::Call));
     }

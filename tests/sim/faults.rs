@@ -24,6 +24,19 @@ impl World {
         }
         let next = self.within((20 * MS, self.plan.fault_every_ms * MS));
         self.after(next, Event::Fault);
+        self.one_fault();
+    }
+
+    /// Causes a fault of this shard, or of tunnels, while slots move.
+    pub fn fault_in_move(&mut self) {
+        match self.rng.random_bool(0.5) {
+            _ if !self.has_faults => {}
+            true => self.one_fault(),
+            false => self.disturb_tunnels(),
+        }
+    }
+
+    fn one_fault(&mut self) {
         let fault = self.plan.faults[self.rng.random_range(0..self.plan.faults.len())];
         let random_machine = self.rng.random_range(0..self.machines.len());
         // Faults of leaders are the most interesting ones.

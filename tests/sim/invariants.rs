@@ -6,8 +6,6 @@ use raftcache::group::{Input, PeerMessage, SnapshotReport};
 use raftcache::raft::{DiskWrite, Entry, Message, NodeId};
 use raftcache::wal::Disk;
 
-use super::checkers::linearizability::History;
-use super::checkers::{stale, ttl};
 use super::logs::Logs;
 use super::node::{CrashPoint, Machine, Process, StateFault};
 use super::plan::{Plan, SECOND};
@@ -34,12 +32,6 @@ struct Seen {
 
 #[derive(Default)]
 pub struct Invariants {
-    pub history: History,
-    pub mortal: Vec<ttl::Event>,
-    pub stale: Vec<stale::Seen>,
-    /// The results of acknowledged increments, and the number of those with an unknown outcome.
-    pub increments: Vec<i64>,
-    pub unknown_increments: usize,
     /// The leader of each term.
     leaders: BTreeMap<u64, NodeId>,
     pub logs: Logs,

@@ -18,6 +18,8 @@
 //!  mistakes   what operators get wrong        wrong_disks copied, cloned and missing disks
 //!  handshakes which processes are connected   subscribers publishers and their messages
 //!  queues     jobs, and workers that wait for them
+//!  shards     adds and removes shards         tunnels     the connections between shards
+//!  pipelines  the order within a slot
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -43,14 +45,17 @@ mod mutants;
 mod node;
 mod old_program;
 mod operator;
+mod pipelines;
 mod plan;
 mod queues;
 mod scenarios;
+mod shards;
 mod subscribers;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/templates.rs"]
 mod templates;
 mod trace;
+mod tunnels;
 mod versions;
 mod world;
 mod wrong_disks;
@@ -64,7 +69,7 @@ use std::time::Instant;
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{FAULTS_US, SECOND, SLOW_APPLY_SEEDS};
+use plan::{FAULTS_US, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS};
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -202,14 +207,18 @@ impl World {
 
     /// Checks the replies to all clients.
     fn check(&self) {
-        let invariants = &self.invariants;
+        let told = &self.told;
         let must = |verdict: Result<(), String>| verdict.unwrap_or_else(|why| panic!("{why}"));
-        must(linearizability::check(&invariants.history));
-        must(stale::check(&invariants.stale));
-        let last = invariants.increments.iter().copied().max().unwrap_or(0);
-        must(exactly_once::check(&invariants.increments, invariants.unknown_increments, last));
+        must(linearizability::check(&told.history));
+        must(stale::check(&told.stale));
+        let last = told.increments.iter().copied().max().unwrap_or(0);
+        must(exactly_once::check(&told.increments, told.unknown_increments, last));
         if let Some(bound_us) = self.plan.deadlines_within_us() {
-            must(ttl::check(&invariants.mortal, bound_us));
+            must(match self.plan.has_shards() {
+                // A move lengthens a TTL.
+                true => ttl::check_within(&told.mortal, bound_us, u64::MAX),
+                false => ttl::check(&told.mortal, bound_us),
+            });
         }
     }
 
@@ -254,14 +263,36 @@ impl World {
         }
     }
 
-    /// Runs one seed from the start of the cluster to the last check.
-    fn run(&mut self) {
+    fn wait_until_formed(&mut self) {
         if !self.run_until(TIMEOUT_US, Self::is_formed) {
             // A snapshot in tiny chunks on a lossy network may be outdated each time it arrives.
             self.rest_all(true);
             self.wait_for("a cluster", TIMEOUT_US, Self::is_formed);
             self.rest_all(false);
         }
+    }
+
+    /// Lets the clients finish, and then reads all keys at each node that serves.
+    fn read_everywhere(&mut self) {
+        self.rest_all(true);
+        self.wait_for("the last replies to clients", TIMEOUT_US, |world| {
+            world.clients.iter().all(clients::Client::is_done)
+        });
+        self.in_each_shard(|world| {
+            for number in 0..world.machines.len() {
+                if world.machines[number].process.is_some() && world.shards.serves(world.shard) {
+                    world.read_all_at(number);
+                }
+            }
+        });
+    }
+
+    /// Runs one seed from the start of the cluster to the last check.
+    fn run(&mut self) {
+        if self.plan.has_shards() {
+            return self.run_shards();
+        }
+        self.wait_until_formed();
         self.has_faults = true;
         self.after(1, Event::Fault);
         self.after(1, Event::Heal);
@@ -294,15 +325,7 @@ impl World {
             "only {} operations were completed",
             self.operations()
         );
-        self.rest_all(true);
-        self.wait_for("the last replies to clients", TIMEOUT_US, |world| {
-            world.clients.iter().all(clients::Client::is_done)
-        });
-        for number in 0..self.machines.len() {
-            if self.machines[number].process.is_some() {
-                self.read_all_at(number);
-            }
-        }
+        self.read_everywhere();
         let before = self.trace.count_of("membership changes");
         self.add_machine();
         self.wait_for("one more member", TIMEOUT_US, |world| {
@@ -429,14 +452,19 @@ fn every_check_passes_for_all_seeds() {
     let count = setting("SEEDS").unwrap_or(100);
     let first = setting("FIRST").unwrap_or(1);
     let (mut failed, counts) = run_all(first, count);
+    let shard_count = setting("SHARD_SEEDS").unwrap_or(count.div_ceil(10));
+    let (shard_failed, shard_counts) = run_all(SHARD_SEEDS + first, shard_count);
     let (slow_failed, slow_counts) = run_all(SLOW_APPLY_SEEDS + first, count.div_ceil(10));
-    failed.extend(slow_failed);
+    failed.extend(slow_failed.into_iter().chain(shard_failed));
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
     }
-    assert!(slow_counts.contains_key("pauses within entries"), "no entry took several turns");
+    let has_pauses = count == 0 || slow_counts.contains_key("pauses within entries");
+    assert!(has_pauses, "no entry took several turns");
     let never = |kind: &&&str| count >= MANY_SEEDS && !counts.contains_key(**kind);
-    let missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
+    let mut missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
+    let never = |kind: &&&str| shard_count >= 10 && !shard_counts.contains_key(**kind);
+    missing.extend(shards::EVENT_KINDS.iter().filter(never));
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
@@ -447,8 +475,9 @@ fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
-    let seed = 4711;
-    println!("seed {seed}");
-    let hashes = [0, 1].map(|_| run(seed, false).hash);
-    assert_eq!(hashes[0], hashes[1], "two runs of one seed differ");
+    for seed in [4711, SHARD_SEEDS + 4] {
+        println!("seed {seed}");
+        let hashes = [0, 1].map(|_| run(seed, false).hash);
+        assert_eq!(hashes[0], hashes[1], "two runs of one seed differ");
+    }
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use raftcache::mutants::{ALL, Mutant, choose};
 
+use super::plan::SHARD_SEEDS;
 use super::{run, setting, threads};
 
 /// The mutants that the simulator notices, with the seed at which the search starts, and the number
@@ -85,6 +86,11 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::NewSnapshotTooEarly, 2, 200),
     (Mutant::EntryBeforeFormatMark, 1, 200),
     (Mutant::SnapshotBeforeFormatMark, 9, 200),
+    (Mutant::MovingSlotWritten, SHARD_SEEDS + 1, 200),
+    (Mutant::MovingSlotRead, SHARD_SEEDS + 6, 200),
+    (Mutant::MovedKeysStay, SHARD_SEEDS + 1, 200),
+    (Mutant::VersionsNotRaised, SHARD_SEEDS + 1, 200),
+    (Mutant::SessionsNotMoved, SHARD_SEEDS + 1, 200),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must
@@ -155,6 +161,10 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::ForwardOvertaken, "replicas", "forwarded_writes"),
     (Mutant::ResentOutOfOrder, "replicas", "forwarded_writes"),
     (Mutant::ExecutedAfterRefusal, "replicas", "relays"),
+    (Mutant::LatePieceAccepted, "sim", "shards::tests"),
+    (Mutant::MapReplacesAnyRevision, "sim", "shards::tests"),
+    (Mutant::ScriptIgnoresPendingMap, "sim", "shards::tests"),
+    (Mutant::RefusedRequestOvertaken, "sim", "shards::tests"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.
@@ -206,12 +216,16 @@ fn only() -> Option<Mutant> {
     std::env::var("MUTANT").ok().map(|name| name.parse().unwrap())
 }
 
-/// `MUTANT=Name SEEDS=500` tries one mutant, from seed 1 on. It can also be one of
-/// `NOTICED_ELSEWHERE`.
+/// `MUTANT=Name SEEDS=500` tries one mutant, from the first seed of its range on. It can also be
+/// one of `NOTICED_ELSEWHERE`.
 #[test]
 fn every_mutant_is_noticed() {
     let all: Vec<_> = match only() {
-        Some(mutant) => vec![(mutant, 1, setting("SEEDS").unwrap_or(400))],
+        Some(mutant) => {
+            let needs_shards = NOTICED.iter().any(|it| it.0 == mutant && it.1 >= SHARD_SEEDS);
+            let first = if needs_shards { SHARD_SEEDS + 1 } else { 1 };
+            vec![(mutant, first, setting("SEEDS").unwrap_or(400))]
+        }
         None => NOTICED.to_vec(),
     };
     // The errors of failing seeds are expected here, so they are not printed.

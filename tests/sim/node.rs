@@ -194,6 +194,7 @@ fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::Conf
 pub fn boot(
     machine: &mut Machine,
     plan: &Plan,
+    shard: usize,
     fresh: (NodeId, ClusterId, u64),
     now_us: u64,
 ) -> Result<Process, WalError> {
@@ -257,6 +258,9 @@ pub fn boot(
         run,
         evidence: evidence.map(|(_, evidence)| evidence).unwrap_or_default(),
         cluster: identity.cluster,
+        shard: (shard > 0).then(|| format!("s{shard}")),
+        cluster_port: if plan.has_shards() { 5001 } else { 0 },
+        slots_per_move: plan.slots_per_move,
         program: machine.program.clone(),
         boot: machine.boot,
         clock_note: machine.clock_note.filter(|it| it.0 == identity.node).map(|(_, note)| note),

@@ -3,6 +3,7 @@
 
 use raftcache::format::Format;
 use raftcache::raft::ReadMode;
+use raftcache::request::shards::{SLOTS, slot_of};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
@@ -156,10 +157,16 @@ const FAULTS: [Fault; 36] = [
 /// requests, messages and faults arrive in the middle of entries.
 pub const SLOW_APPLY_SEEDS: u64 = 1_000_000_000_000_000;
 
+/// From this seed on, there are two to four clusters, which are added and removed as shards.
+pub const SHARD_SEEDS: u64 = 2 * SLOW_APPLY_SEEDS;
+
 /// The plan of one seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
+    /// The number of clusters, and of nodes in each.
+    pub shards: usize,
     pub nodes: usize,
+    pub slots_per_move: usize,
     pub clients: usize,
     pub read_mode: ReadMode,
     /// The largest drift of a monotonic clock, in parts per million.
@@ -204,6 +211,23 @@ pub struct Plan {
 }
 
 impl Plan {
+    pub fn has_shards(&self) -> bool {
+        self.shards > 1
+    }
+
+    /// The prefix of a group of keys. With shards, it is a hash tag in the half that moves first.
+    pub fn tag(&self, group: &str) -> String {
+        let tags = (self.slots_per_move..).map(|number| format!("{{{group}.{number}}}"));
+        let mut tags = tags.take_while(|_| self.has_shards());
+        tags.find(|tag| slot_of(tag.as_bytes()) >= SLOTS / 2).unwrap_or_default()
+    }
+
+    /// The number of request timeouts that a reply may take. With shards, a write waits for its slot,
+    /// twice for the introduction of its session, and for its commit.
+    pub fn timeouts(&self) -> u64 {
+        if self.has_shards() { 4 } else { 1 }
+    }
+
     /// Whether clients use collections. Every seventh seed does, if its format allows that.
     pub fn has_collections(&self) -> bool {
         self.wants_collections && !self.mixes_versions && !self.starts_with_format_2
@@ -254,9 +278,10 @@ impl Plan {
 
     /// The largest size of the log that a node may keep in memory. It consists of old entries, of
     /// those that its disk or a commit still lacks, of those that are on their way, and of a last
-    /// entry.
+    /// entry, which may hold all keys of a move.
     pub fn log_limit_bytes(&self) -> usize {
-        self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + 8_000
+        let entry_bytes = if self.has_shards() { 200_000 } else { 8_000 };
+        self.log_tail_bytes + 2 * self.disk_lag_bytes + self.inflight_bytes() + entry_bytes
     }
 
     /// Draws a plan.
@@ -284,7 +309,9 @@ impl Plan {
             faults.push(Fault::Crash);
         }
         let has_restarts = faults.iter().any(|fault| !NO_RESTARTS.contains(fault));
-        Self {
+        let plan = Self {
+            shards: 1,
+            slots_per_move: SLOTS,
             nodes: rng.random_range(3..=5),
             clients: rng.random_range(5..=10),
             read_mode,
@@ -315,6 +342,44 @@ impl Plan {
             wants_queues: matches!(seed % 7, 0 | 3),
             starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
+        };
+        if seed < SHARD_SEEDS {
+            return plan;
+        }
+        Self {
+            shards: [2, 2, 3, 3, 4][rng.random_range(0..5)],
+            nodes: 3,
+            slots_per_move: rng.random_range(SLOTS / 8..=SLOTS / 2),
+            // A move needs up to three shards at once, and each has faults of its own.
+            fault_every_ms: 2 * plan.fault_every_ms,
+            applies_slowly: seed % 10 == 9,
+            wants_collections: seed.is_multiple_of(3),
+            wants_queues: seed.is_multiple_of(2),
+            starts_with_format_2: false,
+            mixes_versions: false,
+            ..plan
+        }
+    }
+
+    /// A plan for shards without clients, on a fast and reliable network.
+    pub fn calm(rng: &mut Xoshiro256PlusPlus, shards: usize) -> Self {
+        Self {
+            shards,
+            clients: 0,
+            read_mode: ReadMode::Lease,
+            drift_ppm: 0,
+            heartbeat_ms: 100,
+            snapshot_log_bytes: 1 << 20,
+            log_tail_bytes: 100_000,
+            append_bytes: 100_000,
+            disk_lag_bytes: 100_000,
+            delay_us: (50, 200),
+            drop_ppm: 0,
+            double_ppm: 0,
+            corrupt_ppm: 0,
+            reorder: false,
+            sync_us: (80, 800),
+            ..Self::draw(rng, SHARD_SEEDS)
         }
     }
 }

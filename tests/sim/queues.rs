@@ -4,15 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache::acl::{Calls, Claim};
 use raftcache::group::{Input, Ticket};
 use raftcache::request::call::Unblock;
-use raftcache::request::{
-    Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request, Value,
-};
+use raftcache::request::{Answer, Batch, ErrorKind, Reply, Value};
 use rand::{RngExt, seq::IndexedRandom};
 
-use super::collections::call;
+use super::collections::{call, input_for, script};
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 
@@ -39,8 +36,8 @@ const KINDS: [Kind; 3] = [
         ],
         pops: &[
             "LPOP $key",
-            "BRPOP none $key $seconds",
-            "BLMOVE $key done LEFT LEFT $seconds",
+            "BRPOP ${tag}none $key $seconds",
+            "BLMOVE $key ${tag}done LEFT LEFT $seconds",
             // A script that sees another state than its entry delivers one job and removes another.
             "lua local job = redis.call('LINDEX', '$key', 0) for i = 1, $ms * 20 do end \
              redis.call('LTRIM', '$key', 1, -1) return job",
@@ -88,6 +85,7 @@ struct Pending {
 
 #[derive(Default, Clone, Copy)]
 struct Worker {
+    shard: usize,
     /// The machine that it is connected to, and the number of the process.
     at: Option<(usize, u64)>,
     connection: u64,
@@ -128,9 +126,10 @@ impl World {
         }
         let pause = self.within((MS, 400 * MS));
         self.after(pause, Event::Worker(worker));
-        let Worker { at, connection, pending } = self.queues.workers[worker];
+        let Worker { shard, at, connection, pending } = self.queues.workers[worker];
+        self.enter(shard);
         let Some((machine, _)) = at.filter(|at| self.process(at.0, at.1).is_some()) else {
-            let machine = self.rng.random_range(0..self.machines.len());
+            let machine = self.enter_any_machine();
             return self.connect_worker(worker, machine);
         };
         let queue = self.now / QUEUE_US;
@@ -159,33 +158,31 @@ impl World {
         let at = self.machines[machine].process.as_ref().map(|process| (machine, process.epoch));
         // The connections of other clients have lower numbers.
         let connection = (1 << 48) + self.next_number();
-        self.queues.workers[worker] = Worker { at, connection, pending: None };
+        self.queues.workers[worker] = Worker { shard: self.shard, at, connection, pending: None };
     }
 
     fn worker_sends(&mut self, worker: usize, queue: u64, line: &str) {
         let (number, is_push) = (self.next_number(), line.contains("$job"));
         let ms = *[0, 5, 50, 100, 200, 1000].choose(&mut self.rng).unwrap();
+        let tag = self.plan.tag(&queue.to_string());
+        let key = format!("{tag}queue{queue}");
         let line = line
-            .replace("$key", &format!("queue{queue}"))
+            .replace("${tag}", &tag)
+            .replace("$key", &key)
             .replace("$job", &format!("job{number:060}"))
             .replace("$seconds", &format!("{ms}e-3"))
             .replace("$ms", &format!("{ms}"));
         self.trace.log(self.now, || format!("worker {worker}: {line}"));
         let batch = match line.strip_prefix("lua ") {
-            Some(text) => Batch::of(Command::Call(Call::parse(0, &["EVAL", text, "0"]).unwrap())),
+            Some(text) if self.plan.has_shards() => Batch::of(script(text, &[&key])),
+            Some(text) => Batch::of(script(text, &[])),
             None => Batch::all(line.split(" ; ").map(call).collect()),
         };
-        let calls = match &batch.commands[..] {
-            [Command::Call(call)] => Calls::One(call.declaration()),
-            _ => Calls::Implied,
-        };
-        let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
         self.queues.ledgers.entry(queue).or_default().unknown_pops += usize::from(!is_push);
         let it = &mut self.queues.workers[worker];
         it.pending = Some(Pending { number, queue, is_push, has_waited: false });
         let (machine, ticket) = (it.at.unwrap().0, Ticket { connection: it.connection, number });
-        let claim = Claim { calls, ..Claim::default() };
-        self.input(machine, Input::Request { ticket, request, claim });
+        self.input(machine, input_for(ticket, batch));
     }
 
     pub fn worker_reply(&mut self, ticket: Ticket, reply: Reply) {
@@ -234,7 +231,7 @@ impl World {
             let workers = self.queues.workers;
             let is_blocked = |it: &Worker| {
                 it.pending.is_some_and(|it| it.queue == queue)
-                    && it.at.is_some_and(|at| self.process(at.0, at.1).is_some())
+                    && it.at.is_some_and(|at| self.runs(it.shard, at))
             };
             let blocked = workers.into_iter().filter(is_blocked).count();
             let ledger = self.queues.ledgers.get_mut(&queue).unwrap();

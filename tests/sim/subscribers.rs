@@ -3,6 +3,9 @@
 //! Each message is published together with an increment, whose result is its *place* in the order of
 //! the log. A subscriber has to get consecutive places, from the reply to its SUBSCRIBE until its
 //! connection ends.
+//!
+//! With shards, scripts publish too, wherever their key is. Their messages are relayed to the first
+//! shard, so they have no place. Each has to arrive once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +14,26 @@ use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Answer, Batch, Call, Command, Consistency, Reply, Request, Value};
 use rand::RngExt;
 
+use super::collections::{input_for, script};
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 
 /// The connection of the publisher at each node. Those of subscribers have the following numbers.
 const PUBLISHER: u64 = 1 << 24;
 
+/// The connection that runs scripts at each node.
+const SCRIPTS: u64 = PUBLISHER - 1;
+
 #[derive(Debug, Default)]
 struct Subscriber {
+    shard: usize,
     machine: usize,
     epoch: u64,
     is_closed: bool,
     /// The first message that was published after the reply to SUBSCRIBE.
     first_owed: Option<u64>,
     messages: Vec<u64>,
+    from_scripts: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -34,6 +43,8 @@ pub struct Subscribers {
     published: u64,
     /// The place of each confirmed message, and the count that PUBLISH has returned.
     confirmed: BTreeMap<u64, (i64, i64)>,
+    /// The confirmed messages of scripts.
+    scripted: BTreeSet<u64>,
 }
 
 impl World {
@@ -42,13 +53,14 @@ impl World {
         if !self.has_faults || !self.plan.has_collections() {
             return;
         }
-        let machine = self.rng.random_range(0..self.machines.len());
-        let open = self.open_subscribers().filter(|(_, it)| it.machine == machine);
+        let (machine, shard) = (self.enter_any_machine(), self.shard);
+        let open =
+            self.open_subscribers().filter(|(_, it)| (it.shard, it.machine) == (shard, machine));
         let open: Vec<u64> = open.map(|(&connection, _)| connection).collect();
         if open.len() < 2 {
             let connection = PUBLISHER + 1 + self.subscribers.all.len() as u64;
-            let subscriber =
-                Subscriber { machine, epoch: self.machines[machine].epoch, ..Default::default() };
+            let epoch = self.machines[machine].epoch;
+            let subscriber = Subscriber { shard, machine, epoch, ..Default::default() };
             self.subscribers.all.insert(connection, subscriber);
             let kind = [TopicKind::Channel, TopicKind::Pattern][connection as usize % 2];
             let request = request_for(&[((kind, "news".into()), true)].into());
@@ -58,15 +70,22 @@ impl World {
             self.close_subscriber(open[1]);
         }
         (0..self.rng.random_range(1..4)).for_each(|_| self.publish(machine));
+        if self.plan.has_shards() {
+            self.subscribers.published += 1;
+            let ticket = Ticket { connection: SCRIPTS, number: self.subscribers.published };
+            let key = format!("{}@{}", self.plan.tag("news"), ticket.number);
+            let text = "return redis.call('PUBLISH', 'news', KEYS[1]:match('@.*'))";
+            self.input(machine, input_for(ticket, Batch::of(script(text, &[&key]))));
+        }
         let pause = self.within((MS, 300 * MS));
         self.after(pause, Event::PubSub);
     }
 
     fn open_subscribers(&self) -> impl Iterator<Item = (&u64, &Subscriber)> {
-        self.subscribers.all.iter().filter(|(_, it)| {
-            let process = self.machines[it.machine].process.as_ref();
-            !it.is_closed && process.is_some_and(|process| process.epoch == it.epoch)
-        })
+        self.subscribers
+            .all
+            .iter()
+            .filter(|(_, it)| !it.is_closed && self.runs(it.shard, (it.machine, it.epoch)))
     }
 
     fn close_subscriber(&mut self, connection: u64) {
@@ -89,7 +108,7 @@ impl World {
     /// Takes the replies, messages and closed connections of a turn.
     pub fn tell_subscribers(&mut self, machine: usize, effects: &Effects) {
         let mut closed = effects.closed.clone();
-        let Subscribers { all, published, confirmed } = &mut self.subscribers;
+        let Subscribers { all, published, confirmed, scripted } = &mut self.subscribers;
         for (ticket, reply) in &effects.replies {
             match (all.get_mut(&ticket.connection), reply) {
                 (Some(subscriber), Reply::Done) => subscriber.first_owed = Some(*published + 1),
@@ -101,17 +120,37 @@ impl World {
                     };
                     confirmed.insert(ticket.number, (integer(0), integer(1)));
                 }
+                (None, Reply::Answers(answers)) if ticket.connection == SCRIPTS => {
+                    let has_run = matches!(answers[0], Answer::Value(Value::Integer(_)));
+                    scripted.extend(has_run.then_some(ticket.number));
+                }
                 _ => {}
             }
         }
-        for push in effects.pushes.iter().filter(|push| push.confirms.is_none()) {
+        for push in &effects.pushes {
+            if push.confirms.is_some() {
+                // In a tunnel, this confirmation and the first messages are ahead of the reply.
+                let subscriber = all.get_mut(&push.to[0]).filter(|_| self.shard > 0);
+                subscriber.into_iter().for_each(|it| it.first_owed = Some(*published + 1));
+                continue;
+            }
             let lines = str::from_utf8(&push.resp3).unwrap().lines();
-            let messages = lines.filter_map(|line| line.strip_prefix('#')?.parse::<u64>().ok());
+            let marked = |mark: char| {
+                lines.clone().filter_map(move |it| it.strip_prefix(mark)?.parse::<u64>().ok())
+            };
             for connection in push.to.iter() {
                 let subscriber = all.get_mut(connection).unwrap();
+                if subscriber.is_closed && self.plan.has_shards() {
+                    // The reply to a closed connection is dropped before its shard hears of the end.
+                    continue;
+                }
                 let is_expected = subscriber.first_owed.is_some() && subscriber.machine == machine;
                 assert!(is_expected, "a message has come before the reply to SUBSCRIBE");
-                subscriber.messages.extend(messages.clone());
+                subscriber.messages.extend(marked('#'));
+                for message in marked('@') {
+                    assert!(subscriber.from_scripts.insert(message), "twice: {message}");
+                    self.trace.count("messages of scripts");
+                }
                 self.trace.count("pushes to subscribers");
             }
         }
@@ -136,7 +175,11 @@ impl World {
         }
         let is_settled = (0..15).any(|_| self.reaches_all());
         assert!(is_settled, "PUBLISH counts other subscribers than it reaches");
-        let Subscribers { all, confirmed, .. } = &self.subscribers;
+        let Subscribers { all, confirmed, scripted, .. } = &self.subscribers;
+        for (_, it) in self.open_subscribers() {
+            let mut owed = scripted.range(it.first_owed.unwrap()..);
+            assert_eq!(owed.find(|owed| !it.from_scripts.contains(owed)), None, "lost: {it:?}");
+        }
         for it @ Subscriber { messages, first_owed, .. } in all.values() {
             assert_eq!(BTreeSet::from_iter(messages).len(), messages.len(), "twice: {it:?}");
             let places =

@@ -8,6 +8,10 @@ use std::fmt::Write;
 pub struct Trace {
     /// The hash of all events. Two runs of one seed have the same hash.
     pub hash: u64,
+    /// The number of messages within clusters.
+    pub messages: u64,
+    /// The shard in which events happen.
+    pub shard: usize,
     /// Whether all events are printed.
     pub verbose: bool,
     /// The number of events of each kind.
@@ -22,18 +26,19 @@ impl Trace {
             self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
         }
         if self.verbose {
-            let mut line = format!("{:>6}.{:06} {kind}", at_us / 1_000_000, at_us % 1_000_000);
+            let mut line = kind.to_owned();
             for number in numbers {
                 let _ = write!(line, " {number}");
             }
-            println!("{line}");
+            self.log(at_us, || line);
         }
     }
 
     /// Prints a text. It is only created if events are printed.
     pub fn log(&self, at_us: u64, text: impl FnOnce() -> String) {
         if self.verbose {
-            println!("{:>6}.{:06} {}", at_us / 1_000_000, at_us % 1_000_000, text());
+            let shard = if self.shard > 0 { format!("s{} ", self.shard) } else { String::new() };
+            println!("{:>6}.{:06} {shard}{}", at_us / 1_000_000, at_us % 1_000_000, text());
         }
     }
 

@@ -5,10 +5,13 @@ use std::cell::Cell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::iter;
+use std::mem::swap;
 
 use bytes::BytesMut;
 use raftcache::format::Format;
-use raftcache::group::{CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket, Work};
+use raftcache::group::{
+    CanWait, Effects, Input, PeerMessage, Probe, ReadPermit, Ticket, Tunnel, Work,
+};
 use raftcache::mutants::{self, Mutant};
 use raftcache::protocol::peer::{Endpoints, LinkClass, decode_frame, encode_frame};
 use raftcache::raft::{ClusterId, Index, NodeId};
@@ -18,18 +21,21 @@ use raftcache::wal::{Disk, WalError};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
-use super::clients::Client;
+use super::clients::{Client, Told};
 use super::clock::{self, Clock};
 use super::faulty_disk::Crash;
 use super::invariants::Invariants;
 use super::node::{CrashPoint, Machine, Process, StateFault, boot};
 use super::old_program::is_too_new;
 use super::operator::Operator;
+use super::pipelines::Pipelines;
 use super::plan::{Fault, MS, Plan, SECOND};
 use super::queues::Queues;
 use super::scenarios::Scenarios;
+use super::shards::Shards;
 use super::subscribers::Subscribers;
 use super::trace::Trace;
+use super::tunnels::{End, Tunnels};
 use super::versions::Rollout;
 
 /// A time that no run reaches.
@@ -42,7 +48,7 @@ const EVENTS: u64 = 3_000_000;
 const EVIDENCE_US: u64 = 500 * MS;
 
 /// The largest frame between nodes.
-const FRAME_BYTES: usize = 16 << 20;
+pub const FRAME_BYTES: usize = 16 << 20;
 
 /// Something that will happen.
 #[derive(Debug)]
@@ -135,6 +141,7 @@ pub enum Event {
     /// All nodes that were cut off are connected again.
     Reconnect,
     Fault,
+    FaultInMove,
     Heal,
     Operate,
     /// A client subscribes, leaves or publishes.
@@ -145,6 +152,12 @@ pub enum Event {
     SettleDisks,
     /// The operator replaces a program, or asks for an upgrade.
     RollOut,
+    /// An event arrives at this end of a tunnel.
+    Tunnel(End, Box<Tunnel>),
+    /// The operator takes a step to add or remove shards.
+    Reshard,
+    /// A client sends requests without waiting for replies.
+    Pipeline,
     /// The other nodes notice that this process is gone.
     KeepAliveFailed {
         node: NodeId,
@@ -174,6 +187,7 @@ pub struct Frame {
 struct Scheduled {
     at: u64,
     number: u64,
+    shard: usize,
     event: Event,
 }
 
@@ -197,8 +211,30 @@ impl Ord for Scheduled {
     }
 }
 
-/// The state of the simulation.
+/// The fields of [`World`] that each shard has for itself.
+#[derive(Default)]
+struct Cluster {
+    machines: Vec<Machine>,
+    invariants: Box<Invariants>,
+    operator: Box<Operator>,
+    scenarios: Scenarios,
+    blocked: BTreeSet<(usize, usize)>,
+    severed: BTreeSet<(usize, usize)>,
+    heals_from: u64,
+    links: BTreeMap<(usize, usize, LinkClass), u64>,
+    losing: BTreeSet<(usize, NodeId)>,
+}
+
+/// The state of the simulation. It shows the machines of one shard at a time, so faults and
+/// invariants know only one cluster. An event happens in the shard in which it was scheduled.
 pub struct World {
+    /// The shard that is shown. Its element of `clusters` is empty meanwhile.
+    pub shard: usize,
+    clusters: Vec<Cluster>,
+    pub shards: Shards,
+    pub tunnels: Tunnels,
+    pub pipelines: Pipelines,
+    pub told: Told,
     pub plan: Plan,
     pub rng: Xoshiro256PlusPlus,
     pub now: u64,
@@ -206,8 +242,8 @@ pub struct World {
     pub machines: Vec<Machine>,
     pub clients: Vec<Client>,
     pub queues: Queues,
-    pub invariants: Invariants,
-    pub operator: Operator,
+    pub invariants: Box<Invariants>,
+    pub operator: Box<Operator>,
     pub rollout: Rollout,
     pub scenarios: Scenarios,
     pub subscribers: Subscribers,
@@ -254,17 +290,27 @@ impl World {
     pub fn new(seed: u64, verbose: bool) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
         let plan = Plan::draw(&mut rng, seed);
+        Self::with_plan(plan, rng, verbose)
+    }
+
+    pub fn with_plan(plan: Plan, rng: Xoshiro256PlusPlus, verbose: bool) -> Self {
         let trace = Trace { verbose, ..Trace::default() };
         trace.log(0, || format!("{plan:?}"));
         let mut world = Self {
+            shard: 0,
+            clusters: iter::repeat_with(Cluster::default).take(plan.shards).collect(),
+            shards: Shards::default(),
+            tunnels: Tunnels::default(),
+            pipelines: Pipelines::default(),
+            told: Told::default(),
             rng,
             now: 0,
             trace,
             machines: Vec::new(),
             clients: Vec::new(),
             queues: Queues::default(),
-            invariants: Invariants::default(),
-            operator: Operator::default(),
+            invariants: Box::default(),
+            operator: Box::default(),
             rollout: Rollout::default(),
             scenarios: Scenarios::default(),
             subscribers: Subscribers::default(),
@@ -279,19 +325,61 @@ impl World {
             losing: BTreeSet::new(),
             plan,
         };
-        for number in 0..world.plan.nodes {
-            world.add_machine();
-            world.machines[number].founder = number == 0;
-            if world.plan.mixes_versions {
-                world.machines[number].program = world.old_program();
+        world.in_each_shard(|world| {
+            for number in 0..world.plan.nodes {
+                world.add_machine();
+                world.machines[number].founder = number == 0;
+                if world.plan.mixes_versions {
+                    world.machines[number].program = world.old_program();
+                }
             }
-        }
+        });
         for number in 0..world.plan.clients {
             let client = Client::new(&mut world.rng, &world.plan);
             world.clients.push(client);
             world.client_later(number, SECOND + number as u64);
         }
         world
+    }
+
+    /// Shows another shard, at most until the end of the present event.
+    pub fn enter(&mut self, shard: usize) {
+        if shard == self.shard {
+            return;
+        }
+        for number in [self.shard, shard] {
+            let cluster = &mut self.clusters[number];
+            swap(&mut self.machines, &mut cluster.machines);
+            swap(&mut self.invariants, &mut cluster.invariants);
+            swap(&mut self.operator, &mut cluster.operator);
+            swap(&mut self.scenarios, &mut cluster.scenarios);
+            swap(&mut self.blocked, &mut cluster.blocked);
+            swap(&mut self.severed, &mut cluster.severed);
+            swap(&mut self.heals_from, &mut cluster.heals_from);
+            swap(&mut self.links, &mut cluster.links);
+            swap(&mut self.losing, &mut cluster.losing);
+        }
+        (self.shard, self.trace.shard) = (shard, shard);
+    }
+
+    pub fn in_shard(&mut self, shard: usize, act: impl FnOnce(&mut Self)) {
+        let before = self.shard;
+        self.enter(shard);
+        act(self);
+        self.enter(before);
+    }
+
+    pub fn in_each_shard(&mut self, act: impl Fn(&mut Self)) {
+        (0..self.plan.shards).for_each(|shard| self.in_shard(shard, &act));
+    }
+
+    pub fn machines_of(&self, shard: usize) -> &[Machine] {
+        if shard == self.shard { &self.machines } else { &self.clusters[shard].machines }
+    }
+
+    /// Whether a machine of any shard still runs the process with this number.
+    pub fn runs(&self, shard: usize, (machine, epoch): (usize, u64)) -> bool {
+        self.machines_of(shard)[machine].process.as_ref().is_some_and(|it| it.epoch == epoch)
     }
 
     pub fn add_machine(&mut self) -> usize {
@@ -317,8 +405,8 @@ impl World {
 
     pub fn after(&mut self, delay_us: u64, event: Event) {
         self.last_number += 1;
-        let at = self.now + delay_us;
-        self.events.push(Reverse(Scheduled { at, number: self.last_number, event }));
+        let (at, shard) = (self.now + delay_us, self.shard);
+        self.events.push(Reverse(Scheduled { at, number: self.last_number, shard, event }));
     }
 
     /// A number that grows with each call. It orders events that happen at the same time.
@@ -333,11 +421,13 @@ impl World {
             if next.at > until {
                 break;
             }
-            let Some(Reverse(Scheduled { at, event, .. })) = self.events.pop() else { break };
+            let Some(Reverse(Scheduled { at, shard, event, .. })) = self.events.pop() else {
+                break;
+            };
             self.now = at;
             self.event_count += 1;
             assert!(self.event_count < EVENTS, "the run is stuck in a loop:\n{}", self.states());
-            self.handle(event);
+            self.in_shard(shard, |world| world.handle(event));
             if holds(self) {
                 return true;
             }
@@ -382,11 +472,15 @@ impl World {
             Event::End { machine } => self.end(machine),
             Event::Reconnect => self.blocked.clear(),
             Event::Fault => self.fault(),
+            Event::FaultInMove => self.fault_in_move(),
             Event::Heal => self.heal_some(),
             Event::Operate => self.operate(),
             Event::PubSub => self.use_channel(),
             Event::SettleNames => self.settle_names(),
             Event::SettleDisks => self.settle_disks(),
+            Event::Tunnel(end, event) => self.leave_tunnel(end, event),
+            Event::Reshard => self.reshard(),
+            Event::Pipeline => self.send_pipeline(),
             Event::RollOut => self.roll_out(),
             Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
         }
@@ -410,7 +504,7 @@ impl World {
         self.machines[number].epoch = self.next_number();
         let machine = &mut self.machines[number];
         let before = machine.disk.operations();
-        match boot(machine, &self.plan, (node, cluster, seed), self.now) {
+        match boot(machine, &self.plan, self.shard, (node, cluster, seed), self.now) {
             Ok(mut process) => {
                 let epoch = process.epoch;
                 // Recovery must also work after a crash during a recovery.
@@ -612,6 +706,7 @@ impl World {
         }
         let machine = &self.machines[number];
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
+        self.check_slots(number);
         self.check_removal(number);
         self.advance_scenarios(number);
         if let Some(point) = crash_point {
@@ -687,6 +782,9 @@ impl World {
         }
         if asks_for_transfer {
             self.lose_transfer(number);
+        }
+        for (tunnel, event) in effects.tunnels {
+            self.use_tunnel(End { shard: self.shard, machine: number, epoch, tunnel }, event);
         }
         for work in effects.work {
             self.trace.count(if work.is_entry() {
@@ -827,6 +925,7 @@ impl World {
     }
 
     fn send(&mut self, from: usize, epoch: u64, to: NodeId, message: &PeerMessage) {
+        self.trace.messages += 1;
         let address = self.machines[from].peer_address();
         let Some(process) = self.process(from, epoch) else { return };
         let there = process.address_of(to).cloned();
@@ -1035,6 +1134,8 @@ impl World {
             let delay = self.within(self.plan.delay_us);
             self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
         } else {
+            self.operator_reply(ticket, &reply);
+            self.pipelines.reply(ticket, &reply);
             self.worker_reply(ticket, reply);
         }
     }

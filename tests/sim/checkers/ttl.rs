@@ -37,6 +37,11 @@ struct Read {
 
 /// Checks that every read agrees with every write. During one TTL, clocks may be off by `bound_us`.
 pub fn check(events: &[Event], bound_us: u64) -> Result<(), String> {
+    check_within(events, bound_us, bound_us)
+}
+
+/// Like [`check`], with one bound for values that expire early, and one for those that expire late.
+pub fn check_within(events: &[Event], early_us: u64, late_us: u64) -> Result<(), String> {
     let lives: Vec<Life> = events.iter().filter_map(|event| Life::of(event, events)).collect();
     for event in events {
         let Event::Read { key, found: Some(value), .. } = event else { continue };
@@ -44,7 +49,7 @@ pub fn check(events: &[Event], bound_us: u64) -> Result<(), String> {
             return Err(format!("{key} had the value {value}, which no client wrote: {event:?}"));
         }
     }
-    lives.iter().try_for_each(|life| life.check(bound_us))
+    lives.iter().try_for_each(|life| life.check(early_us, late_us))
 }
 
 impl<'a> Life<'a> {
@@ -69,12 +74,12 @@ impl<'a> Life<'a> {
         Some(Self { key, value, at_earliest_us, at_latest_us, ttl_us, reads, others })
     }
 
-    fn check(&self, bound_us: u64) -> Result<(), String> {
+    fn check(&self, bound_us: u64, late_us: u64) -> Result<(), String> {
         let missed_us = self.first_missed_us();
         for read in &self.reads {
             let wrong = match self.is_found(read) {
                 true if read.returned_us < self.at_earliest_us => "read before it was written",
-                true if self.is_expired(read, bound_us) => "read after it expired",
+                true if self.is_expired(read, late_us) => "read after it expired",
                 true if missed_us.is_some_and(|gone| gone < read.called_us) => {
                     "read again after it was gone"
                 }

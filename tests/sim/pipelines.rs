@@ -1,0 +1,83 @@
+//! Clients that increment two counters without waiting for replies, by commands and by scripts. The
+//! results for one connection and counter have to rise in the order of the requests.
+
+use std::collections::BTreeMap;
+
+use raftcache::group::Ticket;
+use raftcache::request::{Answer, Batch, Command, ErrorKind, Reply, Value};
+use rand::RngExt;
+
+use super::checkers::exactly_once;
+use super::collections::{call, input_for, script};
+use super::plan::MS;
+use super::world::{Event, World};
+
+/// The connection to a process has this number plus that of the process.
+const PIPELINE: u64 = 1 << 52;
+
+/// The increments of each counter that weren't refused, with their results if those are known.
+#[derive(Default)]
+pub struct Pipelines(pub [BTreeMap<Ticket, Option<i64>>; 2]);
+
+/// Increments a counter. A script that misses an earlier write returns a result twice.
+pub fn increment(key: &str, by_script: bool) -> Command {
+    match by_script {
+        true => script("return redis.call('HINCRBY', KEYS[1], 'n', 1)", &[key]),
+        false => call(&format!("HINCRBY {key} n 1")),
+    }
+}
+
+impl Pipelines {
+    pub fn reply(&mut self, ticket: Ticket, reply: &Reply) {
+        let Some(counter) = self.0.iter_mut().find(|it| it.contains_key(&ticket)) else { return };
+        match reply {
+            Reply::Error(ErrorKind::Unknown, _) => None,
+            Reply::Answers(answers) => match &answers[0] {
+                &Answer::Value(Value::Integer(result)) => counter.insert(ticket, Some(result)),
+                Answer::Value(Value::Error(why)) if why.contains("not applied") => {
+                    counter.remove(&ticket)
+                }
+                other => panic!("a pipeline got {other:?}"),
+            },
+            _ => counter.remove(&ticket),
+        };
+    }
+
+    pub fn check(&self) {
+        for counter in &self.0 {
+            let known = Vec::from_iter(counter.iter().filter_map(|(at, it)| Some((at, (*it)?))));
+            for [a, b] in known.array_windows() {
+                assert!(a.0.connection != b.0.connection || a.1 < b.1, "{b:?} has overtaken {a:?}");
+            }
+            let results = Vec::from_iter(known.iter().map(|it| it.1));
+            let last = results.iter().copied().max().unwrap_or(0);
+            exactly_once::check(&results, counter.len() - results.len(), last).unwrap();
+        }
+    }
+}
+
+impl World {
+    pub fn send_pipeline(&mut self) {
+        if !self.has_faults {
+            return;
+        }
+        let machine = self.enter_any_machine();
+        let connection = PIPELINE + self.machines[machine].epoch;
+        for _ in 0..self.rng.random_range(1..6) {
+            let (counter, by_script) = (self.rng.random_range(0..2), self.rng.random_bool(0.1));
+            let command = increment(&self.plan.tag(["a", "b"][counter]), by_script);
+            self.pipe(machine, connection, counter, command);
+        }
+        let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
+        let pause = self.within((100, longest));
+        self.after(pause, Event::Pipeline);
+    }
+
+    pub fn pipe(&mut self, machine: usize, connection: u64, counter: usize, command: Command) {
+        let ticket = Ticket { connection, number: self.next_number() };
+        if self.machines[machine].process.is_some() {
+            self.pipelines.0[counter].insert(ticket, None);
+            self.input(machine, input_for(ticket, Batch::of(command)));
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! A run with shards. Each is a cluster with its own faults and invariants, and clients use the nodes
+//! of all. The operator adds and removes shards as `cachecli shards` does, but never waits for the
+//! slots, and begins anew after each step, like a tool that is killed.
+
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftcache::group::{Input, Ticket};
+use raftcache::request::Reply;
+use raftcache::request::shards::{
+    Change, FIRST_NAME, Map, Order, Report, Shard, Stage, Standing, result_of,
+};
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::TIMEOUT_US;
+use super::plan::{MS, SECOND};
+use super::world::{Event, World};
+
+/// For how long faults happen.
+const FAULTS_US: u64 = 15 * SECOND;
+
+/// The operator's connection for orders about shards.
+const TOOL: u64 = 2;
+
+/// The kinds of events that have to happen in ten seeds.
+pub const EVENT_KINDS: [&str; 6] = [
+    "broken tunnels",
+    "messages of scripts",
+    "moves aborted",
+    "moves during faults",
+    "shards removed",
+    "shards without maps",
+];
+
+#[derive(Default)]
+pub struct Shards {
+    /// The newest standing that any node of each shard has applied, after its index.
+    committed: BTreeMap<usize, (u64, Arc<Standing>)>,
+    /// The shards that the operator wants besides the first.
+    wanted: BTreeSet<usize>,
+    /// The last reply of each shard that the operator hasn't used yet.
+    replies: BTreeMap<usize, Reply>,
+}
+
+impl Shards {
+    /// The first shard's map.
+    pub fn map(&self) -> Map {
+        self.committed.get(&0).map(|it| it.1.map.clone()).unwrap_or_default()
+    }
+
+    pub fn serves(&self, shard: usize) -> bool {
+        shard == 0 || self.committed.get(&shard).is_some_and(|it| it.1.is_listed())
+    }
+
+    /// Whether exactly the wanted shards have their share of the slots, and all of them know it.
+    fn is_balanced(&self) -> bool {
+        let map_of = |shard: &usize| self.committed.get(shard).map(|it| &it.1.map);
+        map_of(&0).is_some_and(|map| {
+            map.shards.len() == self.wanted.len() + 1
+                && map.is_balanced()
+                && self
+                    .wanted
+                    .iter()
+                    .all(|it| map_of(it).is_some_and(|it| it.revision == map.revision))
+        })
+    }
+}
+
+impl World {
+    /// Runs one seed from the start of the clusters to the last check.
+    pub fn run_shards(&mut self) {
+        self.in_each_shard(Self::wait_until_formed);
+        self.has_faults = true;
+        self.in_each_shard(|world| {
+            let delay = world.within((1, world.plan.fault_every_ms * MS));
+            world.after(delay, Event::Fault);
+            world.after(1, Event::Heal);
+        });
+        self.shards.wanted.insert(1);
+        [Event::Reshard, Event::PubSub, Event::Pipeline]
+            .into_iter()
+            .for_each(|it| self.after(1, it));
+        self.start_workers();
+        self.run_until(self.now + FAULTS_US, |_| false);
+        self.in_each_shard(Self::heal_all);
+        self.rest_all(true);
+        // Stalled disks and tunnels, and the operator's last orders, may need this long to finish.
+        self.run_until(self.now + 4 * SECOND, |_| false);
+        self.in_each_shard(Self::wait_until_healthy);
+        self.rest_all(false);
+        self.wake_clients(SECOND);
+        self.wait_for_balance();
+        self.read_everywhere();
+        self.check_queues();
+        self.check_subscribers();
+        self.pipelines.check();
+        self.check();
+    }
+
+    fn wait_for_balance(&mut self) {
+        let is_balanced = self.run_until(self.now + 2 * TIMEOUT_US, |it| it.shards.is_balanced());
+        let Shards { wanted, committed, .. } = &self.shards;
+        assert!(is_balanced, "no balance with the shards {wanted:?}: {committed:?}");
+    }
+
+    /// Chooses a machine for a client, and enters its shard. That is seldom one that doesn't serve.
+    pub fn enter_any_machine(&mut self) -> usize {
+        if self.plan.has_shards() {
+            let is_careless = self.rng.random_bool(0.05);
+            let shards = (0..self.plan.shards).filter(|&it| is_careless || self.shards.serves(it));
+            let shard = *Vec::from_iter(shards).choose(&mut self.rng).unwrap();
+            self.enter(shard);
+        }
+        self.rng.random_range(0..self.machines.len())
+    }
+
+    /// Checks after a turn that the committed states of no two shards serve the same slot.
+    pub fn check_slots(&mut self, machine: usize) {
+        let Some(process) = &self.machines[machine].process else { return };
+        let fsm = process.router.group().fsm();
+        let Some(new) = fsm.standing() else { return };
+        let (index, known) = self.shards.committed.entry(self.shard).or_default();
+        if fsm.applied() <= *index || Arc::ptr_eq(new, known) {
+            return;
+        }
+        *index = fsm.applied();
+        let old = std::mem::replace(known, Arc::clone(new));
+        self.trace.log(self.now, || format!("{new:?}"));
+        let served = new.served();
+        for (shard, (_, other)) in self.shards.committed.iter().filter(|it| *it.0 != self.shard) {
+            assert!(served.without(&other.served()) == served, "s{shard} serves slots of {new:?}");
+        }
+        match (&old.map, &new.map) {
+            _ if self.shard > 0 => {}
+            (old, new) if new.shards.len() < old.shards.len() => self.trace.count("shards removed"),
+            (old, new) if new.moved_at > old.moved_at => {
+                self.trace.count(if self.has_faults {
+                    "moves during faults"
+                } else {
+                    "other moves"
+                });
+            }
+            (old, new) if old.open_move() == new.open_move() => {}
+            (old, _) if old.open_move().is_some() => self.trace.count("moves aborted"),
+            _ if self.has_faults => self.disturb_move(),
+            _ => {}
+        }
+    }
+
+    /// Most moves are too short to meet a request or a fault by chance.
+    fn disturb_move(&mut self) {
+        let within_us = 10 * (self.plan.delay_us.1 + self.plan.sync_us.1);
+        if self.rng.random_bool(0.5) {
+            self.wake_clients(within_us);
+        }
+        if self.rng.random_bool(0.3) {
+            let (shard, delay) =
+                (self.rng.random_range(0..self.plan.shards), self.within((0, within_us)));
+            self.in_shard(shard, |world| world.after(delay, Event::FaultInMove));
+        }
+    }
+
+    /// Takes the operator's next step, and sometimes changes its goal.
+    pub fn reshard(&mut self) {
+        let pause = self.within((20 * MS, 200 * MS));
+        self.after(pause, Event::Reshard);
+        if self.has_faults && self.rng.random_bool(0.01) {
+            self.disturb_tunnels();
+        }
+        let chance = if self.shards.is_balanced() { 0.15 } else { 0.01 };
+        if self.has_faults && self.shards.map().revision > 0 && self.rng.random_bool(chance) {
+            let shard = self.rng.random_range(1..self.plan.shards);
+            self.shards.wanted = &self.shards.wanted ^ &[shard].into();
+        }
+        if !self.shards.is_balanced() {
+            self.edit_map();
+        }
+    }
+
+    /// Links the wanted shards, and then sets the stage of each one in the map.
+    fn edit_map(&mut self) {
+        let Some(first) = self.report_of(0) else { return };
+        let is_linked = first.standing.is_some();
+        let old = first.standing.unwrap_or_default().map;
+        let first = Shard { name: FIRST_NAME.to_owned(), ..first.shard };
+        let link = |Shard { id, name, .. }| {
+            Order::Change(Change::Link { id, name, first: first.clone(), horizon: 0 })
+        };
+        if !is_linked {
+            return self.order(0, link(first.clone()));
+        }
+        let mut map = old.clone();
+        for number in 1..self.plan.shards {
+            let Some(Report { shard, standing, .. }) = self.report_of(number) else { continue };
+            let is_wanted = self.shards.wanted.contains(&number);
+            match map.shards.iter_mut().find(|it| it.id == shard.id) {
+                Some(listed) => {
+                    if listed.stage != Stage::Gone {
+                        listed.stage = if is_wanted { Stage::Active } else { Stage::Leaving };
+                    }
+                    // This stands for `relink`, which a change of all addresses needs.
+                    let mut addresses = shard.nodes.iter().map(|it| &it.peer_address);
+                    if !addresses.any(|new| listed.nodes.iter().any(|it| it.peer_address == *new)) {
+                        listed.nodes = shard.nodes;
+                    }
+                }
+                None if !is_wanted => {}
+                None if standing.is_some_and(|it| it.map.revision == 0) => map.shards.push(shard),
+                None => self.order(number, link(shard)),
+            }
+        }
+        if map != old {
+            map.revision += 1;
+            self.order(0, Order::Change(Change::Map(old.revision, map)));
+        }
+    }
+
+    /// Takes the last report of a shard, and asks for the next.
+    fn report_of(&mut self, shard: usize) -> Option<Report> {
+        self.order(shard, Order::Report);
+        let Reply::Answers(answers) = self.shards.replies.remove(&shard)? else { return None };
+        result_of(&answers)
+    }
+
+    fn order(&mut self, shard: usize, order: Order) {
+        self.in_shard(shard, |world| {
+            let machine = world.leader().unwrap_or(0);
+            let (ticket, request) =
+                (Ticket { connection: TOOL, number: world.next_number() }, order.into());
+            world.input(machine, Input::Request { ticket, request, claim: Default::default() });
+        });
+    }
+
+    pub fn operator_reply(&mut self, ticket: Ticket, reply: &Reply) {
+        if ticket.connection == TOOL {
+            self.shards.replies.insert(self.shard, reply.clone());
+        }
+    }
+}

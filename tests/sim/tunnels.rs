@@ -1,0 +1,150 @@
+//! The connections between shards. They keep their order, but they stall and break, and either end
+//! may not be told. A node that is cut off from its own shard still reaches the others.
+
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use raftcache::group::{Input, Tunnel};
+use raftcache::protocol::peer::{decode_tunnel, encode_tunnel};
+use raftcache::request::Request;
+use raftcache::request::shards::{Change, Order, ShardId};
+use rand::RngExt;
+
+use super::plan::{MS, SECOND};
+use super::world::{Event, FRAME_BYTES, World};
+
+/// An end of a tunnel: a process, and its number for the tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct End {
+    pub shard: usize,
+    pub machine: usize,
+    pub epoch: u64,
+    pub tunnel: u64,
+}
+
+/// A fault of all tunnels of one shard.
+#[derive(Debug, Clone, Copy)]
+enum Trouble {
+    /// Nothing arrives in the shard, or leaves it.
+    CutOff,
+    /// A tunnel breaks when it would bring a map.
+    NoMaps,
+    /// All that is sent to the shard arrives when the fault ends.
+    Stalled,
+}
+
+#[derive(Default)]
+pub struct Tunnels {
+    /// The other end of each end that can still send.
+    peers: BTreeMap<End, End>,
+    /// The arrival time of the last event for each end that hasn't closed.
+    arrivals: BTreeMap<End, u64>,
+    /// The last fault of each shard, and the time at which it ends.
+    troubles: BTreeMap<usize, (Trouble, u64)>,
+}
+
+impl World {
+    pub fn disturb_tunnels(&mut self) {
+        let (trouble, name) = match self.rng.random_range(0..3) {
+            0 => (Trouble::CutOff, "shards cut off"),
+            1 => (Trouble::NoMaps, "shards without maps"),
+            _ => (Trouble::Stalled, "stalled tunnels"),
+        };
+        let shard = self.rng.random_range(0..self.plan.shards);
+        let until = self.now + self.within((50 * MS, 4 * SECOND));
+        self.trace.log(self.now, || format!("{trouble:?} s{shard} until {until}"));
+        self.trace.count(name);
+        self.tunnels.troubles.insert(shard, (trouble, until));
+    }
+
+    /// Carries out an effect of a turn.
+    pub fn use_tunnel(&mut self, from: End, event: Tunnel) {
+        self.trace.log(self.now, || format!("{from:?}: {event:?}"));
+        self.trace.count("events in tunnels");
+        match event {
+            Tunnel::Open(shard, address) => self.open_tunnel(from, shard, &address),
+            Tunnel::Closed => {
+                self.transmit(from, event);
+                self.tunnels.peers.remove(&from);
+                self.tunnels.arrivals.remove(&from);
+            }
+            _ => {
+                if matches!(event, Tunnel::Request(_, Request::Run { .. }, _)) {
+                    self.trace.count("batches in tunnels");
+                }
+                let mut bytes = Vec::new();
+                encode_tunnel(&event, FRAME_BYTES, &mut bytes);
+                let decoded = decode_tunnel(&mut BytesMut::from(&bytes[..]), FRAME_BYTES);
+                self.transmit(from, decoded.unwrap().unwrap());
+            }
+        }
+    }
+
+    /// Connects to a node of this cluster, if its map has the guest's shard and thus its key.
+    fn open_tunnel(&mut self, from: End, cluster: ShardId, address: &str) {
+        let guest = &self.machines[from.machine];
+        let Some(own) = guest.process.as_ref().and_then(|it| it.identity.cluster) else { return };
+        let (open, tunnel) =
+            (Tunnel::Open(own.0, guest.peer_address()), 2 * self.next_number() + 1);
+        let host = (0..self.plan.shards).find_map(|shard| {
+            let machines = self.machines_of(shard);
+            let machine = machines.iter().position(|it| it.peer_address() == address)?;
+            let process = machines[machine].process.as_ref()?;
+            process.router.group().fsm().standing()?.map.get(own.0)?;
+            let end = End { shard, machine, epoch: process.epoch, tunnel };
+            (process.identity.cluster?.0 == cluster).then_some(end)
+        });
+        self.tunnels.arrivals.insert(from, 0);
+        let Some(to) = host else { return self.deliver(from, Tunnel::Closed, 0) };
+        self.tunnels.arrivals.insert(to, 0);
+        self.tunnels.peers.extend([(from, to), (to, from)]);
+        self.transmit(from, open);
+    }
+
+    fn transmit(&mut self, from: End, event: Tunnel) {
+        let Some(&to) = self.tunnels.peers.get(&from) else { return };
+        let trouble = |end: End| self.tunnels.troubles.get(&end.shard).filter(|it| it.1 > self.now);
+        let is_map = matches!(&event, Tunnel::Request(_, Request::Shards(order), _)
+            if matches!(**order, Order::Change(Change::Map(..))));
+        let (is_lost, not_before) = match (trouble(from), trouble(to)) {
+            (Some((Trouble::CutOff, _)), _) | (_, Some((Trouble::CutOff, _))) => (true, 0),
+            (_, Some((Trouble::NoMaps, _))) => (is_map, 0),
+            (_, Some(&(Trouble::Stalled, until))) => (false, until),
+            (_, None) => (self.happens(self.plan.drop_ppm / 10), 0),
+        };
+        if !is_lost && self.runs(to.shard, (to.machine, to.epoch)) {
+            return self.deliver(to, event, not_before);
+        }
+        self.trace.count("broken tunnels");
+        self.tunnels.peers.remove(&from);
+        for end in [from, to] {
+            if self.rng.random_bool(0.7) {
+                self.deliver(end, Tunnel::Closed, 0);
+            }
+        }
+    }
+
+    fn deliver(&mut self, to: End, event: Tunnel, not_before: u64) {
+        let slowdown = self.machines_of(to.shard)[to.machine].network_slowdown;
+        let arrives = not_before.max(self.now + self.within(self.plan.delay_us) * slowdown);
+        if let Some(last) = self.tunnels.arrivals.get_mut(&to) {
+            *last = arrives.max(*last);
+            let delay = *last - self.now;
+            self.after(delay, Event::Tunnel(to, Box::new(event)));
+        }
+    }
+
+    /// Hands an event to the process at this end, unless that has closed the tunnel.
+    pub fn leave_tunnel(&mut self, end: End, event: Box<Tunnel>) {
+        self.enter(end.shard);
+        if self.tunnels.arrivals.contains_key(&end)
+            && self.runs(end.shard, (end.machine, end.epoch))
+        {
+            if *event == Tunnel::Closed {
+                self.tunnels.peers.remove(&end);
+                self.tunnels.arrivals.remove(&end);
+            }
+            self.input(end.machine, Input::Tunnel(end.tunnel, event));
+        }
+    }
+}
