@@ -29,6 +29,9 @@ use crate::request::{Batch, Command, ErrorKind, Key, Reply};
 /// The hidden key with the highest id of a session that has ended in this shard.
 const HORIZON: &str = "horizon";
 
+/// The hidden key with the first shard and the revision that have last removed this shard.
+const REMOVAL: &str = "removal";
+
 /// The hidden key with the cluster ports of the nodes that have last named one.
 const PORTS: &str = "ports";
 const MAX_PORTS: usize = 256;
@@ -134,6 +137,7 @@ impl Fsm {
             }
             (Change::Link { id, name, first, horizon }, _) => self.link(*id, name, first, *horizon),
             (_, None) => Err("this cluster is no shard"),
+            (Change::Map(_, map), _) if self.was_removed_since(map) => Ok(()),
             (Change::Map(replaces, map), Some(own)) => match check_map(&own, *replaces, map) {
                 Ok(true) => self.take_map(&own, map, max_bytes).map(Ok)?,
                 checked => checked.map(drop),
@@ -168,6 +172,13 @@ impl Fsm {
         )
     }
 
+    /// A shard that is added again begins at revision 0. Without this check, a deposed coordinator's
+    /// map could give it back slots that have moved on.
+    fn was_removed_since(&self, map: &Map) -> bool {
+        let (first, revision): (ShardId, u64) = self.hidden_value(REMOVAL);
+        map.first() == first && (1..=revision).contains(&map.revision)
+    }
+
     fn link(
         &mut self,
         id: ShardId,
@@ -182,6 +193,9 @@ impl Fsm {
             return Err(if is_new { "it is a shard already" } else { "it was never added" });
         } else if is_new && id != first.id && self.store.totals().keys > 0 {
             return Err("it has keys, and clusters with data can't be merged");
+        }
+        if is_gone {
+            self.put_hidden_value(REMOVAL, &(own.first, own.map.revision));
         }
         if is_new {
             let shards = vec![Shard { slots: Slots::of(0..SLOTS), ..first.clone() }];

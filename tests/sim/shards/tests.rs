@@ -68,6 +68,19 @@ fn a_late_map_and_a_late_piece_are_refused() {
 }
 
 #[test]
+fn a_shard_that_is_linked_again_ignores_a_map_from_before_its_removal() {
+    let mut world = World::balanced(2);
+    let old = world.shards.map();
+    world.shards.wanted.clear();
+    world.wait_for_balance();
+    world.enter(1);
+    let (first, Shard { id, name, .. }) = (old.shards[0].clone(), old.shards[1].clone());
+    world.propose(Change::Link { id, name, first, horizon: 0 }).unwrap();
+    world.propose(Change::Map(0, old)).unwrap();
+    assert_eq!(world.shards.committed[&1].1.map.revision, 0);
+}
+
+#[test]
 fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_of_order() {
     let mut world = World::balanced(2);
     let map @ Map { revision, .. } = world.shards.map();
