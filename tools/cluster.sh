@@ -17,20 +17,26 @@ finish() {
     trap '' INT TERM
     echo "Stopping."
     stop_everything
-    echo "The nodes of this terminal have stopped. 'make cluster' starts them again with the data in $DATA."
+    echo "The nodes of this terminal have stopped. 'make cluster${OVERRIDES:+ $OVERRIDES}' starts them again with the data in $DATA."
     exit 0
 }
 trap finish INT TERM
 trap stop_everything EXIT
 
 check_ports
-for number in $(seq "$NODES"); do
+for number in $(seq $((NODES * SHARDS))); do
     start_node "$number" > >(with_name "node$number")
 done
 wait_for "a leader and all members" all_ready
+stored=$(cli shards --output raw 2>/dev/null | grep -c $'\t' || true)
+if ((stored > SHARDS)); then
+    echo "The data in $DATA belongs to $stored shards: add SHARDS=$stored, or run 'make clean-data'." >&2
+    exit 1
+fi
+if ((SHARDS > 1)); then add_shards "$SHARDS"; fi
 
 echo
-for number in $(seq "$NODES"); do
+for number in $(seq $((NODES * SHARDS))); do
     cat <<END
 node$number   process ${pids[$number]}
     $CACHECLI --addr $(client_address "$number") set greeting hello
@@ -38,10 +44,14 @@ node$number   process ${pids[$number]}
     kill -9 ${pids[$number]}
 END
 done
+echo
+if ((SHARDS > 1)); then
+    echo "The shards:  $CACHECLI --addr $(all_addresses) shards"
+    echo "As a client of Redis Cluster:  redis-cli -c -u redis://$(cluster_address 1)"
+fi
 cat <<END
-
 All nodes:   $CACHECLI --addr $(all_addresses) status
-The cluster of $NODES is ready. Ctrl-C stops it.
+The cluster of $((NODES * SHARDS)) is ready. Ctrl-C stops it.
 END
 
 # If one node is killed, the others go on.

@@ -7,8 +7,9 @@ if [[ ! $1 =~ ^[1-9][0-9]*$ ]]; then
     echo "node$1: the nodes are called node1, node2 and so on." >&2
     exit 2
 fi
-if (($1 > NODES)); then
-    echo "A cluster of $NODES has no node$1; for a larger one, add NODES=$1." >&2
+if (($1 > NODES * SHARDS)); then
+    if ((SHARDS > 1)); then larger=SHARDS=$((($1 - 1) / NODES + 1)); else larger=NODES=$1; fi
+    echo "A cluster of $((NODES * SHARDS)) has no node$1; for a larger one, add $larger." >&2
     exit 1
 fi
 flags_of "$1"

@@ -2,7 +2,8 @@
 #
 # Other scripts source this file. The Makefile sets these variables:
 #
-#   NODES      number of nodes
+#   NODES      number of nodes in each shard
+#   SHARDS     number of shards; optional
 #   HOST       the address that all nodes listen on
 #   PORT_BASE  node1's port for clients; node2 has the next one, and so on
 #   PEER_BASE  node1's port for the other nodes, and so on
@@ -13,6 +14,10 @@
 # node1 creates the cluster and the other nodes join it. If node1 has lost its data while another
 # node still has its own, node1 joins, too. Otherwise it would create a second cluster.
 # A script that starts all nodes at once may set TOGETHER. Then all get the same list.
+#
+# The nodes are numbered through all shards, and their ports for clients of Redis Cluster follow
+# those for the other nodes. A function concerns the first shard, unless it is called like
+# `shard=2 all_ready`.
 
 : "${NODES:?}" "${HOST:?}" "${PORT_BASE:?}" "${PEER_BASE:?}" "${DATA:?}"
 : "${CACHED:?}" "${CACHECLI:?}"
@@ -22,17 +27,30 @@ if [[ ! $NODES =~ ^[1-9][0-9]{0,2}$ ]]; then
     exit 2
 fi
 
+SHARDS=${SHARDS:-1} SHARD_NAMES=(first {b..z})
+if [[ ! $SHARDS =~ ^[1-9][0-9]?$ ]] || ((SHARDS > ${#SHARD_NAMES[@]})); then
+    echo "SHARDS=$SHARDS: this script runs 1 to ${#SHARD_NAMES[@]} shards." >&2
+    exit 2
+fi
+shard=1
+
 # The longest time that any step may take, in seconds. A healthy cluster needs far less.
 PATIENCE=${PATIENCE:-60}
 
 is_free() { ! (: <>"/dev/tcp/$HOST/$1") 2>/dev/null; }
 
+# Prints the ports of all nodes.
+all_ports() {
+    seq "$PORT_BASE" $((PORT_BASE + NODES * SHARDS - 1))
+    seq "$PEER_BASE" $((PEER_BASE + NODES * SHARDS * (SHARDS > 1 ? 2 : 1) - 1))
+}
+
 # Finds enough free ports in a row, below the range that the system assigns by itself.
 find_ports() {
     local port try
     for try in $(seq 100); do
-        PORT_BASE=$((10000 + RANDOM % 20000)) PEER_BASE=$((PORT_BASE + NODES))
-        for port in $(seq "$PORT_BASE" $((PORT_BASE + 2 * NODES))); do
+        PORT_BASE=$((10000 + RANDOM % 20000)) PEER_BASE=$((PORT_BASE + NODES * SHARDS))
+        for port in $(seq "$PORT_BASE" $((PORT_BASE + 3 * NODES * SHARDS))); do
             is_free "$port" || continue 2
         done
         return
@@ -44,7 +62,7 @@ find_ports() {
 # Fails if one of the ports is in use, and says which.
 check_ports() {
     local port
-    for port in $(seq "$PORT_BASE" $((PORT_BASE + NODES - 1))) $(seq "$PEER_BASE" $((PEER_BASE + NODES - 1))); do
+    for port in $(all_ports); do
         is_free "$port" && continue
         echo "$HOST:$port is in use. Stop the program that listens there, or choose other ports with PORT_BASE and PEER_BASE." >&2
         return 1
@@ -53,12 +71,16 @@ check_ports() {
 
 client_address() { echo "$HOST:$((PORT_BASE + $1 - 1))"; }
 peer_address() { echo "$HOST:$((PEER_BASE + $1 - 1))"; }
+cluster_address() { peer_address $(($1 + NODES * SHARDS)); }
 
-# Prints the client addresses of all nodes, separated by commas. With a number, that node is left
-# out.
+# Prints the numbers of the shard's nodes.
+members() { seq $(((shard - 1) * NODES + 1)) $((shard * NODES)); }
+
+# Prints the client addresses of the shard's nodes, separated by commas. With a number, that node is
+# left out.
 all_addresses() {
     local number all=
-    for number in $(seq "$NODES"); do
+    for number in $(members); do
         if [[ $number != "${1:-}" ]]; then all+=",$(client_address "$number")"; fi
     done
     echo "${all#,}"
@@ -73,14 +95,16 @@ has_journal() {
 
 # Whether this node creates the cluster instead of joining it.
 founds() {
-    (($1 == 1)) && { has_journal 1 || ! has_journal $(seq 2 "$NODES"); }
+    ((($1 - 1) % NODES == 0)) && { has_journal "$1" || ! has_journal $(members); }
 }
 
 # Puts the command line flags of a node into the array `flags`.
 flags_of() {
-    local number=$1
+    local number=$1 shard=$((($1 - 1) / NODES + 1))
     flags=(--id "node$number" --listen "$(client_address "$number")")
     flags+=(--peer-listen "$(peer_address "$number")" --data-dir "$DATA/node$number")
+    if ((SHARDS > 1)); then flags+=(--listen-cluster "$(cluster_address "$number")"); fi
+    if ((shard > 1)); then flags+=(--shard "${SHARD_NAMES[shard - 1]}"); fi
     if [[ -n ${TOGETHER:-} ]] && ((NODES > 1)); then
         flags+=(--join "$(all_addresses)")
     elif ! founds "$number"; then
@@ -119,12 +143,18 @@ stop_everything() {
 
 cli() { "$CACHECLI" --addr "$(all_addresses)" "$@"; }
 
+# Prints the lines of `status` about the shard's nodes.
+status_lines() {
+    cli status --output raw 2>/dev/null |
+        awk -v n="$NODES" -v shard="$shard" -v shards="$SHARDS" 'shards == 1 || int((substr($1, 5) - 1) / n) + 1 == shard'
+}
+
 # Prints the names of the nodes with this role, one per line.
-nodes_with_role() { cli status --output raw 2>/dev/null | awk -F '\t' -v role="$1" '$4 == role { print $1 }'; }
+nodes_with_role() { status_lines | awk -F '\t' -v role="$1" '$4 == role { print $1 }'; }
 
 # Prints how many nodes lead or follow and have applied all committed entries; 0 without a leader.
 nodes_ready() {
-    cli status --output raw 2>/dev/null |
+    status_lines |
         awk -F '\t' '($4 == "leader" || $4 == "follower") && $11 == 0 { ready++ }
                      $4 == "leader" { leaders++ }
                      END { print leaders == 1 ? ready + 0 : 0 }'
@@ -149,4 +179,14 @@ wait_for() {
         fi
         sleep 0.1
     done
+}
+
+# add_shards LAST: adds the shards from the second to this one, and waits until they have their slots.
+add_shards() {
+    local shard addresses=()
+    for shard in $(seq 2 "$1"); do
+        wait_for "the nodes of shard ${SHARD_NAMES[shard - 1]}" all_ready
+        addresses+=("$(client_address $((shard * NODES)))")
+    done
+    shard=1 cli shards add --yes "${addresses[@]}"
 }

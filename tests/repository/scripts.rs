@@ -10,7 +10,7 @@ fn bash(nodes: &str, data: &Path, lines: &str) -> Output {
     let mut command = Command::new("bash");
     command.current_dir(env!("CARGO_MANIFEST_DIR")).env("NODES", nodes).env("DATA", data);
     command.env("HOST", "127.0.0.1").env("PORT_BASE", "3001").env("PEER_BASE", "4001");
-    command.env("CACHED", "cached").env("CACHECLI", "cachecli");
+    command.env("CACHED", "cached").env("CACHECLI", "cachecli").env_remove("SHARDS");
     let lines = format!("set -euo pipefail; source tools/nodes.sh; {lines}");
     command.args(["-c", &lines]).output().unwrap()
 }
@@ -56,6 +56,15 @@ fn nodes_that_start_together_get_the_same_list() {
     let last_flags = |nodes| String::from_utf8(bash(nodes, Path::new("d"), script).stdout).unwrap();
     assert_eq!(last_flags("2"), "127.0.0.1:3001,127.0.0.1:3002\n".repeat(2));
     assert_eq!(last_flags("1"), "d/node1\n", "a list of one node founds no cluster");
+}
+
+#[test]
+fn each_shard_is_a_cluster_of_its_own() {
+    let script = "SHARDS=2; for n in 1 3 4; do flags_of $n; echo ${flags[@]:8}; done";
+    let expected = "--listen-cluster 127.0.0.1:4005\n\
+                    --listen-cluster 127.0.0.1:4007 --shard b\n\
+                    --listen-cluster 127.0.0.1:4008 --shard b --join 127.0.0.1:3003\n";
+    assert_eq!(String::from_utf8(bash("2", Path::new("d"), script).stdout).unwrap(), expected);
 }
 
 #[test]
