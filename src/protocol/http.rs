@@ -42,6 +42,7 @@ pub use json::result as result_json;
 
 use super::calls::Caller;
 use super::node_context::NodeContext;
+use super::resp::find_declaration;
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::acl::Calls;
 use crate::request::{Reply, Request};
@@ -101,6 +102,7 @@ DELETE /api/v1/node/{id}
 
 GET    /ui            a page for browsers
 GET    /status        the state of the node and its cluster
+GET    /shards        the shards and their slots
 GET    /metrics       metrics for Prometheus
 GET    /slowlog       the latest slow requests
 GET    /health        whether the process is alive
@@ -306,6 +308,9 @@ impl Codec for HttpCodec {
     fn calls(&self) -> Calls {
         match self.reply_formats.back() {
             Some((ReplyFormat::Call, _)) => self.caller.calls(),
+            Some((format, _)) if format.is_shards() => {
+                find_declaration(b"info").map_or(Calls::Implied, Calls::One)
+            }
             _ if self.is_public => Calls::Exempt,
             _ => Calls::Implied,
         }

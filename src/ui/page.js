@@ -1,5 +1,5 @@
-// The script of the page at /ui. Once a second it reads /status, /metrics and /slowlog of the node
-// that served it. All that comes from the node enters the page as text, never as markup.
+// The script of the page at /ui. Once a second it reads /status, /shards, /metrics and /slowlog of
+// the node that served it. All that comes from the node enters the page as text, never as markup.
 /* global document, location, Text */
 
 /**
@@ -7,6 +7,8 @@
  * @typedef {{me: Member, leader: Member | null, followers: Member[], role: string,
  *   warnings: string[], silent_members: string[], tolerated_failures: number | null,
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
+ * @typedef {{name: string, own: boolean, leaving: boolean, slots: number, leader: string | null}} Shard
+ * @typedef {{shards: Shard[], slots_to_move: number, move: {from: string, to: string} | null, problem: string}} Layout
  * @typedef {[id: number, atSeconds: number, micros: number, words: (string | {hex: string})[],
  *   address: string, name: string]} SlowRequest
  * @typedef {{at: number, node: string, values: Map<string, number>}} Metrics
@@ -16,6 +18,8 @@
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 3000;
 const HISTORY_MS = 120_000;
+/** The first format of a cluster that can have shards. */
+const SHARDS_FORMAT = 3;
 const SLOW_ROWS = 10;
 const SLOW_REQUEST_CHARS = 160;
 
@@ -108,8 +112,8 @@ function showVerdict(tone, headline, explanation) {
   document.title = `${headline} · raftcache`;
 }
 
-/** @param {Status} status @returns {[tone: string, headline: string, explanation: string]} */
-function verdict(status) {
+/** @param {Status} status @param {Layout} [layout] @returns {[tone: string, headline: string, explanation: string]} */
+function verdict(status, layout) {
   const { me, leader, warnings, tolerated_failures: spare } = status;
   if (status.role === "joining") return ["warn", `${me.id} hasn't joined a cluster yet`, "It serves no keys until it has."];
   if (warnings.some((text) => text.startsWith("not serving"))) {
@@ -122,11 +126,15 @@ function verdict(status) {
     const cause = 2 * heard.length > voters.length ? "An election is under way." : "It is cut off, or a majority is down.";
     return ["bad", `${me.id} has no leader`, `${cause} Until that ends, it serves only stale reads.`];
   }
+  const own = layout?.shards.find((shard) => shard.own && (shard.slots > 0 || !shard.leaving));
+  if (layout && !own) return ["warn", "This shard isn't part of a cluster", "It gets keys after “cachecli shards add”."];
+  // A node knows the health of its own shard only.
+  const subject = own ? `Shard ${own.name}` : "The cluster";
   const margin = spare === null ? "It hasn't reported how many nodes may fail."
     : spare === 0 ? "No voter is to spare: the next failure may stop writes."
     : `${spare} of ${voters.length} voters may fail, and writes go on.`;
-  const headline = warnings.length > 0 ? "The cluster needs attention"
-    : spare === 0 ? "The cluster works, but no node may fail" : "The cluster is healthy";
+  const headline = warnings.length > 0 ? `${subject} needs attention`
+    : spare === 0 ? `${subject} works, but no node may fail` : `${subject} is healthy`;
   return [warnings.length > 0 || spare === 0 ? "warn" : "good", headline, `${leader.id} leads. ${margin}`];
 }
 
@@ -151,6 +159,10 @@ function stateOf({ id, durable_index: index }, status) {
   return ["warn", `${count(newest - index, "entry", "entries")} behind`];
 }
 
+/** Links to the page of another node. @param {string} address */
+const linkTo = (address) =>
+  /^[\w.:[\]-]+$/.test(address) ? Object.assign(element("a", "", address), { href: `//${address}/ui` }) : address;
+
 /** @param {Member} member @param {Status} status */
 function memberItem(member, status) {
   const { id, client_address: address } = member;
@@ -158,18 +170,42 @@ function memberItem(member, status) {
   const follows = status.leader && !status.silent_members.includes(id);
   const ofOther = !member.voter ? "learner" : follows ? "follower" : "voter";
   const role = member === status.leader ? "leader" : isOwn ? status.role : ofOther;
-  const isLinked = !isOwn && /^[\w.:[\]-]+$/.test(address);
-  const place = isLinked ? Object.assign(element("a", "", address), { href: `//${address}/ui` }) : address;
   const [tone, state] = stateOf(member, status);
   return element("li", `card ${tone}`,
     element("div", "row", element("b", "", id), element("span", `role ${role}`, role)),
-    element("small", "", place, isOwn ? " · this node" : ""),
+    element("small", "", isOwn ? address : linkTo(address), isOwn ? " · this node" : ""),
     element("p", "state", state));
 }
 
-/** @param {Status} status */
-function showStatus(status) {
-  showVerdict(...verdict(status));
+/** @param {Status} status @returns {Promise<Layout | undefined>} Nothing in a cluster without shards. */
+async function readLayout(status) {
+  if (status.role === "joining" || status.cluster_format < SHARDS_FORMAT) return;
+  try {
+    const layout = await (await read("shards")).json();
+    if (layout.shards.length !== 1 || !layout.shards[0].own) return layout;
+  } catch (error) {
+    // A node that refuses requests still has a status to show.
+    if (!(error instanceof Refusal)) throw error;
+  }
+}
+
+/** @param {Layout} layout @param {Status} status */
+function showShards({ shards, slots_to_move: left, move, problem }, status) {
+  const detail = problem || (move && `now from ${move.from} to ${move.to}`);
+  fill("balance", left > 0 ? `${count(left, "slot")} to move` : "balanced", detail ? ` · ${detail}` : "");
+  fill("shards", ...shards.map(({ name, own, leaving, slots, leader }) => {
+    const address = own ? status.leader?.client_address : leader;
+    return element("li", "card",
+      element("div", "row", element("b", "", name), element("span", "role", count(slots, "slot"), leaving ? ", leaving" : "")),
+      element("small", "", own ? "This shard · leader " : "Last known leader ", address ? linkTo(address) : "unknown"));
+  }));
+}
+
+/** @param {Status} status @param {Layout} [layout] */
+function showStatus(status, layout) {
+  showVerdict(...verdict(status, layout));
+  if (layout) showShards(layout, status);
+  find("sharding").hidden = !layout?.shards.length;
   fill("node", `as ${status.me.id} sees it`);
   fill("warnings", ...status.warnings.map(warningItem));
   const members = membersOf(status).toSorted((a, b) => a.id.localeCompare(b.id, "en", { numeric: true }));
@@ -196,7 +232,7 @@ function parseMetrics(text) {
 function traffic(before, now) {
   const rises = Array.from(now.values, ([name, value]) => ({ name, rise: value - (before.values.get(name) ?? 0) }));
   const requests = rises.filter(({ name, rise }) =>
-    rise > 0 && name.startsWith("requests_total") && !/"http",command="(status|other)"/.test(name));
+    rise > 0 && name.startsWith("requests_total") && !/"http",command="(status|shards|other)"/.test(name));
   /** @type {Map<number, number>} */
   const buckets = new Map();
   for (const { name, rise } of rises) {
@@ -308,7 +344,8 @@ function showFailure(error) {
 async function refresh() {
   const used = authorization;
   try {
-    showStatus(await (await read("status")).json());
+    const status = await (await read("status")).json();
+    showStatus(status, await readLayout(status));
     showMetrics(parseMetrics(await (await read("metrics")).text()));
     if (mayReadSlowLog) await showSlowLog();
     find("main").className = "";

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::format::{Format, VERSION};
 use crate::protocol::{calls, resp};
+use crate::request::shards::{Map, ShardId, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
 
@@ -67,6 +68,27 @@ pub fn commands() -> Value {
         json!({ "name": command.name, "usage": usage, "summary": command.summary })
     };
     resp::declarations().filter(|it| !calls::needs_resp(it)).map(describe).collect()
+}
+
+/// The document of `/shards`, at a node of the shard `own`.
+pub fn shards(own: ShardId, map: &Map) -> Value {
+    let shards = Value::from_iter(map.shards.iter().map(|it| {
+        json!({
+            "name": it.name,
+            "own": it.id == own,
+            "leaving": it.stage != Stage::Active,
+            "slots": it.slots.count(),
+            "leader": it.nodes.first().map(|node| &node.client_address),
+        })
+    }));
+    let name = |id| map.get(id).map(|it| &it.name);
+    let moving = map.moving.as_ref();
+    json!({
+        "shards": shards,
+        "slots_to_move": map.excesses().map(|(_, excess)| excess.max(0)).sum::<isize>(),
+        "move": moving.map(|it| json!({ "from": name(it.source), "to": name(it.target) })),
+        "problem": map.problem,
+    })
 }
 
 /// The reply of a command as a JSON document.

@@ -7,6 +7,7 @@ use super::json;
 use super::response::{Response, bad_request};
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
+use crate::request::shards::result_of;
 use crate::request::{
     Answer, Availability, Batch, Command, Condition, Consistency, ErrorKind, Failure, Guard, Item,
     Reply, Request, TOO_LARGE_TO_SEND, Value,
@@ -43,6 +44,8 @@ pub enum ReplyFormat {
     Call,
     /// The document of `/status`.
     Status,
+    /// The document of `/shards`.
+    Shards,
     /// The text of `/metrics`.
     Metrics {
         /// Whether the client accepts the OpenMetrics content type.
@@ -55,6 +58,11 @@ pub enum ReplyFormat {
 }
 
 impl ReplyFormat {
+    /// Whether the route is `/shards`, which needs only the right to `/status`.
+    pub fn is_shards(&self) -> bool {
+        *self == Self::Shards || matches!(self, Self::ReadIf(_, format) if format.is_shards())
+    }
+
     /// The write that has to follow a reply, if any, and the format of its own reply.
     pub fn next_write(&self, reply: &Reply) -> Option<(Request, Self)> {
         let (Self::WriteIf(conditions, write), Reply::Answers(answers)) = (self, reply) else {
@@ -117,6 +125,10 @@ impl ReplyFormat {
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status, *is_open_metrics), *is_open_metrics)
             }
+            (Self::Shards, Reply::Answers(answers)) => match result_of::<(u128, _, _)>(answers) {
+                Some((_, own, map)) => Response::json(200, &json::shards(own, &map)),
+                None => missing_answer(),
+            },
             (Self::Health, Reply::Pong) => Response::text("OK"),
             (Self::Done, Reply::Done) => Response::text(""),
             (Self::AllStored, Reply::Answers(answers)) if answers.iter().all(is_stored) => {

@@ -19,6 +19,7 @@ use super::{INDEX, MAX_SMALL_BODY_BYTES};
 use crate::protocol::calls::{Effect, Invocation};
 use crate::protocol::resp::find_declaration;
 use crate::protocol::{HTTP_METHODS, Limits, ProtocolError};
+use crate::request::shards::Order;
 use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
 
 /// The format of a value, which depends on the path.
@@ -101,6 +102,7 @@ impl Route {
                 check(Request::Run { batch, consistency, session: None }, ReplyFormat::Ready)
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
+            ["shards"] => read(Order::Layout.into(), ReplyFormat::Shards),
             ["ui"] | ["ui", ""] => allow("GET, HEAD").and(Err(PAGE.clone())),
             // A page may not POST, so it can't reach this command below `/v1/commands`.
             ["slowlog"] => {
