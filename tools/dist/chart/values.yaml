@@ -2,8 +2,11 @@
 image: ""
 imagePullSecrets: []
 
-# The number of nodes. Change it by one at a time, as the manual's page deploy.md says.
+# The number of nodes in each shard. Change it by one at a time, as the manual's page deploy.md says.
 replicas: 3
+
+# The number of shards. Read shards.md before you raise it, and deploy.md before you lower it.
+shards: 1
 
 # The Secret whose key `password` closes a new cluster. An empty name leaves the cluster open.
 passwordSecret: raftcache-password
@@ -27,7 +30,7 @@ storage:
   size: 10Gi
   class: ""
 
-# With `required`, no two nodes share a machine. `preferred` also fits a cluster with few machines.
+# With `required`, no two nodes of a shard share a machine. `preferred` also fits few machines.
 spread: required
 nodeSelector: {}
 tolerations: []
@@ -35,7 +38,7 @@ podAnnotations: {}
 clusterDomain: cluster.local
 
 backup:
-  # An existing PersistentVolumeClaim, which gets one file for each day of the week. An empty name
+  # An existing PersistentVolumeClaim, which gets one backup for each day of the week. An empty name
   # means no backups.
   claim: ""
   schedule: "15 3 * * *"

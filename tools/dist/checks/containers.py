@@ -12,6 +12,7 @@ import re
 import shutil
 import subprocess
 import unittest
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -72,6 +73,8 @@ class Pod(Container):
         [self.spec] = spec["containers"]
         folders = {"data": Path(f"data-{name}")}
         for volume in spec.get("volumes", []):
+            if "emptyDir" in volume:
+                continue
             if claim := volume.get("persistentVolumeClaim"):
                 folders[volume["name"]] = Path(claim["claimName"])
                 continue
@@ -135,20 +138,43 @@ class Chart(Cluster):
         while self.pods:
             self.pods.popitem()[1].remove()
 
+    def of_kind(self, kind: str) -> list[Object]:
+        return [it for it in self.objects.values() if it["kind"] == kind]
+
+    def run_job(self, job: Object) -> str:
+        pod = Pod("job", job["spec"]["template"]["spec"])
+        try:
+            return run(*pod.command(pod.expanded("command")))
+        finally:
+            pod.remove()
+
+    def create_secrets(self) -> None:
+        page = (ROOT / "src/docs/deploy.md").read_text().split("## Kubernetes")[1]
+        run("bash", "-ec", page.split("```sh")[1].split("kubectl")[0])
+        run("install", "-Dt", "raftcache-password", "password")
+        for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "node.crt"), ("tls.key", "node.key"):
+            run("install", "-D", f"certs/{file}", f"cache-tls/{key}")
+
     def apply(self, *values: str) -> None:
         """Creates and deletes pods like a StatefulSet, and waits for nothing."""
         self.objects = render(*values)
-        spec = self.objects["StatefulSet/cache"]["spec"]
-        service = self.objects[f"Service/{spec['serviceName']}"]["spec"]
-        self.assertEqual(spec["podManagementPolicy"], "Parallel")
-        self.assertLessEqual(
-            service["selector"].items(), spec["template"]["metadata"]["labels"].items()
-        )
-        self.assertTrue(service["publishNotReadyAddresses"])
-        names = [f"cache-{number}" for number in range(spec["replicas"])]
-        for name in set(self.pods) - set(names):
+        templates = {}
+        for it in self.of_kind("StatefulSet"):
+            spec = it["spec"]
+            labels = spec["template"]["metadata"]["labels"].items()
+            self.assertEqual(spec["podManagementPolicy"], "Parallel")
+            for service in self.of_kind("Service"):
+                self.assertLessEqual(service["spec"]["selector"].items(), labels)
+            for kind in "StatefulSet", "PodDisruptionBudget":
+                selectors = [it["spec"]["selector"]["matchLabels"] for it in self.of_kind(kind)]
+                self.assertEqual(sum(it.items() <= labels for it in selectors), 1)
+            service = self.objects[f"Service/{spec['serviceName']}"]
+            self.assertTrue(service["spec"]["publishNotReadyAddresses"])
+            for number in range(spec["replicas"]):
+                templates[f"{it['metadata']['name']}-{number}"] = spec["template"]["spec"]
+        for name in set(self.pods) - set(templates):
             self.pods.pop(name).remove()
-        new = {name: Pod(name, spec["template"]["spec"]) for name in names if name not in self.pods}
+        new = {name: Pod(name, it) for name, it in templates.items() if name not in self.pods}
         self.pods |= new
         for pod in new.values():
             pod.start(pod.expanded("args"))
@@ -158,17 +184,21 @@ class Chart(Cluster):
 
     def settle(self, *values: str) -> None:
         self.apply(*values)
+        for job in self.of_kind("Job"):
+            wait_for("the job", partial(self.run_job, job))
         kinds = "startup", "liveness", "readiness"
         wait_for(
             "ready pods", lambda: all(it.probe(kind) for it in self.pods.values() for kind in kinds)
         )
-        self.assert_voters(self.pods["cache-0"], list(self.pods))
+        for _, group in itertools.groupby(sorted(self.pods), lambda name: name.rpartition("-")[0]):
+            names = list(group)
+            self.assert_voters(self.pods[names[0]], names)
 
     def test_the_objects_fit_the_schema(self) -> None:
         everything = (
             "tls.secret=t,backup.claim=b,spread=preferred,storage.class=c,settings.CACHED_USER=u"
         )
-        for values in "replicas=3", "passwordSecret=,backup.claim=b", everything:
+        for values in "replicas=3", "passwordSecret=,backup.claim=b", f"{everything},shards=3":
             render(values)
             run("kubernetes-validate", "--strict", "rendered.yaml")
             self.assertNotIn("helm.sh/hook", Path("rendered.yaml").read_text())
@@ -188,11 +218,7 @@ class Chart(Cluster):
         self.settle("passwordSecret=")
 
     def test_a_closed_cluster_grows_and_shrinks(self) -> None:
-        page = (ROOT / "src/docs/deploy.md").read_text().split("## Kubernetes")[1]
-        run("bash", "-ec", page.split("```sh")[1].split("kubectl")[0])
-        run("install", "-Dt", "raftcache-password", "password")
-        for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "node.crt"), ("tls.key", "node.key"):
-            run("install", "-D", f"certs/{file}", f"cache-tls/{key}")
+        self.create_secrets()
         values = "tls.secret=cache-tls,backup.claim=backups"
         self.settle(values)
         first = self.pods["cache-0"]
@@ -226,11 +252,37 @@ class Chart(Cluster):
         self.settle(values, "replicas=4")
         self.pods["cache-3"].exec("cachecli read --keys 100 --addr 127.0.0.1")
 
-        template = self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"]["spec"]["template"]
-        job = self.pods["backup"] = Pod("backup", template["spec"])
-        run(*job.command(job.expanded("command")))
+        self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
         [backup] = Path("backups").glob("cache-???.backup")
         self.assertIn("100 keys", run("cachecli", "backup", "--check", backup))
+
+    def test_a_closed_cluster_gains_and_loses_shards(self) -> None:
+        self.create_secrets()
+        values = "tls.secret=cache-tls,backup.claim=backups"
+        self.settle(values)
+        first, before = self.pods["cache-0"], self.objects["StatefulSet/cache"]
+        first.exec("cachecli tls require")
+        first.exec("cachecli seed --keys 100")
+
+        self.apply(values, "shards=3")
+        self.assertEqual(self.objects["StatefulSet/cache"], before)
+        new = self.pods["cache-shard3-0"]
+        wait_for("the new shard's leader", lambda: new.exec("cachecli status"))
+        self.assertEqual((new.probe("liveness"), new.probe("readiness")), (True, False))
+        self.settle(values, "shards=3")
+        new.exec("cachecli read --keys 100")
+
+        first.exec("cachecli shards remove shard3")
+        wait_for("a pod that isn't ready", lambda: not new.probe("readiness"))
+        # The other pods come back at new addresses.
+        self.remove_pods()
+        self.settle(values, "shards=2")
+        self.pods["cache-shard2-0"].exec("cachecli read --keys 100")
+
+        # The second backup replaces the first, as it does after a week.
+        for _ in range(2):
+            self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
+        self.assertEqual(len(list(Path("backups").glob("cache-???.shards/*"))), 2)
 
 
 class Compose(Cluster):

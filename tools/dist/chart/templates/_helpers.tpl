@@ -4,10 +4,15 @@ app.kubernetes.io/name: raftcache
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* The labels that select the nodes, and not the pods of the backup. */}}
+{{/* The name of a StatefulSet. Here and below, .shard is the name of a shard, or empty for the first. */}}
+{{- define "raftcache.set" -}}
+{{ .Release.Name }}{{ with .shard }}-{{ . }}{{ end }}
+{{- end }}
+
+{{/* The labels that select the nodes of one shard, and not the pods of jobs. */}}
 {{- define "raftcache.nodes" -}}
 {{ include "raftcache.labels" . }}
-app.kubernetes.io/component: node
+app.kubernetes.io/component: {{ .shard | default "node" }}
 {{- end }}
 
 {{/* The domain in which each pod has its name. */}}
@@ -21,11 +26,11 @@ list is the same for three to five pods, so that growing restarts none.
 */}}
 {{- define "raftcache.founders" -}}
 {{- range $i := until (div .Values.replicas 2 | add1 | max 3 | int) -}}
-{{ if $i }},{{ end }}{{ $.Release.Name }}-{{ $i }}.{{ include "raftcache.domain" $ }}:3001
+{{ if $i }},{{ end }}{{ include "raftcache.set" $ }}-{{ $i }}.{{ include "raftcache.domain" $ }}:3001
 {{- end }}
 {{- end }}
 
-{{/* The fields that the pods of the nodes and of the backup share. */}}
+{{/* The fields that the pods of the nodes and of the jobs share. */}}
 {{- define "raftcache.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

@@ -20,7 +20,7 @@ spec:
             - name: backup
               {{- include "raftcache.container" . | nindent 14 }}
               # The timeout has to cover a snapshot. Kubernetes turns two dollar signs into one.
-              command: [sh, -c, "exec cachecli --timeout-ms 300000 backup /data/{{ .Release.Name }}-$$(date +%a).backup"]
+              command: [sh, -c, "exec cachecli --timeout-ms 300000 backup /data/{{ .Release.Name }}-$$(date +%a).{{ if gt (int .Values.shards) 1 }}shards{{ else }}backup{{ end }}"]
               resources: {requests: {cpu: 100m, memory: 128Mi}}
           volumes:
             - {name: data, persistentVolumeClaim: {claimName: {{ quote .Values.backup.claim }}}}

@@ -1,8 +1,11 @@
 {{- $scheme := ternary "HTTP" "HTTPS" (empty .Values.tls.secret) -}}
+{{- range $i := until (.Values.shards | default 1 | int) }}
+{{- with dict "Values" $.Values "Release" $.Release "shard" (ternary "" (print "shard" (add1 $i)) (eq $i 0)) }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "raftcache.set" . }}
   labels: {{- include "raftcache.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
@@ -42,6 +45,9 @@ spec:
             - --advertise=$(POD_NAME).{{ include "raftcache.domain" . }}:3001
             - --peer-advertise=$(POD_NAME).{{ include "raftcache.domain" . }}:4001
             - --join={{ include "raftcache.founders" . }}
+            {{- with .shard }}
+            - --shard={{ . }}
+            {{- end }}
             # The probes have no login.
             - --monitoring=open
             {{- if .Values.tls.secret }}
@@ -84,9 +90,11 @@ spec:
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "raftcache.set" . }}
   labels: {{- include "raftcache.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "raftcache.nodes" . | nindent 6 }}
+{{- end }}
+{{- end }}

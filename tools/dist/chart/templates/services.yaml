@@ -1,3 +1,9 @@
+{{- /*
+The selector of a StatefulSet can't change, so no label is common to all nodes and only to them. With
+shards, the names of the ports keep the pods of jobs out of the services.
+*/ -}}
+{{- $hasShards := gt (int .Values.shards) 1 -}}
+{{- $selector := include (ternary "raftcache.labels" "raftcache.nodes" $hasShards) . -}}
 # This service gives each pod its name. Nodes have to find each other before any of them is ready.
 apiVersion: v1
 kind: Service
@@ -7,10 +13,10 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "raftcache.nodes" . | nindent 4 }}
+  selector: {{- $selector | nindent 4 }}
   ports:
-    - {name: client, port: 3001}
-    - {name: peer, port: 4001}
+    - {name: client, port: 3001{{ if $hasShards }}, targetPort: client{{ end }}}
+    - {name: peer, port: 4001{{ if $hasShards }}, targetPort: peer{{ end }}}
 ---
 # This service leads clients to the nodes that are ready.
 apiVersion: v1
@@ -19,6 +25,6 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "raftcache.labels" . | nindent 4 }}
 spec:
-  selector: {{- include "raftcache.nodes" . | nindent 4 }}
+  selector: {{- $selector | nindent 4 }}
   ports:
-    - {name: client, port: 3001}
+    - {name: client, port: 3001{{ if $hasShards }}, targetPort: client{{ end }}}
