@@ -16,6 +16,8 @@ const ERRORS: &str = "kill -9 of the leader: errors at clients of the other node
 pub const RESTARTS: &str =
     "rolling restart with many keys: longest time without a write in any round";
 
+/// The goal for the median failover.
+pub const GOAL_MS: f64 = 130.0;
 /// How long clients write before the first node ends, and how long after a kill.
 const BEFORE: Duration = Duration::from_millis(500);
 const AFTER: Duration = Duration::from_millis(800);
@@ -49,7 +51,7 @@ pub fn measure_kills(settings: &Settings) -> Outcome<[Row; 3]> {
         cluster.wait_until_ready()?;
     }
     Ok([
-        row(KILLS, Unit::Milliseconds, 130.0, gaps.clone()),
+        row(KILLS, Unit::Milliseconds, GOAL_MS, gaps.clone()),
         row(WORST, Unit::Milliseconds, 300.0, gaps.worst()),
         row(ERRORS, Unit::Writes, 0.0, Cell::of(&cluster.server).with(errors as f64)),
     ])

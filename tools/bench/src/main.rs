@@ -41,6 +41,7 @@ mod redis_benchmark;
 mod resp_client;
 mod rows;
 mod servers;
+mod shards;
 mod slow_disk;
 mod snapshots;
 mod stability;
@@ -178,6 +179,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.extend(applications::measure(settings)?);
     rows.extend(import::measure(settings)?);
     rows.extend(large_delete::measure(settings)?);
+    rows.extend(shards::measure(settings)?);
     if settings.wants_long("stability") {
         rows.push(stability::measure(settings)?);
     }

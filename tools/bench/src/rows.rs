@@ -16,6 +16,8 @@ pub enum Unit {
     Megabytes,
     Writes,
     Elections,
+    Keys,
+    Requests,
 }
 
 impl Unit {
@@ -27,6 +29,8 @@ impl Unit {
             Self::Megabytes => "MB",
             Self::Writes => "writes",
             Self::Elections => "elections",
+            Self::Keys => "keys",
+            Self::Requests => "requests",
         }
     }
 }

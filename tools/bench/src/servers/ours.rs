@@ -37,14 +37,14 @@ pub struct Cluster {
     programs: Programs,
     dir: PathBuf,
     flags: Vec<String>,
-    addresses: [[SocketAddr; 2]; MOST],
+    addresses: [[SocketAddr; 3]; MOST],
 }
 
 impl Cluster {
     /// Starts nodes with additional flags, and waits until all have applied every committed entry.
     pub fn start(programs: &Programs, dir: &Path, nodes: usize, flags: &[&str]) -> Outcome<Self> {
         std::fs::create_dir_all(dir)?;
-        let addresses = free_addresses::<{ 2 * MOST }>()?;
+        let addresses = free_addresses::<{ 3 * MOST }>()?;
         let server = Server {
             name: "raftcache",
             promise: Promise { writes: "on most disks", reads: "linearizable" },
@@ -58,7 +58,7 @@ impl Cluster {
             programs: programs.clone(),
             dir: dir.to_owned(),
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
-            addresses: std::array::from_fn(|node| [addresses[2 * node], addresses[2 * node + 1]]),
+            addresses: std::array::from_fn(|node| addresses.as_chunks().0[node]),
         };
         for _ in 0..nodes {
             cluster.add()?;
@@ -70,7 +70,7 @@ impl Cluster {
     /// Starts one more node. It joins the others if there are any.
     pub fn add(&mut self) -> Outcome<()> {
         let number = self.server.nodes.len();
-        let [client, peer] = self.addresses[number];
+        let [client, peer, cluster] = self.addresses[number];
         let dir = self.dir.join(format!("node{}", number + 1));
         // The default assumes that a node has the machine to itself. Unlike a flag, the variable
         // can be overridden, and a release without that setting ignores it.
@@ -83,11 +83,19 @@ impl Cluster {
         command.extend(["--data-dir".to_owned(), dir.display().to_string()]);
         let others = &self.server.addresses;
         command.extend(others.iter().flat_map(|other| ["--join".to_owned(), other.to_string()]));
-        command.extend(self.flags.iter().cloned());
+        for flag in &self.flags {
+            command.push(flag.clone());
+            command.extend((flag == "--listen-cluster").then(|| cluster.to_string()));
+        }
         let log = self.dir.join(format!("log{}", number + 1));
         self.server.nodes.push(Process::start(command, &log)?);
         self.server.addresses.push(client);
         Ok(())
+    }
+
+    /// The address that the first node gets after the flag `--listen-cluster`.
+    pub fn cluster_address(&self) -> SocketAddr {
+        self.addresses[0][2]
     }
 
     /// Returns the status of every node.
