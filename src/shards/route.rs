@@ -83,6 +83,15 @@ impl Client {
             {
                 own
             }
+            // A removed shard redirects by its last map, because some clients give up at CLUSTERDOWN.
+            Request::Run { batch, .. }
+                if self.knows_slots && net.standing.id == net.own && !net.is_listed() =>
+            {
+                match self.way_to(net, Place::of(batch)) {
+                    moved @ Way::Refused(_) => moved,
+                    _ => Way::Unlisted,
+                }
+            }
             Request::Run { .. } | Request::OpenSession if !net.is_listed() => Way::Unlisted,
             _ if !net.is_listed() => own,
             Request::Run { batch, .. } => self.way_of_batch(net, request, batch, claim),
