@@ -184,7 +184,11 @@ impl User {
         // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
         let is_in_all =
             || command.name != "backup" || self.has_keys_with_prefix(b"", KeyAccess::READ);
-        last.map_or_else(|| self.permits_all && is_in_all(), |&(permits, _)| permits)
+        // With the map, the tools that list members or upgrade them find those of all shards.
+        let needs_map = |it: &&Declaration| matches!(it.name, "leader" | "upgrade");
+        let mut tools = super::claim::NATIVE_COMMANDS.iter().copied().filter(needs_map);
+        let is_implied = command.name == "shards|map" && tools.any(|it| self.may_run(it));
+        last.map_or_else(|| is_implied || (self.permits_all && is_in_all()), |it| it.0)
     }
 
     /// Checks the right to a command.
