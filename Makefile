@@ -3,6 +3,7 @@
 # Every variable can be set on the command line: make cluster PORT_BASE=5001
 
 NODES     = 3
+SHARDS    = 1
 HOST      = 127.0.0.1
 # node1 uses the first port for clients and the second one for the other nodes. node2 uses the
 # next ones, and so on.
@@ -17,7 +18,7 @@ PROFILE   = dev
 TARGET    = $(or $(CARGO_TARGET_DIR),target)
 BIN       = $(TARGET)/$(if $(filter dev test,$(PROFILE)),debug,$(PROFILE))
 SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_BASE) DATA='$(DATA)' \
-            CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' OVERRIDES='$(MAKEOVERRIDES)'
+            SHARDS=$(SHARDS) CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' OVERRIDES='$(MAKEOVERRIDES)'
 # The benchmark is a package of its own, so that its dependencies stay out of the product.
 COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
@@ -76,7 +77,7 @@ runset: build ## write K_0 to K_9 through the leader
 runget: build ## read K_0 to K_9 from a follower
 	@$(BIN)/cachecli --addr $(ADDRESSES:%,=%) runget
 
-cluster: build ## run all nodes in this terminal until Ctrl-C
+cluster: build ## run all nodes in this terminal until Ctrl-C; SHARDS=2 runs two shards
 	@$(SETTINGS) bash tools/cluster.sh
 
 clean: ## remove all build results
@@ -85,7 +86,7 @@ clean: ## remove all build results
 clean-data: ## delete the data of the nodes
 	rm -rf '$(DATA)'
 
-sim: ## simulate SEEDS clusters with faults, and a tenth as many or SHARD_SEEDS with shards; SEED=7 VERBOSE=1 repeats one and prints its events
+sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7 VERBOSE=1 repeats one and prints its events
 	SEEDS=$(SEEDS) FIRST=$(or $(FIRST),$(shell date +%s)000) \
 		$(SIM) seeds -- --nocapture
 
