@@ -7,10 +7,10 @@ target=${CARGO_TARGET_DIR:?}
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-install.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
-# Cargo never looks for changes in its own checkouts. After an earlier run in this folder, it
-# would reuse the commit that the build script found in that run's package.
+# Cargo never looks for changes in its own checkouts. It would reuse the commit that the build script
+# has found in an earlier build in this folder, or in an earlier run's package.
 for output in "$target"/debug/build/raftcache-*/output; do
-    grep -qs HEAD "$output" || rm -f "$output"
+    grep -qs "SOURCE=$(git rev-parse --short=7 HEAD) " "$output" || rm -f "$output"
 done
 cargo install --quiet --locked --debug --git "file://$PWD" --rev "$(git rev-parse HEAD)" \
     --root "$work/from-git" raftcache
