@@ -10,6 +10,7 @@ use super::user::{Denial, User};
 use super::users::{Login, Users};
 use crate::request::operation::definitions;
 use crate::request::security::{KeyAccess, SecurityChange};
+use crate::request::shards::Order;
 use crate::request::{Access, Batch, Call, Category, Command, Declaration, Expiry, Request, Verb};
 
 /// The sender of a request, and the commands that it has called.
@@ -214,6 +215,7 @@ impl User {
             (Request::Ping, _) => PING,
             (Request::Status | Request::Security | Request::Usage(_), _) => INFO,
             (Request::Problems, _) => INFO,
+            (Request::Shards(order), _) if **order == Order::Layout => INFO,
             (Request::Members, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,

@@ -42,7 +42,6 @@ pub use json::result as result_json;
 
 use super::calls::Caller;
 use super::node_context::NodeContext;
-use super::resp::find_declaration;
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::acl::Calls;
 use crate::request::{Reply, Request};
@@ -308,9 +307,6 @@ impl Codec for HttpCodec {
     fn calls(&self) -> Calls {
         match self.reply_formats.back() {
             Some((ReplyFormat::Call, _)) => self.caller.calls(),
-            Some((format, _)) if format.is_shards() => {
-                find_declaration(b"info").map_or(Calls::Implied, Calls::One)
-            }
             _ if self.is_public => Calls::Exempt,
             _ => Calls::Implied,
         }

@@ -58,11 +58,6 @@ pub enum ReplyFormat {
 }
 
 impl ReplyFormat {
-    /// Whether the route is `/shards`, which needs only the right to `/status`.
-    pub fn is_shards(&self) -> bool {
-        *self == Self::Shards || matches!(self, Self::ReadIf(_, format) if format.is_shards())
-    }
-
     /// The write that has to follow a reply, if any, and the format of its own reply.
     pub fn next_write(&self, reply: &Reply) -> Option<(Request, Self)> {
         let (Self::WriteIf(conditions, write), Reply::Answers(answers)) = (self, reply) else {

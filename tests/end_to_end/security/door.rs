@@ -6,6 +6,7 @@ use raftcache::request::security::PasswordHash;
 
 use super::connections::{Raw, Resp, basic, codes, head, http, login};
 use super::{admin, assert_has, closed_cluster, closed_node, wait_for};
+use crate::support::processes::Cluster;
 use crate::support::resp_client::command;
 
 fn pipeline(lines: &str) -> Vec<u8> {
@@ -47,6 +48,17 @@ fn the_page_is_public_and_its_data_is_not() {
     for path in ["/slowlog", "/status", "/ui/../status"] {
         assert_has(&get(path, ""), "WWW-Authenticate: Basic");
         assert_has(&get(path, "X-Requested-With: fetch\r\n"), "WWW-Authenticate: Bearer");
+    }
+}
+
+#[test]
+fn the_map_needs_the_right_to_info() {
+    let cluster = Cluster::one(&[]);
+    for (right, code) in [("+get", "403"), ("+info", "200")] {
+        let words = ["ACL", "SETUSER", "ann", "on", ">secret", right];
+        cluster.user().ask(async |it| it.run_call(0, &words).await).unwrap();
+        let reply = http(&cluster.nodes[0], "GET /shards", "Authorization: Bearer ann:secret\r\n");
+        assert_eq!(codes(&reply), code);
     }
 }
 
