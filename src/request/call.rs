@@ -62,6 +62,7 @@ pub(crate) use definition::{Definition, Memory};
 #[doc(hidden)]
 pub use dump::{export, file as rdb};
 
+#[cfg(feature = "server")]
 pub(crate) use hash::put_shifted;
 pub(crate) use words::Words;
 

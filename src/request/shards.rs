@@ -8,6 +8,7 @@ mod slots;
 use bytes::Bytes;
 
 pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage, Standing};
+#[cfg(feature = "server")]
 pub(crate) use place::Place;
 pub use slots::{SLOTS, Slots, slot_of};
 

@@ -17,6 +17,7 @@ mod tests;
 pub(super) use field::{Field, encoding, fields, insert, value};
 
 pub(super) use expiry::MAX_UNIX_MS;
+#[cfg(feature = "server")]
 pub(crate) use field::put_shifted;
 
 use super::data::{Data, Outcome};
