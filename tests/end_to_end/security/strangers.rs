@@ -57,9 +57,9 @@ fn text_offers_strangers_only_the_login_and_help() {
 }
 
 #[test]
-fn http_offers_strangers_only_health_and_open_monitoring() {
+fn http_offers_strangers_only_health_the_empty_page_and_open_monitoring() {
     for (flags, public) in
-        [(&[][..], "/health"), (&["--monitoring=open"], "/metrics /health /ready")]
+        [(&[][..], "/health /ui"), (&["--monitoring=open"], "/metrics /health /ready /ui")]
     {
         let cluster = closed_node(flags);
         let node = &cluster.nodes[0];
@@ -80,7 +80,7 @@ fn http_offers_strangers_only_health_and_open_monitoring() {
                 let expected = match method {
                     _ if !public.split(' ').any(|it| it == path) => "401",
                     "GET" | "HEAD" => "200",
-                    "OPTIONS" if path == "/metrics" => "204",
+                    "OPTIONS" if path == "/metrics" || path == "/ui" => "204",
                     "OPTIONS" => "200",
                     _ => "405",
                 };

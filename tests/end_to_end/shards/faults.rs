@@ -68,7 +68,7 @@ impl Client {
     }
 }
 
-/// What clients were told.
+/// The replies that a client has got.
 #[derive(Default)]
 struct Told {
     /// The key and the result of each increment.
