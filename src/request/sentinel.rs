@@ -37,3 +37,8 @@ pub fn host_and_port(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.trim_matches(['[', ']']), port)
 }
+
+/// Shows the id of a node or a cluster with the 40 digits that clients of Redis expect.
+pub fn long_id(id: u128) -> String {
+    format!("{id:032x}00000000")
+}

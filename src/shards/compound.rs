@@ -29,6 +29,15 @@ fn has_succeeded(reply: &Reply) -> bool {
     matches!(reply, Reply::Answers(all) if !matches!(all[..], [Answer::Value(Value::Error(_))]))
 }
 
+fn may_have_run<T>(outcome: &Outcome<T>) -> bool {
+    matches!(outcome, Ok(_) | Err(Reply::Error(ErrorKind::Unknown, _)))
+}
+
+/// The error for a whole request, which must not deny a part that may have been written.
+fn failure_of(error: Reply, has_written: bool) -> Reply {
+    if has_written { unknown() } else { error }
+}
+
 /// The ids of all shards that may serve, beginning with the first.
 fn shards(cx: &Cx) -> Vec<ShardId> {
     let standing = cx.standing();
@@ -78,8 +87,7 @@ async fn scatter(cx: &Cx, commands: Vec<Command>, has_written: &mut bool) -> Out
         let request = |part: &[usize]| run_all(part.iter().map(|&i| commands[i].clone()).collect());
         let replies = all(parts.iter().map(|(&shard, part)| cx.send(shard, request(part)))).await;
         for (part, reply) in parts.into_values().zip(replies) {
-            let may_have_run = matches!(reply, Ok(_) | Err(Reply::Error(ErrorKind::Unknown, _)));
-            *has_written |= may_have_run && commands[0].is_write();
+            *has_written |= may_have_run(&reply) && commands[0].is_write();
             match reply.and_then(answers_of) {
                 Ok(some) => part.into_iter().zip(some).for_each(|(i, it)| answers[i] = Some(it)),
                 Err(error) if is_elsewhere(&error) => {}
@@ -93,7 +101,7 @@ async fn scatter(cx: &Cx, commands: Vec<Command>, has_written: &mut bool) -> Out
             None => cx.retry(end, elsewhere()).await,
             Some(error) => Err(error),
         };
-        result.map_err(|error| if *has_written { unknown() } else { error })?;
+        result.map_err(|error| failure_of(error, *has_written))?;
     }
 }
 
@@ -115,21 +123,18 @@ async fn with_slots(
 
 /// Counts or flushes in all shards, and again until that has covered each slot exactly once.
 pub async fn everywhere(cx: &Cx, request: Request, is_write: bool) -> Outcome {
-    let (end, mut too_late, mut has_written) = (cx.deadline(), elsewhere(), false);
+    let (end, mut has_written) = (cx.deadline(), false);
     loop {
         cx.until(end, |net| net.standing.map.moving.is_none().then_some(()))
             .await
-            .ok_or(too_late)?;
-        too_late = if is_write { unknown() } else { elsewhere() };
+            .ok_or_else(|| failure_of(elsewhere(), has_written))?;
         let standing = cx.standing();
         let owners = standing.map.shards.iter().filter(|it| it.slots.count() > 0);
         let results = all(owners.map(|it| with_slots(cx, it.id, &request))).await;
-        let may_have_run =
-            |it: &_| matches!(it, &Ok(_) | &Err(Reply::Error(ErrorKind::Unknown, _)));
         has_written |= is_write && results.iter().any(may_have_run);
         let (mut sum, mut covered, mut stored) = (0, Slots::default(), 0);
         for result in results {
-            let (answer, slots) = result.map_err(|it| if has_written { unknown() } else { it })?;
+            let (answer, slots) = result.map_err(|it| failure_of(it, has_written))?;
             (covered, stored) = (covered.with(&slots.0), stored + slots.1.count());
             sum += if let Answer::Integer(count) = answer { count } else { 0 };
         }
@@ -142,7 +147,7 @@ pub async fn everywhere(cx: &Cx, request: Request, is_write: bool) -> Outcome {
         } else if matches!(request, Request::Run { session: Some(_), .. }) && is_write {
             return Err(unknown());
         }
-        cx.retry(end, too_late.clone()).await?;
+        cx.retry(end, failure_of(elsewhere(), has_written)).await?;
     }
 }
 

@@ -9,7 +9,7 @@ use super::format::Format;
 use super::write::Writer;
 use crate::encoding::Wire;
 use crate::request::Answer;
-use crate::request::sentinel::host_and_port;
+use crate::request::sentinel::{host_and_port, long_id};
 use crate::request::shards::{Map, Node, Order, Shard, ShardId, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
 
@@ -27,7 +27,7 @@ commands! {
         false => unsupported(call),
     };
     /// Returns the id of this node.
-    "cluster|myid" 2 LOCAL [] => |call| describe(call, |own, _, out| out.bulk(id(own)));
+    "cluster|myid" 2 LOCAL [] => |call| describe(call, |own, _, out| out.bulk(long_id(own)));
     /// Lists the nodes of all shards.
     "cluster|nodes" 2 LOCAL [] => |call| describe(call, nodes);
     /// Lists the shards with their slots and nodes.
@@ -70,10 +70,6 @@ fn describe(call: &mut Call<'_>, write: fn(u128, &Map, &mut Writer<'_>)) -> Plan
     Ok(Plan::Request((Order::Layout.into(), Continuation::Then(0, Box::new(resume)))))
 }
 
-fn id(node: u128) -> String {
-    format!("{node:032x}00000000")
-}
-
 fn host(node: &Node) -> &str {
     host_and_port(&node.client_address).0
 }
@@ -97,10 +93,10 @@ fn nodes(own: u128, map: &Map, out: &mut Writer<'_>) {
             let role = if rank == 0 {
                 "master -".to_owned()
             } else {
-                format!("slave {}", id(nodes[0].id))
+                format!("slave {}", long_id(nodes[0].id))
             };
             let (myself, epoch) = (if node.id == own { "myself," } else { "" }, map.revision);
-            let (id, host, port) = (id(node.id), host(node), node.cluster_port);
+            let (id, host, port) = (long_id(node.id), host(node), node.cluster_port);
             let _ = write!(text, "{id} {host}:{port}@0 {myself}{role} 0 0 {epoch} connected");
             for range in slots.ranges().iter().filter(|_| rank == 0) {
                 let _ = write!(text, " {}-{}", range.start, range.end - 1);
@@ -124,7 +120,7 @@ fn slots(_: u128, map: &Map, out: &mut Writer<'_>) {
             out.array(4);
             out.bulk(host(node));
             out.integer(node.cluster_port.into());
-            out.bulk(id(node.id));
+            out.bulk(long_id(node.id));
             out.map(0);
         }
     }
@@ -143,7 +139,7 @@ fn shards(_: u128, map: &Map, out: &mut Writer<'_>) {
         for (rank, node) in nodes.iter().enumerate() {
             let role = if rank == 0 { "master" } else { "replica" };
             out.map(7);
-            out.bulks(["id", &id(node.id), "port"]);
+            out.bulks(["id", &long_id(node.id), "port"]);
             out.integer(node.cluster_port.into());
             out.bulks([
                 "ip",

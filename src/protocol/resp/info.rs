@@ -7,7 +7,7 @@ use super::format::integer;
 use super::session::REDIS_VERSION;
 use super::write::Writer;
 use crate::protocol::node_context::{ClientCounts, NodeInfo};
-use crate::request::sentinel::host_and_port;
+use crate::request::sentinel::{host_and_port, long_id};
 use crate::request::syntax::SYNTAX;
 use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status};
 
@@ -217,7 +217,7 @@ fn replication(Facts { health, status, .. }: &Facts<'_>, text: &mut String) {
         let state = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
         put(text, &[(&format!("slave{number}"), &state)]);
     }
-    let id = format!("{:032x}00000000", status.cluster);
+    let id = long_id(status.cluster);
     put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
 }
 

@@ -6,7 +6,7 @@
 use super::call::{Call, Plan, PlanResult, commands};
 use super::write::Writer;
 use crate::request::Availability;
-use crate::request::sentinel::{Directory, Listed, host_and_port};
+use crate::request::sentinel::{Directory, Listed, host_and_port, long_id};
 
 commands! {
     group "sentinel"
@@ -60,7 +60,7 @@ fn describe(directory: &Directory, node: &Listed, role: &str, out: &mut Writer<'
         [directory.term, voters - 1, voters / 2 + 1].map(|number| number.to_string());
     let flags = if node.is_down { format!("s_down,{role}") } else { role.to_owned() };
     let name = if role == "master" { &directory.name } else { &node.address };
-    let id = format!("{:032x}00000000", node.node);
+    let id = long_id(node.node);
     let mut fields = vec!["name", name, "ip", host, "port", port, "runid", &id, "flags", &flags];
     fields.extend(["role-reported", role]);
     if role == "master" {

@@ -133,12 +133,9 @@ impl Owner {
         let owner = self.encoded();
         let marks: Vec<_> = changes.iter().map(|(it, &is_on)| [it.0 as u8, is_on.into()]).collect();
         let topics = marks.iter().zip(changes.keys()).flat_map(|(mark, it)| [&mark[..], &it.1[..]]);
-        internal(Words::of([&b"_subscriptions"[..], &owner].into_iter().chain(topics)))
+        let words = [&b"_subscriptions"[..], &owner].into_iter().chain(topics);
+        Request::run(Command::Call(Call::internal(words)))
     }
-}
-
-fn internal(words: Words) -> Request {
-    Request::run(Command::Call(Call::new(0, true, words).expect("the command is declared")))
 }
 
 /// The request by which a connection asks its router for changes. The reply is `Reply::Done`.
@@ -164,7 +161,7 @@ fn topics(words: &Words) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
 
 /// The request that removes all subscriptions of a run.
 pub(crate) fn request_to_end(run: u64) -> Request {
-    internal(Words::of([&b"_endrun"[..], &run.to_le_bytes()].into_iter()))
+    Request::run(Command::Call(Call::internal([&b"_endrun"[..], &run.to_le_bytes()])))
 }
 
 /// Returns each run that has subscriptions, after its node. `find` opens a key.
