@@ -146,14 +146,13 @@ pub(super) fn first_replica(
 /// The settings of the group.
 pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) -> group::Config {
     let hashed = |it: &Credentials| (it.user.clone(), PasswordHash::of(&it.password.0));
+    let extras = Extras::of(&config.data_dir);
     let defaults = group::Config::new(config.name.clone(), config.memory.bytes);
     group::Config {
         cluster,
-        sentinel_name: Extras::of(&config.data_dir).sentinel_name.unwrap_or(defaults.sentinel_name),
-        shard: Extras::of(&config.data_dir).shard,
-        cluster_port: Extras::of(&config.data_dir)
-            .listen_cluster
-            .map_or(0, |it| crate::address::port_of(&it)),
+        sentinel_name: extras.sentinel_name.unwrap_or(defaults.sentinel_name),
+        shard: extras.shard,
+        cluster_port: extras.listen_cluster.map_or(0, |it| address::port_of(&it)),
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,
         memory: config.memory,
