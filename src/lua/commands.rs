@@ -207,7 +207,9 @@ impl Interpreter {
 
     fn restore(&mut self, words: &Words) -> Result<Value> {
         self.check_memory()?;
-        functions::check_length(words, 4).or_else(refuse)?;
+        if words.len() > 4 {
+            return refuse(words.bad_options());
+        }
         if words.len() == 4 && !["flush", "append", "replace"].iter().any(|it| words.is(3, it)) {
             return refuse(
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",

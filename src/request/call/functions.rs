@@ -70,15 +70,6 @@ pub const ALLOW_OOM: u8 = 2;
 /// The function has a description, which may be empty.
 pub const DESCRIBED: u8 = 128;
 
-/// Fails if a subcommand has more than `most` words.
-pub fn check_length(words: &Words, most: usize) -> Outcome<()> {
-    const WRONG: &str = "ERR unknown subcommand or wrong number of arguments for";
-    if words.len() > most {
-        return Err(format!("{WRONG} '{}'. Try FUNCTION HELP.", words.shown(1)).into());
-    }
-    Ok(())
-}
-
 fn functions_of<'a>(rows: &'a Rows, library: &[u8]) -> Iter<'a> {
     let rank = |end| rows.rank(Name::new(FUNCTIONS, 0, &[library, &[end]].concat()));
     rows.range(rank(b' ')..rank(b' ' + 1))
@@ -104,7 +95,9 @@ fn delete(words: &Words, data: &mut Data) -> Outcome {
 }
 
 fn flush(words: &Words, data: &mut Data) -> Outcome {
-    check_length(words, 3)?;
+    if words.len() > 3 {
+        return Err(words.bad_options());
+    }
     scripts::flush(words, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
 }
 

@@ -33,8 +33,7 @@ commands! {
     "lmove" 5 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
         Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?));
     /// Removes and returns elements of the first list that has any.
-    "lmpop" -4 PLAIN [Write List] [TAKE.counted(1, 1)] =>
-        Change(|words, data| lmpop(words, data, 1));
+    "lmpop" -4 PLAIN [Write List] [TAKE.counted(1, 1)] => Change(lmpop);
     /// Removes and returns the first elements.
     "lpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Left));
     /// Finds the indexes of an element.
@@ -165,19 +164,10 @@ fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Opt
     Ok(Some(reply))
 }
 
-/// Word `counter` is the number of keys.
-fn lmpop(words: &Words, data: &mut Data, counter: usize) -> Outcome {
-    let keys = words.at_least(counter, 1).ok_or("ERR numkeys should be greater than 0")?;
-    let keys = counter + 1..keys.saturating_add(counter + 1);
-    let (end, mut wanted) = (End::parse(words, keys.end)?, None);
-    for i in (keys.end + 1..words.len()).step_by(2) {
-        if wanted.is_some() || !words.is(i, "count") || i + 1 == words.len() {
-            return Err(SYNTAX);
-        }
-        wanted = Some(words.at_least(i + 1, 1).ok_or("ERR count should be greater than 0")?);
-    }
+fn lmpop(words: &Words, data: &mut Data) -> Outcome {
+    let (keys, end, wanted) = words.multi_pop([("left", Left), ("right", Right)])?;
     for i in keys {
-        if let Some(elements) = pop_many(data, &words[i], end, wanted.unwrap_or(1))? {
+        if let Some(elements) = pop_many(data, &words[i], end, wanted)? {
             return Ok(Value::List(vec![Value::Bytes(words.bytes(i)), elements]));
         }
     }

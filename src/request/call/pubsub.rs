@@ -266,8 +266,7 @@ fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
 
 fn channels(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
     if words.len() > 3 {
-        let what = "unknown subcommand or wrong number of arguments";
-        return Err(format!("ERR {what} for '{}'. Try PUBSUB HELP.", words.shown(1)).into());
+        return Err(words.bad_options());
     }
     let (rows, text) = (data.get(KEY, Kind::Set)?, words.get(2).unwrap_or(b"*"));
     TopicKind::Pattern.check(text)?;

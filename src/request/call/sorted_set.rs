@@ -62,8 +62,7 @@ commands! {
     "zlexcount" 4 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| range::zcount(words, data, By::Member));
     /// Removes and returns members at one end of the first sorted set that exists.
-    "zmpop" -4 PLAIN [Write SortedSet] [TAKE.counted(1, 1)] =>
-        Change(|words, data| zmpop(words, data, 1));
+    "zmpop" -4 PLAIN [Write SortedSet] [TAKE.counted(1, 1)] => Change(zmpop);
     /// Returns the scores of several members.
     "zmscore" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] => Query(zmscore);
     /// Removes and returns the members with the highest scores.
@@ -385,23 +384,9 @@ fn zpop(words: &Words, data: &mut Data, order: Order) -> Outcome {
     }
 }
 
-/// Word `counter` is the number of keys.
-fn zmpop(words: &Words, data: &mut Data, counter: usize) -> Outcome {
-    let keys = words.at_least(counter, 1).ok_or("ERR numkeys should be greater than 0")?;
-    let end = keys.saturating_add(counter + 1);
-    let order = match &words.keyword(end)[..] {
-        b"min" => Ascending,
-        b"max" => Descending,
-        _ => return Err(SYNTAX),
-    };
-    let mut wanted = 1;
-    for i in (end + 1..words.len()).step_by(2) {
-        if i > end + 1 || !words.is(i, "count") || i + 1 == words.len() {
-            return Err(SYNTAX);
-        }
-        wanted = words.at_least(i + 1, 1).ok_or("ERR count should be greater than 0")?;
-    }
-    for key in words.from(counter + 1).take(keys) {
+fn zmpop(words: &Words, data: &mut Data) -> Outcome {
+    let (keys, order, wanted) = words.multi_pop([("min", Ascending), ("max", Descending)])?;
+    for key in keys.map(|i| &words[i]) {
         if !data.get(key, SortedSet)?.is_empty() {
             return pop(data, key, (order, wanted), |data, it| data.flat([(key, data.list(it))]));
         }

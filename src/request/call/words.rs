@@ -5,8 +5,9 @@ use std::ops::{Index, Range};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+use super::data::Outcome;
 use crate::encoding::{Malformed, Reader, Wire, parse_i64, put_bytes};
-use crate::request::syntax::{CommandError, NOT_AN_INTEGER};
+use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
 
 const LENGTH_BYTES: usize = 4;
 
@@ -85,7 +86,14 @@ impl Words {
         self.shown(0).to_ascii_lowercase()
     }
 
-    pub fn integer(&self, i: usize) -> Result<i64, CommandError> {
+    /// The error for a subcommand with unknown options or too many words.
+    pub fn bad_options(&self) -> CommandError {
+        let (command, name) = (self.name().to_ascii_uppercase(), self.shown(1));
+        let what = "unknown subcommand or wrong number of arguments";
+        format!("ERR {what} for '{name}'. Try {command} HELP.").into()
+    }
+
+    pub fn integer(&self, i: usize) -> Outcome<i64> {
         parse_i64(&self[i]).ok_or(NOT_AN_INTEGER)
     }
 
@@ -95,8 +103,23 @@ impl Words {
     }
 
     /// Word `i` as the number of elements to pop.
-    pub fn count(&self, i: usize) -> Result<usize, CommandError> {
+    pub fn count(&self, i: usize) -> Outcome<usize> {
         Ok(self.at_least(i, 0).ok_or("ERR value is out of range, must be positive")?)
+    }
+
+    /// Parses `numkeys key … end [COUNT count]` of LMPOP and ZMPOP. Returns the positions of the
+    /// keys, the chosen one of the `ends`, and the count.
+    pub fn multi_pop<T>(&self, ends: [(&str, T); 2]) -> Outcome<(Range<usize>, T, usize)> {
+        let keys = self.at_least(1, 1).ok_or("ERR numkeys should be greater than 0")?;
+        let (keys, mut wanted) = (2..keys.saturating_add(2), None);
+        let (_, end) = ends.into_iter().find(|it| self.is(keys.end, it.0)).ok_or(SYNTAX)?;
+        for i in (keys.end + 1..self.len()).step_by(2) {
+            if wanted.is_some() || !self.is(i, "count") || i + 1 == self.len() {
+                return Err(SYNTAX);
+            }
+            wanted = Some(self.at_least(i + 1, 1).ok_or("ERR count should be greater than 0")?);
+        }
+        Ok((keys, end, wanted.unwrap_or(1)))
     }
 }
 

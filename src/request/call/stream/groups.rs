@@ -1,14 +1,6 @@
 //! XGROUP and XACK, and the progress of a group through its stream.
 
 use super::*;
-use crate::request::syntax::CommandError;
-
-/// The error for a subcommand with unknown options.
-pub fn bad_options(words: &Words) -> CommandError {
-    let (command, name) = (words.name().to_ascii_uppercase(), words.shown(1));
-    format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP.")
-        .into()
-}
 
 /// Finds the stream and the group that the words at these positions name.
 pub fn find<'d, 'w>(
@@ -41,7 +33,7 @@ fn open<'a>(words: &Words, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
         match &words.keyword(i)[..] {
             b"mkstream" if words.is(1, "create") => may_create = true,
             b"entriesread" if positions.next().is_some() => read = words.integer(i + 1)?,
-            _ => return Err(bad_options(words)),
+            _ => return Err(words.bad_options()),
         }
         if read < -1 {
             return Err("ERR value for ENTRIESREAD must be positive or -1".into());
@@ -61,7 +53,7 @@ fn open<'a>(words: &Words, data: &'a Data) -> Outcome<(&'a Rows, Option<i64>)> {
 pub fn create(words: &Words, data: &mut Data) -> Outcome {
     let (stream, read) = open(words, data)?;
     let last = match &words[4] {
-        _ if words.len() > 8 => return Err(bad_options(words)),
+        _ if words.len() > 8 => return Err(words.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse(id)?,
     };
@@ -76,7 +68,7 @@ pub fn setid(words: &Words, data: &mut Data) -> Outcome {
     let (stream, read) = open(words, data)?;
     let group = group_of(words, stream)?;
     let last = match &words[4] {
-        _ if words.len() > 7 => return Err(bad_options(words)),
+        _ if words.len() > 7 => return Err(words.bad_options()),
         b"$" => Counters::of(stream).last,
         id => Id::parse_bound(id, 0)?,
     };

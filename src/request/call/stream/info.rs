@@ -1,6 +1,6 @@
 //! The commands that describe a stream and its groups: XINFO and XPENDING.
 
-use super::groups::{bad_options, find, group_of};
+use super::groups::{find, group_of};
 use super::*;
 use crate::request::value::Value::{Integer, Null};
 
@@ -95,7 +95,7 @@ pub fn stream(words: &Words, data: &Data) -> Outcome {
             0 => Some(usize::MAX),
             limit => Some(limit.try_into().unwrap_or(10)),
         },
-        _ => return Err(bad_options(words)),
+        _ => return Err(words.bad_options()),
     };
     let (counters, mut entries) = (Counters::of(stream), Entry::all(stream));
     let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
