@@ -125,7 +125,7 @@ fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
 
 fn dump(words: &Words, data: &Data) -> Outcome {
     let Some(object) = data.object(&words[1])? else { return Ok(Value::Null) };
-    let body = write::value(data, &object.content)?;
+    let body = write::value(export::Dialect::Redis, data, &object.content)?;
     let version = if body.starts_with(&[code::HASH_TTL_2]) { REDIS_7_4 } else { REDIS_7_0 };
     Ok(Value::Bytes(seal(body, version).into()))
 }

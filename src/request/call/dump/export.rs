@@ -9,16 +9,13 @@
 //!
 //! Redis and Valkey accept keys in any order, so a database can be selected many times.
 
+use super::file::{DATABASE, DEADLINE_MS, END};
 use super::{CHECKSUM, code, libraries, write};
 use crate::collection::Kind;
 use crate::request::call::data::{Budget, Content, Context, Data, Object};
 use crate::request::call::{functions, hash};
 use crate::request::event::Events;
 use crate::request::key::HIDDEN;
-
-const DEADLINE: u8 = 252;
-const SELECT: u8 = 254;
-const END: u8 = 255;
 
 const UNLIMITED: &str = "no value in memory exceeds the unlimited budget";
 
@@ -94,15 +91,15 @@ impl Writer {
             self.counts.expired += 1;
             return Ok(());
         }
-        let value = write::value_for(self.dialect, data, &object.content).expect(UNLIMITED);
+        let value = write::value(self.dialect, data, &object.content).expect(UNLIMITED);
         if self.dialect == Dialect::Common && value[0] == code::HASH_TTL_2 {
             return Err(TimedField);
         }
         if self.db.replace(db) != Some(db) {
-            self.pending.extend([SELECT, db]);
+            self.pending.extend([DATABASE, db]);
         }
         if let Some(deadline_ms) = object.deadline_ms {
-            self.pending.push(DEADLINE);
+            self.pending.push(DEADLINE_MS);
             self.pending.extend(data.to_unix_ms(deadline_ms).to_le_bytes());
         }
         self.pending.extend(write::coded_string(data, value[0], name).expect(UNLIMITED));

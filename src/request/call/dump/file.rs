@@ -35,16 +35,16 @@ const ARRAY: u8 = 28;
 /// Valkey has the slots of an unfinished move under this code, and Redis a key's data of modules.
 const METADATA: u8 = 243;
 const SLOT_SIZES: u8 = 244;
-const LIBRARY: u8 = 245;
+pub(super) const LIBRARY: u8 = 245;
 const MODULE_DATA: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const FACT: u8 = 250;
 const TABLE_SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
+pub(super) const DEADLINE_MS: u8 = 252;
 const DEADLINE_S: u8 = 253;
-const DATABASE: u8 = 254;
-const END: u8 = 255;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// A piece of a source.
 #[derive(Debug)]

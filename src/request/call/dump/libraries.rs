@@ -1,9 +1,8 @@
 //! The payloads of FUNCTION DUMP and FUNCTION RESTORE: a marker and a string for each library.
 
+use super::file::LIBRARY;
 use super::read::{Part, Sink};
 use super::{Data, Outcome, REDIS_7_0, open_intact, seal, write};
-
-const MARKER: u8 = 245;
 
 /// Makes the payload for the texts of libraries.
 pub fn to_payload<'a>(data: &Data, texts: impl Iterator<Item = &'a [u8]>) -> Outcome<Vec<u8>> {
@@ -17,14 +16,14 @@ pub fn to_payload<'a>(data: &Data, texts: impl Iterator<Item = &'a [u8]>) -> Out
 /// Encodes the text of one library, for a payload or an RDB file.
 pub fn encode(data: &Data, text: &[u8]) -> Outcome<Vec<u8>> {
     data.spend_bytes(2 * text.len())?;
-    write::coded_string(data, MARKER, text)
+    write::coded_string(data, LIBRARY, text)
 }
 
 /// Returns the texts in a payload, one at a time.
 pub fn from_payload(payload: &[u8]) -> Outcome<impl Iterator<Item = Outcome<Vec<u8>>>> {
     let mut decoder = open_intact(payload, ())?;
     Ok(std::iter::from_fn(move || match *decoder.source.split_off_first()? {
-        MARKER => Some(decoder.string()),
+        LIBRARY => Some(decoder.string()),
         _ => Some(Err("ERR given type is not a function".into())),
     }))
 }

@@ -9,13 +9,9 @@ use crate::collection::{Kind, Rows, joined};
 use crate::request::call::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, Id};
 use crate::request::call::{Content, hash, set, sorted_set};
 
-/// Returns the code of a value, followed by its encoding.
-pub fn value(data: &Data, content: &Content) -> Outcome<Vec<u8>> {
-    value_for(Dialect::Redis, data, content)
-}
-
-/// Like [`value`]. Only [`Dialect::Valkey`] differs, and only for a hash with deadlines.
-pub fn value_for(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
+/// Returns the code of a value, followed by its encoding. Only [`Dialect::Valkey`] differs, and
+/// only for a hash with deadlines.
+pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
     match content {
         Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,
         Content::Rows(_, rows) => data.spend_all(rows)?,
