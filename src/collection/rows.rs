@@ -129,6 +129,11 @@ impl Rows {
         Iter { root: &self.root, ranks: ranks.start..ranks.end.min(self.len), leaf: None }
     }
 
+    /// The rows of a section.
+    pub(crate) fn in_section(&self, section: u8) -> Iter<'_> {
+        self.range(self.section(section))
+    }
+
     /// All rows.
     pub fn iter(&self) -> Iter<'_> {
         self.range(0..self.len)

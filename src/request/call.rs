@@ -275,7 +275,7 @@ impl Wire for Call {
 /// The encoding that Redis would choose for a collection of this size, with its default settings.
 pub(crate) fn encoding_of(kind: Kind, rows: &Rows) -> Encoding {
     const LIST_BYTES: usize = 8192;
-    let members = || rows.range(rows.section(MEMBERS)).map(|row| row.name.bytes);
+    let members = || rows.in_section(MEMBERS).map(|row| row.name.bytes);
     let is_small = || members().len() <= members::SMALL && members().all(members::is_short);
     // A row counts for ten bytes and an eighth more than an element of a listpack.
     let list_bytes =

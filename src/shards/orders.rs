@@ -173,7 +173,7 @@ pub fn has_messages(group: &Group) -> bool {
 /// Has the first shard publish the oldest messages of the outbox, and then removes them.
 pub async fn relay(cx: Cx) {
     let (own, rows) = (cx.standing(), cx.look(|group| group.fsm().hidden_rows(OUTBOX)).await);
-    let messages = rows.range(rows.section(MESSAGES)).take(RELAYED_AT_ONCE);
+    let messages = rows.in_section(MESSAGES).take(RELAYED_AT_ONCE);
     let Some(first) = messages.clone().next().map(|row| row.name.number) else { return };
     let [id, start, end] =
         [own.id.encoded(), first.encoded(), (first + messages.len() as u64).encoded()];

@@ -153,7 +153,7 @@ fn dump(_: &Words, data: &Data) -> Outcome {
 }
 
 fn texts(rows: &Rows) -> impl Iterator<Item = &[u8]> {
-    rows.range(rows.section(LIBRARIES)).map(|row| row.value)
+    rows.in_section(LIBRARIES).map(|row| row.value)
 }
 
 /// Returns the texts of the libraries that a key of the hidden database holds, if any.
@@ -182,7 +182,7 @@ fn list(words: &Words, data: &Data) -> Outcome {
     let text = pattern.map_or_else(|| b"*".to_vec(), |i| words[i].to_ascii_lowercase());
     let (rows, mut pattern) = (data.get(KEY, Kind::Set)?, Pattern::new(&text));
     let mut found = Vec::new();
-    for Row { name: Name { bytes: library, .. }, value } in rows.range(rows.section(LIBRARIES)) {
+    for Row { name: Name { bytes: library, .. }, value } in rows.in_section(LIBRARIES) {
         data.spend_row(library.len().saturating_mul(text.len()))?;
         if pattern.matches(&library.to_ascii_lowercase()) {
             let functions = functions_of(rows, library).map(|row| describe(data, library, row));

@@ -270,7 +270,7 @@ fn channels(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
     }
     let (rows, text) = (data.get(KEY, Kind::Set)?, words.get(2).unwrap_or(b"*"));
     TopicKind::Pattern.check(text)?;
-    let names = rows.range(rows.section(kind as u8)).map(|row| row.name.bytes);
+    let names = rows.in_section(kind as u8).map(|row| row.name.bytes);
     names.clone().try_for_each(|name| data.spend_row(name.len() * text.len()))?;
     let mut pattern = Pattern::new(text);
     data.list(names.filter(|name| pattern.matches(name)))

@@ -83,9 +83,8 @@ pub fn number_text(number: f64) -> String {
 
 /// Returns the calls that store these scripts in another shard.
 pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
-    rows.range(rows.section(TEXTS)).map(|Row { name, value }| {
-        let is_evictable =
-            rows.range(rows.section(EVICTABLE)).any(|it| it.name.bytes == name.bytes);
+    rows.in_section(TEXTS).map(|Row { name, value }| {
+        let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
         let way = if is_evictable { b"eval" } else { b"load" };
         Call::internal([b"_putscript", name.bytes, value, way])
     })
@@ -125,7 +124,7 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
     let (digest, is_loaded) = (&words[1], words.is(3, "load"));
     let new = Row { name: Name::new(TEXTS, 0, digest), value: &words[2] };
     let old = data.get(KEY, Kind::Set)?;
-    let mut evictable = old.range(old.section(EVICTABLE));
+    let mut evictable = old.in_section(EVICTABLE);
     data.spend(evictable.len())?;
     let mark = evictable.clone().find(|row| row.name.bytes == digest);
     if old.get(new.name).is_some() && !(is_loaded && mark.is_some()) {

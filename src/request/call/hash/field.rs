@@ -56,7 +56,7 @@ fn next_serial(hash: &Rows) -> u64 {
     if hash.len() >= 2 * SMALL || hash.section(MEMBERS).len() >= SMALL {
         return 0;
     }
-    hash.range(hash.section(MEMBERS)).map(|row| serial(row.value) + 1).max().unwrap_or(0)
+    hash.in_section(MEMBERS).map(|row| serial(row.value) + 1).max().unwrap_or(0)
 }
 
 /// The number of live fields.
@@ -68,7 +68,7 @@ pub fn live_len(hash: &Rows, now_ms: u64) -> usize {
 /// The live fields, in the order of replies. This also visits the due ones.
 pub fn fields(hash: &Rows, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
     let is_live = move |&row: &Row| Field::of(row).is_live(now_ms);
-    let mut rows = hash.range(hash.section(MEMBERS)).filter(is_live);
+    let mut rows = hash.in_section(MEMBERS).filter(is_live);
     let is_small = live_len(hash, now_ms) <= SMALL;
     let mut sorted = if is_small { rows.by_ref().collect() } else { Vec::new() };
     sorted.sort_by_key(|row| serial(row.value));
@@ -153,7 +153,7 @@ pub fn spend_values<'a>(
 
 /// The encoding that Redis would choose for a hash of this size.
 pub fn encoding(hash: &Rows) -> Encoding {
-    let mut fields = hash.range(hash.section(MEMBERS)).map(Field::of);
+    let mut fields = hash.in_section(MEMBERS).map(Field::of);
     if fields.len() > 512 || !fields.all(|field| is_short(field.name) && is_short(field.value)) {
         Encoding::Hashtable
     } else if hash.section(DEADLINES).is_empty() {

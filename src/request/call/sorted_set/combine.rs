@@ -38,7 +38,7 @@ impl<'a> Source<'a> {
     }
 
     fn members(&self) -> Iter<'a> {
-        self.rows.range(self.rows.section(MEMBERS))
+        self.rows.in_section(MEMBERS)
     }
 
     /// The weighted score of a member whose row has this value. It can be NaN.

@@ -202,7 +202,7 @@ impl<'a> Group<'a> {
     }
 
     pub fn all(stream: &'a Rows) -> impl Sequence<Self> {
-        stream.range(stream.section(GROUPS)).map(|row| Self::decode(row.name.bytes, row.value))
+        stream.in_section(GROUPS).map(|row| Self::decode(row.name.bytes, row.value))
     }
 
     /// Adds a group, and returns its serial.
