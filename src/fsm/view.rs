@@ -113,14 +113,8 @@ impl<'a> View<'a> {
                 self.find_live(key).map_or(Answer::Item(None), |item| self.get(item))
             }
             Command::Exists(key) => Answer::Integer(i64::from(self.find_live(key).is_some())),
-            Command::Ttl(key) => Answer::Ttl(self.ttl(key)),
-            Command::Deadline(key) => {
-                Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
-                    None => Ttl::Absent,
-                    Some(NEVER) => Ttl::Never,
-                    Some(deadline_ms) => Ttl::Ms(to_wall_ms(deadline_ms, self.offset_ms)),
-                })
-            }
+            Command::Ttl(key) => self.ttl(key, |ms| ms.saturating_sub(self.clock_ms())),
+            Command::Deadline(key) => self.ttl(key, |ms| to_wall_ms(ms, self.offset_ms)),
             Command::Scan { db, cursor, count, .. }
             | Command::ScanKind { db, cursor, count, .. } => {
                 let count = (*count).min(SCANNED_KEYS);
@@ -162,12 +156,13 @@ impl<'a> View<'a> {
         Answer::Item(Some(ItemAnswer { value, version }))
     }
 
-    fn ttl(&self, key: &Key) -> Ttl {
-        match self.find_live(key).map(Item::deadline_ms) {
+    /// Answers with the deadline of a key, which `show` converts from log time.
+    fn ttl(&self, key: &Key, show: impl FnOnce(u64) -> u64) -> Answer {
+        Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
             None => Ttl::Absent,
             Some(NEVER) => Ttl::Never,
-            Some(deadline_ms) => Ttl::Ms(deadline_ms.saturating_sub(self.clock_ms())),
-        }
+            Some(deadline_ms) => Ttl::Ms(show(deadline_ms)),
+        })
     }
 
     fn all_hold(&self, tests: &[Test]) -> bool {
