@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Error;
 use super::connection::CLOSED;
 use crate::protocol::calls::{Effect, Invocation, wait_of};
-use crate::request::{Command, ErrorKind, Reply, Request, SessionStamp};
+use crate::request::{ErrorKind, Reply, Request, SessionStamp};
 
 /// The content of a frame.
 #[derive(Debug)]
@@ -75,10 +75,7 @@ impl PendingCall {
     /// Whether it is a write that a session covers.
     pub fn takes_stamp(&self) -> bool {
         match &self.frame {
-            Frame::Request(Request::Run { batch, .. }) => {
-                let is_script = |it: &Command| matches!(it, Command::Call(it) if it.is_script());
-                batch.is_write() && !batch.commands.iter().any(is_script)
-            }
+            Frame::Request(Request::Run { batch, .. }) => batch.is_write() && !batch.has_script(),
             Frame::Request(_) => false,
             Frame::Call(call) => call.allowed == Effect::Write,
         }

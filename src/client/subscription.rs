@@ -51,16 +51,14 @@ impl Client {
 
     /// Returns the strings of the next reply or message, or `None` after the timeout.
     async fn listen(&self, connection: &mut Connection) -> Option<Result<Vec<Bytes>, Error>> {
-        Some(match timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()? {
-            Ok(Ok(strings)) => Ok(strings),
-            Ok(Err((kind, reason))) if kind != ErrorKind::Unknown => {
-                Err(Error::Refused(kind, reason))
-            }
-            Ok(Err((_, reason))) => {
-                Err(Error::Unreachable(format!("{}: {reason}", self.address())))
-            }
-            Err(error) => Err(Error::Unreachable(format!("{}: {error}", self.address()))),
-        })
+        let reason =
+            match timeout(self.timeout, connection.receive_resp(&self.limits)).await.ok()? {
+                Ok(Ok(strings)) => return Some(Ok(strings)),
+                Ok(Err((ErrorKind::Unknown, reason))) => reason,
+                Ok(Err((kind, reason))) => return Some(Err(Error::Refused(kind, reason))),
+                Err(error) => error.to_string(),
+            };
+        Some(Err(Error::Unreachable(format!("{}: {reason}", self.address()))))
     }
 }
 
