@@ -190,9 +190,7 @@ fn named_or_all(call: &Call<'_>) -> Result<Vec<Option<&'static Spec>>, CommandEr
     match call.count() {
         ..=2 => Ok(ALL.iter().map(Some).collect()),
         3..=MAX_WORDS => Ok((2..call.count()).map(|i| find(call.get(i))).collect()),
-        _ => {
-            Err(CommandError(format!("ERR too many names, the limit is {}", MAX_WORDS - 2).into()))
-        }
+        _ => Err(format!("ERR too many names, the limit is {}", MAX_WORDS - 2).into()),
     }
 }
 

@@ -99,7 +99,7 @@ pub fn signed_count(words: &Words, i: usize) -> Outcome<i64> {
     Ok(Some(words.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
 }
 
-/// Parses `count [option]` from word 2 on, for SRANDMEMBER and its relatives. Also returns whether
+/// Parses `count [option]` from word 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
 /// the option is given.
 pub fn random_count(words: &Words, option: &str) -> Outcome<(i64, bool)> {
     let (count, has_option) = (signed_count(words, 2)?, words.len() > 3);

@@ -6,7 +6,7 @@
 
 use super::data::{Data, Outcome};
 use super::definition::commands;
-use super::members::{Page, random_count, random_rows};
+use super::members::{Page, random_rows, signed_count};
 use super::reply::count;
 use super::words::Words;
 use crate::collection::Kind::Set;
@@ -142,7 +142,7 @@ fn spop(words: &Words, data: &mut Data) -> Outcome {
 fn srandmember(words: &Words, data: &Data) -> Outcome {
     let wanted = match words.len() {
         2 => 1,
-        3 => random_count(words, "")?.0,
+        3 => signed_count(words, 2)?,
         _ => return Err(SYNTAX),
     };
     let mut drawn = random_rows(data, data.get(&words[1], Set)?, wanted)?.map(|row| row.name.bytes);

@@ -226,11 +226,10 @@ impl Options {
                 },
             }
         }
-        if has_conflict && !options.fields.is_empty() {
-            return Err("ERR Multiple condition flags specified".into());
-        }
         if options.fields.is_empty() {
             Err("ERR missing FIELDS argument".into())
+        } else if has_conflict {
+            Err("ERR Multiple condition flags specified".into())
         } else {
             Ok(options)
         }
