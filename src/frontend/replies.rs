@@ -1,7 +1,7 @@
 //! The replies of one connection, in the order of its requests.
 //!
 //! Each request has a slot, in which its reply waits until all earlier ones are encoded. In its
-//! slot, a reply shares its value with the data set. Once it is encoded, it is a copy.
+//! slot, a reply shares its value with the data set.
 //!
 //! The size of a reply is known only after the request was executed. So the queue expects each
 //! value to be about as large as the last ones, and the connection executes only as many reads at a
@@ -92,6 +92,8 @@ impl ReplyQueue {
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
                 values += match command {
+                    // Changes of subscriptions have short replies, and have to share a commit.
+                    Command::Call(call) if call.declaration().name == "_subscriptions" => 0,
                     Command::Get(_) | Command::Operation(_) | Command::Call(_) => 1,
                     Command::Many(many) if many.verb() == Verb::Get => many.count(),
                     _ => 0,

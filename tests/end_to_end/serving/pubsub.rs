@@ -154,9 +154,8 @@ fn the_subscriptions_in_a_backup_end_after_a_restore() {
     wait_for_no_channels(&mut connect(&cluster, [0])[0]);
 }
 
-/// Celery doesn't wait for confirmations, and missed results behind changes that took a commit each.
 #[test]
-fn pipelined_changes_are_proposed_together_and_messages_keep_their_places_among_them() {
+fn messages_keep_their_places_among_pipelined_changes() {
     let command = |words: &[&str]| command(&Vec::from_iter(words.iter().map(|&it| it.into())));
     let cluster = Cluster::of(3, &[]);
     for (node, version) in [(0, "2"), (1, "3"), (2, "2")] {
@@ -168,13 +167,15 @@ fn pipelined_changes_are_proposed_together_and_messages_keep_their_places_among_
         listener.send(&[pair.repeat(50), last].concat());
         assert!(listener.receive().text().contains("$subscribe"));
         let counted = (0..100).filter(|_| publisher.receive().text() == ":1").count();
-        assert_eq!(publisher.ask(&["PUBLISH", "b", "x"]).text(), ":1");
-        assert_eq!(publisher.ask(&["PUBLISH", "a", "end"]).text(), ":1");
         let (mut is_subscribed, mut messages, mut pongs) = (true, 0, 0);
         while messages < counted + 2 || pongs == 0 {
             match listener.receive().text().to_lowercase() {
                 text if text.contains("subscribe") => is_subscribed = !text.contains("$un"),
-                text if text.contains("pong") => pongs += 1,
+                text if text.contains("pong") => {
+                    pongs += 1;
+                    assert_eq!(publisher.ask(&["PUBLISH", "b", "x"]).text(), ":1");
+                    assert_eq!(publisher.ask(&["PUBLISH", "a", "end"]).text(), ":1");
+                }
                 text => {
                     assert!(is_subscribed, "{text}");
                     messages += 1;
