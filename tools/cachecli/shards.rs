@@ -284,7 +284,7 @@ async fn show(session: &mut Session) -> Outcome {
     };
     let json = json!({ "shards": all, "balanced": map.is_balanced(), "note": note });
     let header = ["name", "state", "slots", "voters", "leader", "keys", "memory", "limit"];
-    Ok(Shown::rows(&header, &rows, json).with_note(note).exiting(exit))
+    Ok(Shown::rows(&header, &rows, json).with_note(&format!("{note}\n")).exiting(exit))
 }
 
 async fn contacts(options: &Options, addresses: &[String]) -> Result<Vec<Contact>, Failure> {

@@ -225,3 +225,25 @@ fn a_closed_cluster_with_tls_adds_a_shard_and_both_change_their_node_keys() {
         check(client, "MGET a b => *[$1 $2]");
     }
 }
+
+#[test]
+fn the_calls_of_other_shards_do_not_keep_a_restored_shard_from_founding() {
+    let mut shards = Shards::start(2, 3, &["--segment-bytes=1mb"]);
+    shards.add(1);
+    shards.says("cachecli set a 1 && cachecli backup all", 0, "2 shards");
+    shards.all.nodes[3..].iter_mut().for_each(|node| node.kill9());
+    shell(&shards.all, "rm -r node[456] && cached restore all/b.backup --data-dir node4", 0);
+    shards.all.nodes[3..].iter_mut().for_each(|node| node.start());
+    shards.all.nodes[3].wait_warning("shards relink");
+    shards.says("cachecli shards relink $1 $4", 0, "2 shards are linked");
+    shards.says("cachecli shards", 0, "the slots are balanced\n");
+    check(&mut shards.client(0), "GET a => $1");
+}
+
+#[test]
+fn a_shard_that_is_down_is_named_as_the_reason_for_an_old_node_key() {
+    let mut shards = seeded(2);
+    shards.all.nodes[1].kill9();
+    shards.cli(0, "node-key");
+    shards.all.nodes[0].wait_warning("until all shards have the new one");
+}
