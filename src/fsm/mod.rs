@@ -360,6 +360,12 @@ impl Fsm {
         }
     }
 
+    /// About the size of a snapshot before compression, rounded down to whole MiB. There, a key has
+    /// a third of its overhead.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.memory_bytes().saturating_sub(self.keys() * (item::OVERHEAD_BYTES * 2 / 3)) >> 20 << 20
+    }
+
     /// Whether a write that may add `growth_bytes` stays within the memory limit, if writes that
     /// are proposed but not applied yet add `in_flight_bytes`. A write that adds nothing is always
     /// allowed.

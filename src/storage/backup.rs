@@ -129,7 +129,8 @@ fn write_seed<D: Disk, T>(
         cluster,
         meta,
         &head.encoded(),
-    )?;
+    )?
+    .in_format(head.format);
     let written = write_blocks(&mut writer).and_then(|it| writer.finish_as(SEED).map(|()| it));
     written.inspect_err(|_| writer.abandon())
 }
@@ -178,7 +179,8 @@ pub fn found<D: Disk>(
     let mut membership = Membership::default();
     membership.insert(node, member);
     let meta = SnapshotMeta { last: EntryId { term: Term(1), index }, membership };
-    let mut writer = SnapshotWriter::create(disk, cluster, &meta, &head.encoded())?;
+    let mut writer =
+        SnapshotWriter::create(disk, cluster, &meta, &head.encoded())?.in_format(head.format);
     while let Some(block) = seed.next_block()? {
         writer.write_block(&block)?;
     }

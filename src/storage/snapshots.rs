@@ -102,10 +102,10 @@ impl<D: Disk> SnapshotWorker<D> {
     pub fn run_job(&mut self, job: SnapshotJob, report: &mut Report) -> Result<()> {
         match job {
             SnapshotJob::Begin { meta, head } => {
-                let head = head.encoded();
+                let (format, head) = (head.format, head.encoded());
                 let begun = SnapshotWriter::create(&self.disk, self.cluster, &meta, &head);
                 self.check = Check::new(head.into()).ok();
-                self.writing = self.give_up_if_full(begun, report)?;
+                self.writing = self.give_up_if_full(begun, report)?.map(|it| it.in_format(format));
             }
             SnapshotJob::Piece(piece) => {
                 let mut block = Vec::new();
@@ -199,10 +199,11 @@ impl<D: Disk> SnapshotWorker<D> {
     fn load(&mut self, last: EntryId) -> Result<SnapshotReport> {
         let open = || SnapshotReader::open(&self.disk, self.cluster, last);
         let mut reader = self.loading.take().map_or_else(open, Ok)?;
-        let (mut pieces, end) = (Vec::new(), reader.read_bytes() + self.config.chunk_bytes as u64);
+        let (mut pieces, mut bytes) = (Vec::new(), 0);
         while let Some(piece) = reader.next_block()? {
+            bytes += piece.len();
             pieces.push(piece);
-            if reader.read_bytes() >= end {
+            if bytes >= self.config.chunk_bytes {
                 self.loading = Some(reader);
                 break;
             }

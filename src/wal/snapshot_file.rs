@@ -18,6 +18,9 @@
 //! the number of blocks, and the number of bytes before the footer. `state` is what the state
 //! machine needs before the blocks. This module doesn't interpret it.
 //!
+//! From format 3 on, the highest bit of a block's length says that its bytes are a Zstandard frame
+//! with the size of its content. The CRC covers the bytes as they are stored.
+//!
 //! A file is written under a temporary name, and synced every MiB, so that no sync takes long. When
 //! it is complete, it is renamed. A crash leaves:
 //!
@@ -36,12 +39,14 @@ use std::io;
 
 use byteorder::{ByteOrder, LittleEndian};
 use bytes::{BufMut, Bytes};
+use zstd::bulk::Compressor;
 
 use super::disk::{Disk, DiskFile};
 use super::error::{Context, Result, WalError};
 use super::stream::UNKNOWN_SIZE;
 use super::temporary_file::TemporaryFile;
 use crate::encoding::{Malformed, Reader, put_bytes};
+use crate::format::Format;
 use crate::raft::{ClusterId, EntryId, Index, SnapshotMeta};
 
 const MAGIC: u64 = u64::from_le_bytes(*b"RAFTSNAP");
@@ -49,6 +54,10 @@ const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
 const BLOCK_BYTES: usize = 8;
 const FOOTER_BYTES: usize = BLOCK_BYTES + 16;
+const COMPRESSED_FLAG: u32 = 1 << 31;
+
+/// A smaller block stays as it is. Only a small snapshot has many of them.
+const COMPRESSED_FROM_BYTES: usize = 16 << 10;
 
 /// The largest size of a block. Real ones are much smaller. The limit keeps a damaged length from
 /// making a reader allocate too much memory.
@@ -90,6 +99,7 @@ pub struct SnapshotWriter<D: Disk> {
     last: EntryId,
     chain: u32,
     count: u64,
+    compressor: Option<Compressor<'static>>,
 }
 
 impl<D: Disk> SnapshotWriter<D> {
@@ -118,7 +128,7 @@ impl<D: Disk> SnapshotWriter<D> {
         LittleEndian::write_u32(&mut header[12..16], chain);
         header.extend_from_slice(&body);
         let file = TemporaryFile::create(disk, temporary)?;
-        let mut writer = Self { file, last: meta.last, chain, count: 0 };
+        let mut writer = Self { file, last: meta.last, chain, count: 0, compressor: None };
         match writer.file.append(&header) {
             Ok(()) => Ok(writer),
             // If the disk is full, free what was written.
@@ -129,6 +139,11 @@ impl<D: Disk> SnapshotWriter<D> {
         }
     }
 
+    /// Compresses the blocks, if all programs that read this format can expand them.
+    pub fn in_format(self, format: Format) -> Self {
+        Self { compressor: Compressor::new(1).ok().filter(|_| format >= Format::V3), ..self }
+    }
+
     /// Adds a block.
     ///
     /// Panics if the block is empty or larger than [`BLOCK_LIMIT_BYTES`].
@@ -137,7 +152,15 @@ impl<D: Disk> SnapshotWriter<D> {
             !block.is_empty() && block.len() <= BLOCK_LIMIT_BYTES,
             "a block has 1 to BLOCK_LIMIT_BYTES bytes"
         );
-        let header = self.block_header(block.len() as u32, block);
+        let compressor = self.compressor.as_mut().filter(|_| block.len() >= COMPRESSED_FROM_BYTES);
+        let compressed = compressor.and_then(|it| it.compress(block).ok());
+        let (flag, block) = match &compressed {
+            Some(compressed) if compressed.len() < block.len() => {
+                (COMPRESSED_FLAG, &compressed[..])
+            }
+            _ => (0, block),
+        };
+        let header = self.block_header(block.len() as u32 | flag, block);
         self.file.append(&header)?;
         self.file.append(block)?;
         self.count += 1;
@@ -304,14 +327,17 @@ impl<F: DiskFile> SnapshotReader<F> {
         }
         let before = self.at;
         let header = self.take(BLOCK_BYTES)?;
-        let length = LittleEndian::read_u32(&header[0..4]) as usize;
+        let flagged = LittleEndian::read_u32(&header[0..4]);
+        let length = (flagged & !COMPRESSED_FLAG) as usize;
         let bytes = self.take(if length == 0 { FOOTER_BYTES - BLOCK_BYTES } else { length })?;
         self.chain = chained_crc(self.chain, &[&header[0..4], &bytes]);
         if self.chain != LittleEndian::read_u32(&header[4..8]) {
             return Err(self.damaged("a block's checksum is wrong"));
         }
-        if length > 0 {
+        if flagged > 0 {
             self.count += 1;
+            let bytes = if flagged & COMPRESSED_FLAG == 0 { Some(bytes) } else { expand(&bytes) };
+            let bytes = bytes.ok_or_else(|| self.damaged("a block can't be decompressed"))?;
             return Ok(Some(bytes.into()));
         }
         self.complete = LittleEndian::read_u64(&bytes[0..8]) == self.count
@@ -365,6 +391,13 @@ impl<F: DiskFile> SnapshotReader<F> {
         while self.next_block()?.is_some() {}
         Ok((self.meta, state))
     }
+}
+
+/// Decompresses a block. Its size is checked before memory is allocated.
+fn expand(frame: &[u8]) -> Option<Vec<u8>> {
+    let size = zstd::zstd_safe::get_frame_content_size(frame).ok()?;
+    let size = size.filter(|size| (1..=BLOCK_LIMIT_BYTES as u64).contains(size))?;
+    zstd::bulk::decompress(frame, size as usize).ok()
 }
 
 fn missing<D: Disk>(disk: &D, name: &str) -> WalError {

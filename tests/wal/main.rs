@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a failure here is a failed test")]
 
+mod compression;
 mod crash;
 mod damage;
 #[expect(dead_code, reason = "other suites use the rest")]

@@ -36,6 +36,9 @@ pub struct OwnSnapshots {
     pub newest: Option<SnapshotInfo>,
     /// The size of the journal since the last snapshot.
     pub journal_bytes: u64,
+    /// The index of the newest snapshot, and about its size before compression. The work of a
+    /// snapshot goes by this size.
+    uncompressed: (Index, u64),
     current: Option<OwnSnapshot>,
     rest_until: Time,
     /// Whether the journal has yet to report its size without the entries that the last own
@@ -58,10 +61,13 @@ impl OwnSnapshots {
     /// starts, it holds the journal in memory besides the data set. If both were as large as
     /// possible, it could run out of memory at each start.
     pub fn start(&mut self, core: &mut Core, now: Time) {
-        let last_bytes = self.newest.map_or(0, |newest| newest.size_bytes);
+        let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
+        if self.uncompressed.0 != newest {
+            self.uncompressed = (newest, core.fsm.snapshot_bytes());
+        }
+        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(self.uncompressed.1));
         let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
         let last_bytes = last_bytes.min(max_bytes);
-        let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
         let is_due =
