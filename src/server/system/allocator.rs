@@ -1,4 +1,8 @@
-//! The allocator of `cached`: that of the system, except that a thread frees the large blocks.
+//! The allocator of `cached`: mimalloc for small blocks, and that of the system for all others.
+//! A thread frees the largest.
+//!
+//! A script makes hundreds of small blocks, for which mimalloc is much faster. Most of the data set
+//! lies in larger ones, whose return to the system `os` controls.
 //!
 //! Returning the 20 MB of a large request to the system takes several milliseconds. Such memory is
 //! shared by the front end, the log and the links, and any of them may drop the last reference in
@@ -8,8 +12,17 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
+use mimalloc::MiMalloc;
+
 use super::os;
 use crate::fsm::heap::BLOCK_BYTES;
+
+/// The size up to which a block comes from mimalloc.
+const SMALL_BYTES: usize = 1024;
+
+fn is_small(layout: Layout) -> bool {
+    layout.size() <= SMALL_BYTES
+}
 
 /// Maximum number of blocks in the queue. Further ones are freed at once, so that unused memory
 /// can't pile up.
@@ -57,26 +70,49 @@ impl Allocator {
     }
 }
 
-// SAFETY: each call is passed on to `System` with the same arguments, that of `dealloc` maybe
-// later.
+// SAFETY: the size of a block says which allocator owns it, and each call is passed on to that one,
+// `dealloc` maybe later. A block that would change its owner is copied.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe { System.alloc(layout) }
+        unsafe { if is_small(layout) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe { System.alloc_zeroed(layout) }
+        unsafe {
+            if is_small(layout) {
+                MiMalloc.alloc_zeroed(layout)
+            } else {
+                System.alloc_zeroed(layout)
+            }
+        }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        unsafe { System.realloc(block, layout, size) }
+        unsafe {
+            let wanted = Layout::from_size_align_unchecked(size, layout.align());
+            match (is_small(layout), is_small(wanted)) {
+                (true, true) => MiMalloc.realloc(block, layout, size),
+                (false, false) => System.realloc(block, layout, size),
+                _ => {
+                    let new = self.alloc(wanted);
+                    if !new.is_null() {
+                        new.copy_from_nonoverlapping(block, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    new
+                }
+            }
+        }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if is_small(layout) {
+            return unsafe { MiMalloc.dealloc(block, layout) };
+        }
         let block = Unused(block, layout);
         if layout.size() >= BLOCK_BYTES {
             self.free_later(block);
@@ -87,6 +123,22 @@ unsafe impl GlobalAlloc for Allocator {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_block_keeps_its_bytes_when_it_changes_its_owner() {
+        let (allocator, layout) =
+            (Allocator::unstarted(), |size| Layout::array::<u8>(size).unwrap());
+        // SAFETY: each call names the present size of the block, which is never below 4.
+        unsafe {
+            let mut block = allocator.alloc(layout(4));
+            block.cast::<[u8; 4]>().write(*b"text");
+            for &[old, new] in [4, SMALL_BYTES, SMALL_BYTES + 1, 9999, 4].array_windows() {
+                block = allocator.realloc(block, layout(old), new);
+                assert_eq!(&block.cast::<[u8; 4]>().read(), b"text");
+            }
+            allocator.dealloc(block, layout(4));
+        }
+    }
 
     #[test]
     fn only_large_blocks_are_queued_and_only_while_the_queue_has_room() {

@@ -146,6 +146,7 @@ pub fn return_freed_blocks() {}
 pub fn return_free_memory() {
     // SAFETY: the call takes a number and no pointer, and may run beside other threads.
     unsafe { libc::malloc_trim(0) };
+    mimalloc::collect(true);
 }
 
 /// Other allocators return memory by themselves, or can't be asked to.
