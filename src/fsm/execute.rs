@@ -20,6 +20,7 @@ use crate::format::Format;
 use crate::mutants::{self, Mutant};
 use crate::request::call::Budget;
 use crate::request::event::Event;
+use crate::request::expected::{self, Expected};
 use crate::request::{
     Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Key, Many, Only,
     Reply, TOO_LARGE_TO_SEND, Test, Verb, max_answer_bytes,
@@ -157,7 +158,14 @@ impl<'a> Execution<'a> {
             Verb::Set => vec![Answer::Done],
         };
         let (mut at, mut answers) = self.progress.lists.pop().unwrap_or_else(|| (0, start()));
-        while let Some(command) = Command::next_of(many, &mut at) {
+        self.store.defers_compaction = many.verb() == Verb::Delete && self.beneath.is_none();
+        for step in 0.. {
+            if step % expected::MOST == 0 {
+                let mut ahead = at;
+                let keys = std::iter::from_fn(|| Some((many.db(), many.next_key(&mut ahead)?.0)));
+                self.store.prefetch(&Expected::new(keys));
+            }
+            let Some(command) = Command::next_of(many, &mut at) else { break };
             let answer = match &command {
                 // These answers are summed up, so they take no room in the reply.
                 Command::Exists(key) => {
@@ -181,6 +189,7 @@ impl<'a> Execution<'a> {
                 return None;
             }
         }
+        self.store.defers_compaction = false;
         Some(match many.verb() {
             Verb::Get => Answer::Nested(Some(answers)),
             _ => answers.swap_remove(0),
@@ -205,6 +214,13 @@ impl<'a> Execution<'a> {
         let (first, mut answers) =
             self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
         for (place, command) in (first..).zip(&commands[first..]) {
+            if place % expected::MOST == 0 && commands.len() > place + 2 {
+                let keys = commands[place..].iter().map_while(|command| match command {
+                    Command::Set { key, .. } | Command::Delete(key) => Some((key.db, &*key.name)),
+                    _ => None,
+                });
+                self.store.prefetch(&Expected::new(keys));
+            }
             // In a chain, a read may have to keep a write from destroying a collection.
             if !self.has_room_for_answers() && !command.is_write() && !until_failure {
                 continue;

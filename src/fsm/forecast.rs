@@ -50,7 +50,8 @@ impl Forecast {
         let (Action::Run { batch, .. } | Action::Scripted { batch, .. }) = action else {
             return growth;
         };
-        if bytes < SMALL_BYTES as u64 && matches!(batch.commands[..], [Command::Set { .. }]) {
+        let is_small = |it| bytes < SMALL_BYTES as u64 || growth_of(it) < SMALL_BYTES as u64;
+        if batch.commands.iter().all(|it| matches!(it, Command::Set { .. }) && is_small(it)) {
             return growth;
         }
         let (mut made, mut copied) = (0, None);

@@ -1,5 +1,7 @@
 //! The hashes of the keys that were prefetched last, so that their lookups needn't hash them again.
 
+use std::ops::Range;
+
 use super::hasher::Hasher;
 use super::key_hash::KeyHash;
 use crate::request::expected::Few;
@@ -7,31 +9,34 @@ use crate::request::expected::Few;
 /// Names with their hashes, in the order in which they are expected.
 #[derive(Debug, Default)]
 pub struct Prefetched {
-    /// All names, the next one last.
     names: Vec<u8>,
-    /// The length and the hash of each name, in the same order.
-    hashes: Vec<(usize, KeyHash)>,
+    /// The place of each name in `names`, and its hash.
+    hashes: Vec<(Range<usize>, KeyHash)>,
+    /// The number of names that were taken.
+    taken: usize,
 }
 
 impl Prefetched {
     /// Hashes names, and remembers them in place of the earlier ones.
     pub fn replace(&mut self, names: &[&[u8]], hasher: &Hasher) -> Few<KeyHash> {
-        let hashes: Few<KeyHash> = names.iter().map(|name| hasher.key_hash(name)).collect();
         self.names.clear();
         self.hashes.clear();
-        for (name, &hash) in names.iter().zip(&hashes).rev() {
+        self.taken = 0;
+        for name in names {
+            let start = self.names.len();
             self.names.extend_from_slice(name);
-            self.hashes.push((name.len(), hash));
+            self.hashes.push((start..self.names.len(), hasher.key_hash(name)));
         }
-        hashes
+        self.hashes.iter().map(|it| it.1).collect()
     }
 
-    /// Takes the hash of the next expected name, if that is this one.
+    /// Takes the hash of a name if that is the next expected one, or the one that was taken last,
+    /// because most writes look up their key before they change it.
     pub fn take(&mut self, name: &[u8]) -> Option<KeyHash> {
-        let is_next = |next: &mut (usize, _)| next.0 == name.len() && self.names.ends_with(name);
-        let (length, hash) = self.hashes.pop_if(is_next)?;
-        self.names.truncate(self.names.len() - length);
-        Some(hash)
+        let hash_at =
+            |at: usize| self.hashes.get(at).filter(|it| self.names[it.0.clone()] == *name);
+        let next = hash_at(self.taken).inspect(|_| self.taken += 1);
+        next.or_else(|| hash_at(self.taken.checked_sub(1)?)).map(|it| it.1)
     }
 }
 
@@ -40,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_next_name_has_a_hash() {
+    fn only_the_next_name_and_the_last_taken_one_have_a_hash() {
         let (mut prefetched, hasher) = (Prefetched::default(), Hasher::default());
         prefetched.replace(&[b"old"], &hasher);
         prefetched.replace(&[b"ab", b"", b"c"], &hasher);
@@ -51,6 +56,7 @@ mod tests {
             ("xb", false),
             ("ab", true),
             ("c", false),
+            ("ab", true),
             ("", true),
             ("c", true),
             ("", false),

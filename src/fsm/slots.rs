@@ -324,7 +324,6 @@ impl Slots {
         slot.keys -= 1;
         slot.shrink();
         self.groups[found.slot / GROUP_SLOTS] -= 1;
-        self.compact(COMPACTION_STEPS_PER_WRITE);
     }
 
     /// Moves items out of the block of memory that is being compacted, in at most `budget` steps.

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::expiry::{ExpiryEntry, ExpiryIndex};
 use super::hasher::Hasher;
+use super::heap::COMPACTION_STEPS_PER_WRITE;
 use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::slots::{ItemPosition, Slots};
@@ -159,6 +160,11 @@ pub struct Store {
     pub(super) walk: Option<Walk>,
     /// The totals of a snapshot that is being loaded, if this empty store stands in for it.
     pub(super) unloaded: Totals,
+    /// Whether a long list of keys is being deleted. All clients wait for it, and compaction would
+    /// move items that it is about to delete.
+    pub(super) defers_compaction: bool,
+    /// The steps of compaction that [`Store::reclaim`] has to make up for.
+    deferred_steps: usize,
     /// Whether no listener needs [`Event::Changed`].
     pub(super) omits_changes: bool,
     pub(super) events: Events,
@@ -259,6 +265,11 @@ impl Store {
             walk.retain(db, name);
         }
         database.slots.remove(found);
+        if self.defers_compaction {
+            self.deferred_steps += COMPACTION_STEPS_PER_WRITE;
+        } else {
+            database.slots.compact(COMPACTION_STEPS_PER_WRITE);
+        }
         self.note_change(db, name);
         true
     }
@@ -320,9 +331,17 @@ impl Store {
                 None => drop(self.garbage.pop()),
             }
         }
-        let mut needs_compaction = false;
+        if self.defers_compaction {
+            return true;
+        }
+        // Without these further steps, repeated long deletions would make holes faster than they go.
+        let owed =
+            self.deferred_steps.min(budget_keys.saturating_mul(2 * COMPACTION_STEPS_PER_WRITE));
+        self.deferred_steps -= owed;
+        let (steps, mut needs_compaction) =
+            (budget_keys.saturating_sub(freed_keys).max(owed), false);
         for database in self.databases.iter_mut().flatten() {
-            needs_compaction |= database.slots.compact(budget_keys.saturating_sub(freed_keys));
+            needs_compaction |= database.slots.compact(steps);
             needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
         }
         needs_compaction || !self.garbage.is_empty() || !self.garbage_pieces.is_empty()

@@ -4,6 +4,7 @@ use rand::RngExt;
 
 use super::random::{Generator, small_window};
 use super::*;
+use crate::request::many::{Many, Verb};
 use crate::request::{DATABASES, Guard, Test};
 
 /// What nodes compare, and what the leader admits writes by.
@@ -104,4 +105,17 @@ fn the_compaction_that_deletes_cause_counts_as_work() {
         assert!(moved - before < 150, "{} items were moved in one part", moved - before);
     }
     assert!(moved > 1000, "only {moved} items were moved");
+}
+
+#[test]
+fn a_long_deletion_moves_no_item_and_compaction_catches_up_in_few_turns() {
+    let mut node = Node::new();
+    let names = Vec::from_iter((0..20_000).map(|number| number.to_string()));
+    names.iter().for_each(|name| _ = node.run(1, set(name, "value", Expiry::Never)));
+    let doomed = names.iter().filter(|name| !name.ends_with('0')).map(String::as_bytes);
+    let deletion = Command::Many(Many::new(Verb::Delete, 0, doomed).unwrap());
+    apply_in_parts(&mut node.fsm, &proposal(Batch::of(deletion)), 100_000);
+    assert_eq!((node.fsm.keys(), node.fsm.store.moved_items(0)), (2000, 0));
+    assert!((0..10).any(|_| !node.fsm.reclaim(256)));
+    assert!(node.fsm.store.moved_items(0) > 500);
 }
