@@ -12,7 +12,7 @@
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::Buf;
 
 use super::context::Context;
 use super::encryption::Encryption;
@@ -28,6 +28,9 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Bytes that are read at a time while a request with a long list arrives. Parsing and packing
 /// them takes several times as long as reading them, and almost three times as much new memory.
 const PACKING_CHUNK_BYTES: usize = CHUNK_BYTES / 16;
+
+/// The size that a request announces reserves at most this many times the bytes that have arrived.
+const MAX_GROWTH: usize = 64;
 
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
 /// much again, if it looks for a reply only after it has sent a file that is too large.
@@ -63,10 +66,10 @@ impl Drop for Ended {
     fn drop(&mut self) {
         if let Some(tls) = &mut self.1
             && tls.close().is_ok()
-            && !tls.output.is_empty()
+            && tls.output.has_remaining()
         {
             // If this fails, the client is gone or doesn't read.
-            let _ = self.0.send(&tls.output);
+            let _ = self.0.send(&tls.output.buffer);
         }
     }
 }
@@ -257,7 +260,8 @@ impl Connection {
     }
 
     fn has_unsent(&self) -> bool {
-        self.pipeline.has_unsent() || self.tls.as_ref().is_some_and(|tls| !tls.output.is_empty())
+        self.pipeline.has_unsent()
+            || self.tls.as_ref().is_some_and(|tls| tls.output.has_remaining())
     }
 
     /// Treats a client that has ended TLS like one that has closed its sending side.
@@ -272,14 +276,18 @@ impl Connection {
         let Some(tls) = &mut self.tls else { return Ok(true) };
         tls.close()?;
         self.write(cx)?;
-        Ok(self.tls.take_if(|tls| tls.output.is_empty()).is_some())
+        Ok(self.tls.take_if(|tls| !tls.output.has_remaining()).is_some())
     }
 
     fn read(&mut self, cx: &mut Context) -> io::Result<()> {
         let input = &mut self.pipeline.input;
         if input.capacity() - input.len() < BUFFER_BYTES {
-            // A buffer that requests still refer to is copied, so it has to grow in large steps.
-            input.reserve(BUFFER_BYTES.max(input.len() / 2));
+            // A buffer that grows may be copied, so it grows in large steps.
+            let codec =
+                self.pipeline.codec.as_ref().filter(|_| !input.is_empty() && cx.has_login());
+            let announced = codec.map_or(0, |(_, codec)| codec.announced_bytes());
+            let missing = announced.min(MAX_GROWTH * input.len()).saturating_sub(input.len());
+            input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
         }
         let is_long_list = input.len() >= BUFFER_BYTES
             && self.pipeline.codec.as_ref().is_some_and(|(_, it)| it.has_long_list());
@@ -341,19 +349,18 @@ impl Connection {
         let mut output = &mut self.pipeline.output;
         if let Some(tls) = &mut self.tls {
             tls.encrypt(output)?;
-            free_if_large(output);
+            output.free_if_larger(BUFFER_BYTES);
             output = &mut tls.output;
         }
-        if self.ready.is_writable && !output.is_empty() {
-            let count = unless_blocked(self.socket.send(&output[..output.len().min(CHUNK_BYTES)]))?;
+        if self.ready.is_writable && output.has_remaining() {
+            let count = unless_blocked(output.send(&mut *self.socket, CHUNK_BYTES))?;
             self.ready.is_writable = count.is_some();
             let Some(count) = count else { return Ok(()) };
             cx.spend(0, count);
             cx.common.info.sent_bytes += count as u64;
-            output.advance(count);
             self.waits.output = None;
         }
-        free_if_large(output);
+        output.free_if_larger(BUFFER_BYTES);
         Ok(())
     }
 
@@ -418,13 +425,6 @@ impl Connection {
         let needs_login = !cx.has_login() && !cx.common.clients[&cx.id].gate.had_login;
         self.waits.login = needs_login.then(|| self.waits.login.unwrap_or(cx.now));
         earlier(deadline, self.waits.login.map(|since| since + LOGIN_TIMEOUT))
-    }
-}
-
-/// Frees an empty buffer that is larger than an idle client needs.
-fn free_if_large(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.capacity() > BUFFER_BYTES {
-        *buffer = BytesMut::new();
     }
 }
 

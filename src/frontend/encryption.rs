@@ -10,10 +10,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, BytesMut};
+use bytes::Buf;
 use rustls::ServerConnection;
 
 use super::context::Context;
+use super::output::OutputQueue;
 use super::pipeline::Pipeline;
 use super::refusal::refusal;
 use super::worker::{Job, Worker};
@@ -81,12 +82,12 @@ pub struct Encryption {
     /// Bytes that were received for an incomplete handshake.
     handshake_bytes: usize,
     /// Encrypted bytes that aren't written to the socket yet.
-    pub output: BytesMut,
+    pub output: OutputQueue,
 }
 
 impl Encryption {
     pub fn new(acceptor: Arc<Acceptor>) -> Box<Self> {
-        let output = BytesMut::new();
+        let output = OutputQueue::default();
         Box::new(Self { acceptor, state: State::Unknown, handshake_bytes: 0, output })
     }
 
@@ -104,7 +105,7 @@ impl Encryption {
             State::Unknown => {
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
                     self.acceptor.log_refusal("it doesn't use TLS, which --tls only demands", cx);
-                    pipeline.output = refusal(&std::mem::take(input), 400, ONLY_TLS);
+                    pipeline.output.buffer = refusal(&std::mem::take(input), 400, ONLY_TLS);
                     pipeline.is_closing = true;
                 }
                 return Ok(false);
@@ -131,7 +132,7 @@ impl Encryption {
     pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &Context) -> io::Result<()> {
         let State::AtWorker(job) = &mut self.state else { return Ok(()) };
         let Some((mut session, result)) = job.take() else { return Ok(()) };
-        session.encrypt(&[], &mut self.output)?;
+        session.encrypt(&[], &mut self.output.buffer)?;
         match result {
             Ok(data) => {
                 pipeline.input.extend_from_slice(&data);
@@ -150,11 +151,16 @@ impl Encryption {
     }
 
     /// Takes the next piece off the replies, unless the last one is still unsent.
-    pub fn encrypt(&mut self, replies: &mut BytesMut) -> io::Result<()> {
-        if let (State::Open(session), true) = (&mut self.state, self.output.is_empty()) {
-            let count = replies.len().min(PIECE_BYTES);
-            session.encrypt(&replies[..count], &mut self.output)?;
-            replies.advance(count);
+    pub fn encrypt(&mut self, replies: &mut OutputQueue) -> io::Result<()> {
+        if let (State::Open(session), 0) = (&mut self.state, self.output.remaining()) {
+            let mut piece = replies.take(PIECE_BYTES);
+            loop {
+                session.encrypt(piece.chunk(), &mut self.output.buffer)?;
+                piece.advance(piece.chunk().len());
+                if !piece.has_remaining() {
+                    break;
+                }
+            }
         }
         Ok(())
     }
@@ -162,7 +168,7 @@ impl Encryption {
     /// Queues the notice that no more replies follow, once.
     pub fn close(&mut self) -> io::Result<()> {
         match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open(session) => session.close(&mut self.output),
+            State::Open(session) => session.close(&mut self.output.buffer),
             _ => Ok(()),
         }
     }
@@ -185,6 +191,6 @@ impl Encryption {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.handshake_bytes + self.output.len()
+        self.handshake_bytes + self.output.remaining()
     }
 }

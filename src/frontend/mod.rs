@@ -36,6 +36,7 @@
 //! | `worker` | runs slow jobs of connections on another thread |
 //! | `listener` | accepts clients and closes their sockets, on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
+//! | `output` | queues encoded replies, without copying large values |
 //! | `refusal` | tells a client that isn't served why |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
 //! | `gate` | logs a client in, and checks its rights |
@@ -66,6 +67,7 @@ mod limits;
 mod listener;
 mod metrics;
 mod monitors;
+mod output;
 mod pause;
 mod pipeline;
 mod refusal;

@@ -5,27 +5,27 @@
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 mod blocking;
+mod recognition;
 
-use std::sync::Once;
 use std::task::Poll;
 use std::time::Instant;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
-use super::codecs::{check_text_set, judge, new_codec};
+use super::codecs::{check_text_set, judge};
 use super::common::Common;
 use super::context::{BYTES_PER_COMMAND, Context};
 use super::gate::Wait;
 use super::limits::ClientLimits;
+use super::output::{OutputQueue, large_value};
 use super::replies::{ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::requests::pending::reads_of;
 use crate::group::{ReadPermit, Ticket};
 use crate::protocol::node_context::NodeContext;
-use crate::protocol::peer::JOIN_QUESTION;
-use crate::protocol::plain_lines::{Finding, LineScanner};
-use crate::protocol::{Codec, Decoded, Protocol, ProtocolError, Recognition, recognise};
+use crate::protocol::plain_lines::LineScanner;
+use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
 use crate::request::event::Push;
 use crate::request::{Command, Reply, Request, expected};
 
@@ -34,12 +34,6 @@ pub const BUFFER_BYTES: usize = 16 << 10;
 
 /// The maximum size of an incomplete request of a client that still has to log in.
 const BYTES_BEFORE_LOGIN: usize = 64 << 10;
-
-/// This many bytes of plain lines at once are probably the beginning of a file.
-const FILE_FROM_BYTES: usize = 8 << 10;
-
-/// Searching this many bytes of plain lines takes at most as long as executing one command.
-const SCANNED_BYTES_PER_COMMAND: usize = 64;
 
 /// A shorter input is probably a single request, whose key would gain nothing by a prefetch.
 const PREFETCH_FROM_BYTES: usize = 128;
@@ -62,7 +56,7 @@ pub struct Pipeline {
     /// Whether the input may contain a complete request.
     pub has_requests: bool,
     /// Encoded replies that aren't written to the socket yet.
-    pub output: BytesMut,
+    pub output: OutputQueue,
     /// Whether the connection ends once all decoded requests are answered. The rest of the input is
     /// ignored, as if it had not arrived.
     pub is_closing: bool,
@@ -118,76 +112,6 @@ impl Pipeline {
             self.input = BytesMut::from(&self.input[..]);
         }
         count > 0
-    }
-
-    /// Creates the codec for the client's protocol, if enough bytes have arrived to tell.
-    fn recognise(&mut self, cx: &mut Context) {
-        if self.input.starts_with(JOIN_QUESTION.as_bytes()) {
-            self.is_closing = true;
-            let answer = format!("{JOIN_QUESTION}{}\n", cx.common.peer_address);
-            return self.output.extend_from_slice(answer.as_bytes());
-        }
-        let protocol = match recognise(&self.input) {
-            Recognition::NeedMore => return,
-            Recognition::Protocol(protocol) => protocol,
-            Recognition::Close(reason) => {
-                log::info!("closing the connection of {cx}: {reason}");
-                self.is_closing = true;
-                return self.output.extend_from_slice(&reason.farewell(cx));
-            }
-        };
-        self.lines = (protocol == Protocol::Text).then(LineScanner::default);
-        self.codec = Some((protocol, new_codec(protocol, cx)));
-        // Plain lines may still turn out to be RESP, which has the largest replies.
-        self.replies = ReplyQueue::new(cx.common.limits.of(Protocol::Resp).reply_bytes);
-    }
-
-    /// Changes the codec if the plain lines turn out not to be the text protocol's. Returns whether
-    /// the next line can be decoded.
-    #[cold]
-    fn scan_lines(&mut self, cx: &mut Context) -> bool {
-        let (Some(scanner), None) = (&mut self.lines, &self.held) else { return true };
-        let before = scanner.scanned_bytes;
-        let finding = scanner.scan(&self.input, cx.common.limits.plain_lines);
-        cx.spend((scanner.scanned_bytes - before) / SCANNED_BYTES_PER_COMMAND, 0);
-        let limits = &cx.common.limits;
-        let most = if cx.has_login() { limits.protocol.request_bytes } else { BYTES_BEFORE_LOGIN };
-        match finding {
-            Finding::Ping => return true,
-            Finding::Protocol(Protocol::Text) => {}
-            // The text codec still has to encode the reply to a PING.
-            Finding::Protocol(_) if self.replies.count() > 0 => return false,
-            Finding::Protocol(protocol) => self.codec = Some((protocol, new_codec(protocol, cx))),
-            Finding::SharedWrites if limits.plain_lines_wait.is_zero() => {}
-            _ if self.input.len() > most => self.stop_looking_ahead(cx),
-            Finding::SharedWrites | Finding::Incomplete => {
-                self.has_requests = false;
-                return false;
-            }
-        }
-        self.lines = None;
-        true
-    }
-
-    /// Whether complete lines wait, because what follows them may show that they are Redis'.
-    pub fn is_looking_ahead(&self) -> bool {
-        !self.has_requests && self.lines.as_ref().is_some_and(|lines| lines.scanned_bytes > 0)
-    }
-
-    /// Gives the waiting lines to the text protocol. If they look like a file, the node warns, but
-    /// only once, because clients of the text protocol may send files too.
-    pub fn stop_looking_ahead(&mut self, cx: &mut Context) {
-        if self.input.len() >= FILE_FROM_BYTES && cx.has_login() {
-            static WARNING: Once = Once::new();
-            WARNING.call_once(|| {
-                log::warn!(
-                    "the plain lines of {cx} go to the text protocol, in which `SET k v EX 60` \
-                     stores `v EX 60`; if they are meant for Redis, as with redis-cli --pipe, send \
-                     them again behind the line SELECT 0, or use --plain-lines redis"
-                );
-            });
-        }
-        (self.lines, self.has_requests) = (None, true);
     }
 
     /// Waits for a verdict, or for the rest of a request.
@@ -377,24 +301,31 @@ impl Pipeline {
     /// Encodes replies, and takes the last reading of the clock for the time at which they ended.
     fn encode_since_reading(&mut self, cx: &mut Context) {
         // One call encodes only a part, because it doesn't look at the budget.
-        let part_end = self.output.len() + cx.common.limits.output_pause_bytes;
+        let part_end = self.output.remaining() + cx.common.limits.output_pause_bytes;
         let pause_bytes = self.pause_bytes(&cx.common.limits).min(part_end);
         let Some((protocol, codec)) = &mut self.codec else { return };
         let begun = cx.now;
-        let (before, mut follow_up, mut may_be_slow) = (self.output.len(), None, false);
-        while self.output.len() < pause_bytes
+        let (before, mut follow_up, mut may_be_slow) = (self.output.remaining(), None, false);
+        while self.output.remaining() < pause_bytes
             && follow_up.is_none()
             && let Some(slot) = self.replies.pop()
         {
             match slot.reply.expect("the slot has a reply") {
-                SlotReply::Encoded(bytes) => self.output.extend_from_slice(&bytes),
+                SlotReply::Encoded(bytes) => self.output.buffer.extend_from_slice(&bytes),
                 SlotReply::Reply(reply) => {
                     let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
                     let took = slot.requested_at.map(|at| begun - at);
                     let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
                     let request = is_slow.then(|| codec.oldest_request());
-                    follow_up = codec.encode_with(&reply, &mut self.output, cx);
+                    let buffer = &mut self.output.buffer;
+                    if let Some(value) = large_value(&reply)
+                        && let Some(at) = codec.encode_around(value.len(), buffer)
+                    {
+                        self.output.share(at, value.clone());
+                    } else {
+                        follow_up = codec.encode_with(&reply, buffer, cx);
+                    }
                     if let (None, Some(took)) = (&follow_up, took) {
                         cx.note_reply(*protocol, took, request);
                     }
@@ -408,7 +339,7 @@ impl Pipeline {
         // encodes a whole document only to learn its length, and a thousand of them would keep the
         // event loop busy for seconds. One small answer isn't worth reading the clock.
         let took_us = if may_be_slow { (cx.read_clock() - begun).as_micros() as usize } else { 0 };
-        cx.spend(took_us, self.output.len() - before);
+        cx.spend(took_us, self.output.remaining() - before);
         match follow_up {
             // The wait could take forever, and the connection has to end.
             Some(Request::AwaitDurable { .. }) if self.is_closing => {}
@@ -421,7 +352,7 @@ impl Pipeline {
             None if self.replies.count() > 0 || self.replies.is_ready() => {}
             None => {
                 if let Some(error) = self.farewell.take() {
-                    codec.farewell(&error, &mut self.output);
+                    codec.farewell(&error, &mut self.output.buffer);
                 }
             }
         }
@@ -445,7 +376,7 @@ impl Pipeline {
 
     /// Whether the next reply is known, and the output has room for it.
     pub fn can_encode(&self, limits: &ClientLimits) -> bool {
-        self.replies.is_ready() && self.output.len() < self.pause_bytes(limits)
+        self.replies.is_ready() && self.output.remaining() < self.pause_bytes(limits)
     }
 
     /// Whether another request may be decoded.
@@ -466,7 +397,7 @@ impl Pipeline {
     /// Whether there are replies to write, encoded or not.
     pub fn has_unsent(&self) -> bool {
         let has_farewell = self.farewell.is_some() && self.replies.count() == 0;
-        !self.output.is_empty() || self.replies.is_ready() || has_farewell
+        self.output.has_remaining() || self.replies.is_ready() || has_farewell
     }
 
     /// Whether the last reply of the connection is written.
@@ -476,7 +407,7 @@ impl Pipeline {
 
     /// Bytes of replies and pushed messages that aren't written to the socket yet.
     pub fn unsent_bytes(&self) -> usize {
-        self.output.len() + self.replies.bytes + self.replies.pushed_bytes
+        self.output.remaining() + self.replies.bytes + self.replies.pushed_bytes
     }
 
     /// Bytes of all requests and replies that the pipeline holds.

@@ -72,6 +72,9 @@ pub trait Socket: Send {
     /// Sends as many bytes as the socket has room for, and returns their number.
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize>;
 
+    /// Sends the bytes of several parts in the same way.
+    fn send_parts(&mut self, parts: &[io::IoSlice]) -> io::Result<usize>;
+
     /// Tells the client that nothing more will be sent.
     fn close_sending_side(&mut self) -> io::Result<()>;
 }
@@ -200,6 +203,10 @@ impl Socket for Accepted {
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.stream().write(bytes)
+    }
+
+    fn send_parts(&mut self, parts: &[io::IoSlice]) -> io::Result<usize> {
+        self.stream().write_vectored(parts)
     }
 
     fn close_sending_side(&mut self) -> io::Result<()> {

@@ -151,6 +151,11 @@ pub trait Codec {
         false
     }
 
+    /// The size that the incomplete request will have at least, or 0 if that isn't known.
+    fn announced_bytes(&self) -> usize {
+        0
+    }
+
     /// The keys that the next GETs in `input` will read, as far as they can be found cheaply. The
     /// state machine looks up several keys at a time faster than one after the other.
     fn peek_keys<'a>(&self, _input: &'a [u8]) -> Expected<'a> {
@@ -166,6 +171,12 @@ pub trait Codec {
         output: &mut BytesMut,
         node: &mut dyn NodeContext,
     ) -> Option<Request>;
+
+    /// Like [`Codec::encode_with`], for a reply that is one value of this length. It leaves out the
+    /// value, and returns its offset in `output`. If that isn't possible, it does nothing.
+    fn encode_around(&mut self, _length: usize, _output: &mut BytesMut) -> Option<usize> {
+        None
+    }
 
     /// Like [`Codec::decode_with`], for a codec that no node serves.
     fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, ProtocolError> {

@@ -25,6 +25,7 @@
 //! | `table` | finds commands by name, and describes them for `COMMAND` |
 //! | `in_script` | runs the commands that a script calls |
 //! | `transaction` | queues commands, and writes the reply to `EXEC` |
+//! | `continuation` | writes the reply to a request, or makes the next request of its command |
 //!
 //! A new command on keys is a [call](crate::request::call), which `table` finds by itself.
 //!
@@ -38,6 +39,7 @@ mod clients;
 mod cluster;
 mod config;
 mod connection;
+mod continuation;
 mod eval;
 mod format;
 #[cfg(feature = "server")]
@@ -75,8 +77,8 @@ use crate::acl::{Calls, User};
 use crate::request::call::pubsub::TopicKind;
 use crate::request::syntax::CommandError;
 use crate::request::tracking::Note;
-use crate::request::{Answer, Consistency, Declaration, Expected, Guard, Reply, Request};
-use call::{Call, Continuation, Plan, Spec, Step, batch_request, error_reply, flags};
+use crate::request::{Answer, Consistency, Declaration, Expected, Reply, Request};
+use call::{Call, Continuation, Plan, Spec, batch_request, error_reply, flags};
 #[cfg(feature = "server")]
 pub use in_script::interpreter;
 use parse::{Parser, Words, keys_of_gets};
@@ -88,9 +90,6 @@ pub(super) use write::value_of;
 
 /// An idle connection keeps the memory for at most this many pending replies.
 const MAX_IDLE_CAPACITY: usize = 64;
-
-/// Replaces a reply that exceeds the limit. The command has been executed.
-const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
@@ -291,99 +290,6 @@ impl RespCodec {
         table::check_length(spec, count, self.limits.batch_commands)?;
         Ok(spec)
     }
-
-    /// Writes the reply to the command `name`, or returns the next request that it needs.
-    fn write(
-        &mut self,
-        name: &str,
-        continuation: Continuation,
-        reply: &Reply,
-        out: &mut Writer<'_>,
-        node: &mut dyn NodeContext,
-    ) -> Option<Step> {
-        let Self { session, limits, .. } = self;
-        // The reply to WATCH doesn't contain the values, so their size doesn't matter.
-        let is_watch = matches!(continuation, Continuation::Watch(_));
-        if !is_watch && reply.size_bytes() > limits.reply_bytes {
-            if let Continuation::Write(format::Format::Bulks(_)) = continuation {
-                format::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
-                return None;
-            } else if let Continuation::Exec(exec) = continuation {
-                transaction::apply_settings(*exec, session, node);
-            }
-            out.error(REPLY_TOO_LARGE);
-            return None;
-        }
-        match (continuation, reply) {
-            (Continuation::Write(format), Reply::Answers(answers)) => {
-                format.write(name, &mut answers.iter(), out)
-            }
-            (Continuation::Then(_, resume), Reply::Answers(answers)) => {
-                return resume(answers, out);
-            }
-            (Continuation::Watch(keys), Reply::Answers(answers)) => {
-                for (key, answer) in keys.into_iter().zip(answers) {
-                    session.watched.push(Guard { key, version: answer.version() });
-                }
-                session.publish_description(node);
-                out.ok();
-            }
-            (Continuation::Watch(keys), Reply::Error(..)) => {
-                // A client may pipeline WATCH and EXEC without looking at this error. With a
-                // version that no key has, EXEC returns nil.
-                let guard = |key| Guard { key, version: u64::MAX };
-                session.watched.extend(keys.into_iter().map(guard));
-                format::write_error(reply, out);
-            }
-            (Continuation::Info(write, None), Reply::Status(status)) => {
-                let request = batch_request(info::count_keys(), Consistency::Stale);
-                return Some((request, Continuation::Info(write, Some(status.clone()))));
-            }
-            (Continuation::Info(write, Some(status)), Reply::Answers(counts)) => {
-                write(&status, counts, out)
-            }
-            // The keys can't be counted now, but INFO can still report the node's status.
-            (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
-            (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
-            (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
-            (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
-                exec.answers.clone_from(answers);
-                return Some(match transaction::cluster_change(&exec, session, node, limits) {
-                    Some(it) => (Request::Configure(it), Continuation::ExecAfterConfigure(exec)),
-                    None => (Request::Status, Continuation::Exec(exec)),
-                });
-            }
-            (Continuation::ExecAfterConfigure(mut exec), _) => {
-                exec.configure_error = (*reply != Reply::Done).then(|| reply.clone());
-                return Some((Request::Status, Continuation::Exec(exec)));
-            }
-            (Continuation::Configure(apply), Reply::Done) => {
-                apply(node);
-                out.ok();
-            }
-            (Continuation::Exec(exec), Reply::Answers(answers)) => {
-                transaction::write_exec(*exec, answers, None, session, node, limits, out);
-            }
-            (Continuation::Exec(mut exec), Reply::Status(status)) => {
-                let answers = std::mem::take(&mut exec.answers);
-                let status = Some(&**status);
-                return transaction::write_exec(
-                    *exec, &answers, status, session, node, limits, out,
-                );
-            }
-            (Continuation::Confirm(it), Reply::Done) => out.bytes.extend_from_slice(&it.reply),
-            // An error would deny the effects of the transaction.
-            (Continuation::Confirm(_), _) if name == "exec" => session.is_closing = true,
-            (Continuation::Confirm(it), _) => {
-                subscriptions::fail(&it.changes, reply, session, out);
-                session.publish_description(node);
-                // The replies to later commands have counted the topics.
-                session.is_closing |= !self.pending.is_empty();
-            }
-            _ => format::write_error(reply, out),
-        }
-        None
-    }
 }
 
 impl Codec for RespCodec {
@@ -417,6 +323,10 @@ impl Codec for RespCodec {
         self.parser.has_long_list()
     }
 
+    fn announced_bytes(&self) -> usize {
+        self.parser.announced_bytes
+    }
+
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
         Expected::new(keys_of_gets(input).map(|name| (self.session.settings.db, name)))
     }
@@ -431,7 +341,10 @@ impl Codec for RespCodec {
         let PendingReply { name, continuation, resp3, wants_reply, read, shown_length } = pending;
         let start = output.len();
         let mut out = Writer { bytes: output, resp3 };
-        if let Some((request, continuation)) = self.write(name, continuation, reply, &mut out, node)
+        let (session, has_later) = (&mut self.session, !self.pending.is_empty());
+        let command = (name, continuation);
+        if let Some((request, continuation)) =
+            continuation::write(session, &self.limits, has_later, command, reply, &mut out, node)
         {
             self.pending.push_front(PendingReply { continuation, ..pending });
             return Some(request);
@@ -440,12 +353,21 @@ impl Codec for RespCodec {
         read.inspect(|&number| node.track(Note::Replied(number)));
         if output.len() - start > transaction::max_encoded_bytes(&self.limits) {
             output.truncate(start);
-            Writer { bytes: output, resp3 }.error(REPLY_TOO_LARGE);
+            Writer { bytes: output, resp3 }.error(continuation::REPLY_TOO_LARGE);
         }
         if !wants_reply {
             output.truncate(start);
         }
         None
+    }
+
+    fn encode_around(&mut self, length: usize, output: &mut BytesMut) -> Option<usize> {
+        let pending = self.pending.pop_front_if(|it| {
+            let is_bulk = matches!(it.continuation, Continuation::Write(format::Format::Bulk));
+            is_bulk && it.wants_reply && it.read.is_none()
+        })?;
+        self.forget(pending.shown_length);
+        Some(Writer { bytes: output, resp3: pending.resp3 }.around_bulk(length))
     }
 
     fn calls(&self) -> Calls {

@@ -90,13 +90,13 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "frontend",
-        "limits metrics pause worker listener sockets refusal replies gate host client common \
+        "limits metrics pause worker listener sockets output refusal replies gate host client common \
          monitors shared context codecs pipeline encryption excess connection rounds",
     ),
     (
         "protocol/resp",
         "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
-         tracking connection clients sentinel cluster server info settings config slow acl table in_script transaction",
+         tracking connection clients sentinel cluster server info settings config slow acl table in_script transaction continuation",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
     ("protocol/resp/scripts", "lua reply known"),

@@ -117,6 +117,10 @@ impl Socket for End {
         }
     }
 
+    fn send_parts(&mut self, parts: &[io::IoSlice]) -> io::Result<usize> {
+        self.send(&Vec::from_iter(parts.iter().map(|part| &part[..])).concat())
+    }
+
     fn close_sending_side(&mut self) -> io::Result<()> {
         self.wire().has_node_hung_up = true;
         Ok(())

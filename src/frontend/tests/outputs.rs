@@ -144,3 +144,29 @@ fn the_memory_limit_of_the_replica_is_shown() {
     server.host.memory.bytes = 300_000_000;
     assert!(server.ask(&client, "CONFIG GET maxmemory").contains("300000000"));
 }
+
+/// Celery doesn't wait for confirmations, and missed results behind changes that took a commit each.
+#[test]
+fn pipelined_changes_of_subscriptions_reach_the_router_in_one_turn() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    client.write("SUBSCRIBE a\r\nUNSUBSCRIBE a\r\n".repeat(50));
+    server.poll();
+    assert_eq!(server.take_requests().len(), 100);
+}
+
+#[test]
+fn shared_values_keep_their_places_among_other_replies() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    for bytes in [8191, 8192, 300_000] {
+        server.set("k", bytes);
+        let lines =
+            "GET k\r\nGET k\r\nCLIENT REPLY SKIP\r\nGET k\r\nSTRLEN k\r\nGETRANGE k 0 0\r\n";
+        client.write(lines.repeat(3));
+        server.poll();
+        let value = format!("${bytes}\r\n{}\r\n", "v".repeat(bytes));
+        let expected = format!("{value}{value}:{bytes}\r\n$1\r\nv\r\n").repeat(3);
+        assert!(server.read_all(&client) == expected, "{bytes} bytes");
+    }
+}

@@ -11,8 +11,7 @@ use crate::group::PeerMessage;
 use crate::raft::{Envelope, Message, Payload};
 use crate::request::{Command, Request};
 
-/// Frames of this size or more are sent and received in pieces. An append of several entries is
-/// smaller.
+/// Frames of this size or more are sent in pieces. An append of several entries is smaller.
 pub const LARGE_FRAME_BYTES: usize = 2 << 20;
 
 /// A large frame whose checksum isn't complete yet.

@@ -106,6 +106,8 @@ pub(super) struct Parser {
     ranges: Vec<Range<usize>>,
     /// The current line doesn't end before this offset, so the search continues here.
     searched: usize,
+    /// The offset at which the last incomplete argument ends.
+    pub(super) announced_bytes: usize,
     /// The arguments that have arrived, if the command is one on very many keys.
     packer: Option<Box<Packer>>,
 }
@@ -200,6 +202,7 @@ impl Parser {
         let end = start + length;
         Limits::check("request", end, limits.request_bytes)?;
         if input.len() < end + 2 {
+            self.announced_bytes = end + 2;
             return Ok(false);
         }
         self.ranges.push(start..end);
@@ -269,7 +272,8 @@ pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = input;
     std::iter::from_fn(move || {
         let (get, after) = rest.split_at_checked(GET.len())?;
-        let (length, start) = short_number(after, 0).filter(|_| get.eq_ignore_ascii_case(GET))?;
+        let is_get = get == GET || get.eq_ignore_ascii_case(GET);
+        let (length, start) = short_number(after, 0).filter(|_| is_get)?;
         let key = after.get(start..start + length as usize)?;
         rest = after.get(start + key.len() + 2..)?;
         Some(key)

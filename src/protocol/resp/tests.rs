@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::*;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::Answer;
+use crate::request::Guard;
 use crate::request::{
     Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Test, Ttl,
 };

@@ -53,8 +53,17 @@ impl Writer<'_> {
     pub(super) fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
         self.head(b'$', bytes.len());
+        // Otherwise the line end could double the buffer, and copy a large string again.
+        self.bytes.reserve(bytes.len() + 2);
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    /// Writes a bulk string without its bytes, and returns their offset.
+    pub(super) fn around_bulk(&mut self, length: usize) -> usize {
+        self.head(b'$', length);
+        self.bytes.extend_from_slice(b"\r\n");
+        self.bytes.len() - 2
     }
 
     /// Writes several bulk strings.

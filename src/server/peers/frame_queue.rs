@@ -9,8 +9,9 @@ use bytes::{Buf, Bytes};
 
 use crate::protocol::peer::LargeFrame;
 
-/// An empty buffer that has grown larger than this is freed.
-const KEPT_BUFFER_BYTES: usize = 256 << 10;
+/// An empty buffer keeps this much of its memory, which is what Raft may have in flight. Fresh pages
+/// for each turn would cost more than the copy.
+const KEPT_BUFFER_BYTES: usize = 4 << 20;
 
 /// Bytes of a large frame that are written or read between two pauses.
 pub const PIECE_BYTES: usize = 128 << 10;

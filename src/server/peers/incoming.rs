@@ -28,8 +28,8 @@ use super::{Peers, tunnels};
 use crate::format::{Format, Program};
 use crate::group::{Input, PeerMessage};
 use crate::protocol::peer::{
-    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, LARGE_FRAME_BYTES, PeerError, Proof,
-    Refusal, Side, Step, Welcome,
+    Endpoints, FRAME_HEAD_BYTES, FrameDecoder, Hello, Intent, PeerError, Proof, Refusal, Side,
+    Step, Welcome,
 };
 use crate::raft::NodeId;
 use crate::server::lifecycle::invitation;
@@ -291,7 +291,7 @@ impl LinkReader {
                 return Ok(message);
             }
             let length = self.input.first_chunk().map_or(0, |&it| u32::from_le_bytes(it)) as usize;
-            if length >= LARGE_FRAME_BYTES && read_bytes >= PIECE_BYTES {
+            if length >= 2 * PIECE_BYTES && read_bytes >= PIECE_BYTES {
                 // A buffer that grows may be copied, so a large frame gets its room in one step.
                 let rest = FRAME_HEAD_BYTES + length - before;
                 if rest <= MAX_GROWTH * before {
