@@ -28,7 +28,7 @@
 //!    `requests/apply` applies it to the state machine, and `clients` passes the outcome on.
 //!
 //! If the client is connected to a follower, `forward` sends the request to the leader, and passes
-//! the reply on to the client.
+//! the reply on to the client. Before all this, `bundles` joins the SETs of a pipeline.
 //!
 //! # A read on a follower
 //!
@@ -84,6 +84,7 @@
 //! | `peers` | the addresses of other nodes, and which of them can't be reached |
 
 mod audiences;
+mod bundles;
 mod clients;
 mod forward;
 mod forward_ids;

@@ -10,6 +10,7 @@ mod from_peers;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::bundles::Bundles;
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
 use super::monitor::{self, Monitor};
@@ -45,6 +46,7 @@ pub struct Router {
     monitor: Monitor,
     subscribers: Subscribers,
     shards: Shards,
+    bundles: Bundles,
 }
 
 impl Router {
@@ -60,6 +62,7 @@ impl Router {
             monitor: Monitor::default(),
             subscribers: Subscribers::default(),
             shards: Shards::default(),
+            bundles: Bundles::default(),
         }
     }
 
@@ -125,12 +128,16 @@ impl Router {
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
             trackers.on_events(&[Event::Gap], closed);
         }
-        for input in inbox.drain(..) {
-            match self.shards.wants(&input) {
-                true => self.shards.take(&self.group, input),
-                false => self.step(now, input),
+        let mut inputs = inbox.drain(..);
+        while let Some(mut input) = inputs.next() {
+            if self.shards.wants(&input) {
+                self.shards.take(&self.group, input);
+            } else {
+                self.bundles.gather(&self.group, &mut input, &mut inputs);
+                self.step(now, input);
             }
         }
+        drop(inputs);
         self.inbox = inbox;
         self.shards.inputs(&self.group).into_iter().for_each(|input| self.step(now, input));
 
@@ -168,6 +175,7 @@ impl Router {
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
+        self.bundles.split(&mut effects.replies);
         effects.messages = std::mem::take(&mut clients.messages);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
         effects.peer_addresses = clients.peers.changed_addresses(group.raft());
@@ -260,6 +268,7 @@ impl Router {
                 self.clients.waiters.remove(connection, self.group.applied());
                 self.clients.trackers.close(connection);
                 self.forwarding.close(connection);
+                self.bundles.close(connection);
                 self.subscribers.close(connection);
                 self.remove_subscriptions(now);
                 self.group.step(now, input);

@@ -7,6 +7,7 @@ mod agreement;
 mod await_durable;
 mod backups;
 mod blocking;
+mod bundles;
 mod chaos;
 mod clocks;
 mod cluster;

@@ -3,6 +3,7 @@
 
 use raftcache::acl::{Calls, Claim};
 use raftcache::group::{Input, Ticket};
+use raftcache::protocol::resp::find_declaration;
 use raftcache::request::{Answer, Batch, Call, Command, Consistency, Item, Request, Value};
 use rand::{SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
@@ -21,6 +22,7 @@ pub fn script(text: &str, keys: &[&str]) -> Command {
 pub fn input_for(ticket: Ticket, batch: Batch) -> Input {
     let calls = match &batch.commands[..] {
         [Command::Call(call)] => Calls::One(call.declaration()),
+        [Command::Set { .. }] => Calls::One(find_declaration(b"set").unwrap()),
         _ => Calls::Implied,
     };
     let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };

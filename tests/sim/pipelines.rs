@@ -1,10 +1,11 @@
 //! Clients that increment two counters without waiting for replies, by commands and by scripts. The
-//! results for one connection and counter have to rise in the order of the requests.
+//! results for one connection and counter have to rise in the order of the requests. They also send
+//! rows of SETs, which the router bundles, and whose versions must not fall.
 
 use std::collections::BTreeMap;
 
 use raftcache::group::Ticket;
-use raftcache::request::{Answer, Batch, Command, ErrorKind, Reply, Value};
+use raftcache::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Value};
 use rand::RngExt;
 
 use super::checkers::exactly_once;
@@ -15,9 +16,10 @@ use super::world::{Event, World};
 /// The connection to a process has this number plus that of the process.
 const PIPELINE: u64 = 1 << 52;
 
-/// The increments of each counter that weren't refused, with their results if those are known.
+/// The increments of each counter that weren't refused, with their results if those are known,
+/// and the versions of the SETs.
 #[derive(Default)]
-pub struct Pipelines(pub [BTreeMap<Ticket, Option<i64>>; 2]);
+pub struct Pipelines(pub [BTreeMap<Ticket, Option<i64>>; 2], BTreeMap<Ticket, Option<u64>>);
 
 /// Increments a counter. A script that misses an earlier write returns a result twice.
 pub fn increment(key: &str, by_script: bool) -> Command {
@@ -29,6 +31,10 @@ pub fn increment(key: &str, by_script: bool) -> Command {
 
 impl Pipelines {
     pub fn reply(&mut self, ticket: Ticket, reply: &Reply) {
+        if let (Some(stored), Reply::Answers(answers)) = (self.1.get_mut(&ticket), reply) {
+            let [Answer::Stored { version }] = answers[..] else { panic!("a SET got {reply:?}") };
+            assert_eq!(stored.replace(version), None, "{ticket:?} has two replies");
+        }
         let Some(counter) = self.0.iter_mut().find(|it| it.contains_key(&ticket)) else { return };
         match reply {
             Reply::Error(ErrorKind::Unknown, _) => None,
@@ -44,6 +50,9 @@ impl Pipelines {
     }
 
     pub fn check(&self) {
+        for [a, b] in Vec::from_iter(self.1.iter().filter(|it| it.1.is_some())).array_windows() {
+            assert!(a.0.connection != b.0.connection || a.1 <= b.1, "{b:?} has overtaken {a:?}");
+        }
         for counter in &self.0 {
             let known = Vec::from_iter(counter.iter().filter_map(|(at, it)| Some((at, (*it)?))));
             for [a, b] in known.array_windows() {
@@ -67,6 +76,12 @@ impl World {
             let (counter, by_script) = (self.rng.random_range(0..2), self.rng.random_bool(0.1));
             let command = increment(&self.plan.tag(["a", "b"][counter]), by_script);
             self.pipe(machine, connection, counter, command);
+        }
+        for _ in 0..self.plan.pipelined_sets {
+            let ticket = Ticket { connection, number: self.next_number() };
+            let set = Command::set(Key::new(self.plan.tag("bundled")), "value");
+            self.pipelines.1.insert(ticket, None);
+            self.input(machine, input_for(ticket, Batch::of(set)));
         }
         let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
         let pause = self.within((100, longest));

@@ -160,6 +160,9 @@ pub const SLOW_APPLY_SEEDS: u64 = 1_000_000_000_000_000;
 /// From this seed on, there are two to four clusters, which are added and removed as shards.
 pub const SHARD_SEEDS: u64 = 2 * SLOW_APPLY_SEEDS;
 
+/// The seeds with pipelined SETs. The others stay as they are, because the list of mutants names them.
+const BUNDLE_SEEDS: std::ops::Range<u64> = 1_000_000..SLOW_APPLY_SEEDS;
+
 /// The plan of one seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -198,6 +201,8 @@ pub struct Plan {
     pub faults: Vec<Fault>,
     wants_collections: bool,
     wants_queues: bool,
+    /// The number of SETs at the end of each pipeline.
+    pub pipelined_sets: u64,
     /// Whether the cluster starts with format 2. Every fifth seed does.
     starts_with_format_2: bool,
     /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
@@ -340,6 +345,7 @@ impl Plan {
             rest_ms: rng.random_range(500..4_000),
             wants_collections: seed % 7 == 3,
             wants_queues: matches!(seed % 7, 0 | 3),
+            pipelined_sets: if BUNDLE_SEEDS.contains(&seed) { seed % 4 } else { 0 },
             starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
         };
