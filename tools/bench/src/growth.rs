@@ -72,13 +72,13 @@ pub fn measure(settings: &Settings) -> Outcome<Vec<Growth>> {
         fill_and_measure(&cluster.server, nodes, 0..KEYS, VALUE_BYTES, CLIENTS, settings)
     })?;
     let cluster = start("values".to_owned(), NODES)?;
-    let values = grow("bytes of a value", &[16, 256, 4 << 10, 64 << 10, 1 << 20], &mut |bytes| {
+    let values = grow("bytes of a value", &[25, 256, 2560, 25_600, 256_000], &mut |bytes| {
         let keys = KEYS.min((DATA_BYTES / bytes) as u64);
         fill_and_measure(&cluster.server, bytes, 0..keys, bytes, CLIENTS, settings)
     })?;
     drop(cluster);
     let cluster = start("clients".to_owned(), NODES)?;
-    let mut counts = vec![1, 10, 100, 1000, 10_000];
+    let mut counts = vec![1, 5, 50, 500, 5000];
     counts.retain(|&clients| {
         let why = too_many(clients, settings.descriptors);
         why.inspect(|why| eprintln!("{clients} clients: {why}")).is_none()

@@ -33,11 +33,9 @@ mod large_delete;
 #[expect(dead_code, reason = "cachecli uses the rest")]
 #[path = "../../cachecli/load/mod.rs"]
 mod load;
-mod logins;
 mod many_keys;
 mod ordering_thread;
 mod process;
-mod redis_benchmark;
 mod resp_client;
 mod rows;
 mod servers;
@@ -171,7 +169,6 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
         rows.push(failover::measure_restarts(settings)?);
     }
     rows.extend(snapshots::measure(settings)?);
-    rows.extend(logins::measure(settings)?);
     if many_keys::TITLES.iter().any(|title| settings.wants(title)) {
         rows.extend(many_keys::measure(settings)?);
     }

@@ -2,12 +2,14 @@
 //! one, and the memory that is left after most keys are deleted.
 
 use std::fs;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::load::Work;
 use crate::resp_client::{Connection, Deletion};
@@ -150,7 +152,6 @@ fn live_through(
     settings: &Settings,
     rows: &mut [Row; 6],
 ) -> Outcome<()> {
-    let fill = filling(0..settings.many_keys, VALUE_BYTES);
     let restarts = |subject: &mut dyn Subject| {
         let mut cell = Cell::of(subject.server());
         for _ in 0..settings.rounds.min(3) {
@@ -160,14 +161,17 @@ fn live_through(
     };
     let [memory, disk, restart, restart_again, join, deleted] = rows;
     eprintln!("{}: {} keys", subject.server().name, settings.many_keys);
-    subject.server().run_all(&fill)?;
+    write_json(subject.server(), 0..settings.many_keys)?;
     memory.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
     restart.cells.push(restarts(subject)?);
-    for _ in 0..3 {
-        subject.server().run_all(&fill)?;
+    // The size on the disk rises and falls between two snapshots.
+    let (mut sizes, part) = (Cell::of(subject.server()), settings.many_keys / 10);
+    for first in (0..30).map(|step| step % 10 * part) {
+        write_json(subject.server(), first..first + part)?;
+        sizes.rounds.push(bytes_below(data)? as f64 / 1e6);
     }
     restart_again.cells.push(restarts(subject)?);
-    disk.cells.push(Cell::of(subject.server()).with(bytes_below(data)? as f64 / 1e6));
+    disk.cells.push(sizes);
     if let Some(time) = subject.join(settings.many_keys)? {
         join.cells.push(Cell::of(subject.server()).with(time.as_secs_f64() * 1e3));
     }
@@ -175,6 +179,30 @@ fn live_through(
     thread::sleep(SETTLING);
     deleted.cells.push(Cell::of(subject.server()).with(subject.server().resident_mb()?));
     Ok(())
+}
+
+/// Stores varied JSON of about [`VALUE_BYTES`]. The generator's values would compress too well.
+fn write_json(server: &Server, keys: Range<u64>) -> Outcome<()> {
+    const NAMES: [&str; 8] = ["ada", "ben", "chloe", "dmitri", "elena", "farid", "grace", "hiro"];
+    let line = |key: u64| {
+        let mut hasher = DefaultHasher::new();
+        let [id, name, plan, seen, token, visits] = [10_000_000, 8, 3, 10_000_000, u64::MAX, 1000]
+            .map(|bound| {
+                key.hash(&mut hasher);
+                hasher.finish() % bound
+            });
+        let value = json!({
+            "id": id, "name": NAMES[name as usize], "plan": (["free", "pro", "team"][plan as usize]),
+            "seen": 1_790_000_000 + seen, "token": format!("{token:016x}"), "visits": visits,
+        });
+        format!("SET key:{key:012} {value}")
+    };
+    let mut connection = Connection::open(server.addresses[server.leader])?;
+    keys.clone().step_by(1000).try_for_each(|first| {
+        let lines = Vec::from_iter((first..keys.end.min(first + 1000)).map(line));
+        connection.send_lines(&lines)?;
+        connection.receive_exactly(&b"+OK\r\n".repeat(lines.len()))
+    })
 }
 
 /// Deletes all keys but the first ones.
@@ -188,7 +216,8 @@ fn bytes_below(path: &Path) -> io::Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        let metadata = entry.metadata()?;
+        // The node may just have deleted the file.
+        let Ok(metadata) = entry.metadata() else { continue };
         sum += if metadata.is_dir() { bytes_below(&entry.path())? } else { metadata.len() };
     }
     Ok(sum)

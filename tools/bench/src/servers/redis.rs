@@ -1,5 +1,5 @@
-//! One redis or valkey without replicas, either with an append-only file that is synced before
-//! each write is acknowledged, or without files.
+//! A redis or valkey, either with an append-only file that is synced before each
+//! write is acknowledged, or without files.
 
 use std::path::Path;
 
@@ -30,6 +30,8 @@ pub const VALKEY: Flavour = Flavour {
     volatile_name: "valkey, no persistence",
 };
 
+const DURABLE: [&str; 4] = ["--appendonly", "yes", "--appendfsync", "always"];
+
 impl Flavour {
     /// Returns the version if the server is installed.
     pub fn version(self) -> Outcome<String> {
@@ -40,8 +42,28 @@ impl Flavour {
     /// `launcher` stand before the program in its command.
     pub fn start_durable(self, dir: &Path, launcher: &[String]) -> Outcome<Server> {
         let promise = Promise { writes: "on 1 disk", reads: "1 copy" };
-        let flags = ["--appendonly", "yes", "--appendfsync", "always"];
-        start(self, self.durable_name, promise, dir, launcher, &flags)
+        start(self, self.durable_name, promise, dir, launcher, &DURABLE)
+    }
+
+    /// Starts such a server with two replicas that sync as well. It doesn't wait for them.
+    pub fn start_replicated(self, dir: &Path) -> Outcome<Server> {
+        let mut server = self.start_durable(dir, &[])?;
+        let mut primary = Connection::open(server.addresses[0])?;
+        // A replica that lags must not be dropped, which would spare the machine its work.
+        primary.call(&["CONFIG", "SET", "client-output-buffer-limit", "replica 0 0 0"])?;
+        primary.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
+        let port = server.addresses[0].port().to_string();
+        let flags = [&DURABLE[..], &["--replicaof", "127.0.0.1", &port]].concat();
+        for name in ["replica1", "replica2"] {
+            server
+                .nodes
+                .extend(start(self, name, server.promise, &dir.join(name), &[], &flags)?.nodes);
+        }
+        wait_for("the replicas", || {
+            let info = primary.call(&["INFO", "replication"]).ok()?;
+            (info.matches("state=online").count() == 2).then_some(())
+        })?;
+        Ok(server)
     }
 
     /// Starts a server that keeps everything in memory, unless it is told to `SAVE`.
