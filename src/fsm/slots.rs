@@ -384,7 +384,9 @@ impl Slots {
         while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
             // A slot keeps its leaves when its last key is deleted.
             if slot.keys == 0 {
-                cursor = ((cursor >> 32) + 1) << 32;
+                let number = (cursor >> 32) as usize;
+                let step = if self.groups[number / GROUP_SLOTS] == 0 { GROUP_SLOTS } else { 1 };
+                cursor = ((number + 1).next_multiple_of(step) as u64) << 32;
                 continue;
             }
             if shown >= count.max(1) {
