@@ -20,9 +20,10 @@ fn three() -> (Cluster, [NodeId; 3]) {
     (cluster, roles)
 }
 
-fn show(value: &Value) -> String {
+pub fn show(value: &Value) -> String {
     match (value, value.text()) {
         (_, Some(text)) => String::from_utf8_lossy(text).into_owned(),
+        (Value::Integer(number), _) => number.to_string(),
         (Value::Null, _) => "nil".to_owned(),
         _ => Vec::from_iter(value.elements().map(show)).join(" "),
     }

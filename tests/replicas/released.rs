@@ -1,7 +1,7 @@
 //! The data that a release has written opens whole in this version.
 //!
 //! Each archive `released-COMMIT.tar.gz` has the data directories `n1` to `n3` of a cluster. Each
-//! has a snapshot, and a journal that goes on behind it with writes and changes of members. Since
+//! has a snapshot, and a journal that goes on behind it with writes or changes of members. Since
 //! version 0.2 there is also a `backup`. The archives stand for the disks of users, so neither they
 //! nor their [`Release`] may ever change.
 //!
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use raftcache::format::{Format, Program};
 use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket};
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
-use raftcache::request::{Answer, Command, Key, Reply, Request, Ttl, Upgrade};
+use raftcache::request::{Answer, Call, Command, Key, Reply, Request, Ttl, Upgrade};
 use raftcache::router::Router;
 use raftcache::server::disk::{clock_file, evidence_file};
 use raftcache::server::peer_auth::key_file::KeyFile;
@@ -24,6 +24,7 @@ use raftcache::storage::{self, JournalJob, JournalWorker};
 use raftcache::wal::{self, Disk, Identity, SnapshotReader, StdDisk};
 use tempfile::TempDir;
 
+use crate::blocking::show;
 use crate::together;
 
 /// The contents of an archive.
@@ -227,21 +228,18 @@ impl Nodes {
     }
 }
 
-impl Release {
-    fn unpack(&self) -> TempDir {
-        let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-        let archive = format!("{root}/tests/replicas/released-{}.tar.gz", self.commit);
-        let tar =
-            std::process::Command::new("tar").args(["-xf", &archive]).current_dir(&dir).status();
-        assert!(tar.is_ok_and(|it| it.success()), "can't unpack {archive}: install tar and gzip");
-        dir
-    }
+fn unpack(commit: &str) -> TempDir {
+    let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{root}/tests/replicas/released-{commit}.tar.gz");
+    let tar = std::process::Command::new("tar").args(["-xf", &archive]).current_dir(&dir).status();
+    assert!(tar.is_ok_and(|it| it.success()), "can't unpack {archive}: install tar and gzip");
+    dir
 }
 
 #[test]
 fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
     for release in [VERSION_0_1, VERSION_0_2] {
-        let (dir, from, to) = (release.unpack(), release.format, Format::NEWEST);
+        let (dir, from, to) = (unpack(release.commit), release.format, Format::NEWEST);
         Nodes::start(dir.path(), from).assert_whole(&release, from);
 
         let mut nodes = Nodes::start(dir.path(), from);
@@ -259,7 +257,7 @@ fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
 /// loss.
 #[test]
 fn the_small_files_of_version_0_2_are_read() {
-    let dir = VERSION_0_2.unpack();
+    let dir = unpack(VERSION_0_2.commit);
     for dir in ["n1", "n2", "n3"].map(|name| dir.path().join(name)) {
         let keys = KeyFile::load(&dir).unwrap().unwrap();
         assert!(keys.ring.is_demanded && keys.addresses.len() == 2, "{keys:?}");
@@ -268,9 +266,8 @@ fn the_small_files_of_version_0_2_are_read() {
     }
 }
 
-#[test]
-fn a_backup_of_version_0_2_is_restored_whole() {
-    let dir = VERSION_0_2.unpack();
+/// Founds a cluster from the backup of an archive.
+fn restore(dir: &TempDir) -> Nodes {
     let file = std::fs::File::open(dir.path().join("backup")).unwrap();
     let restored = dir.path().join("restored");
     let disk = StdDisk::open(&restored).unwrap();
@@ -286,6 +283,29 @@ fn a_backup_of_version_0_2_is_restored_whole() {
     let (identity, _) = backup::found(&disk, &mut seed, founder).unwrap();
     identity.save(&disk).unwrap();
     drop(disk);
-    let mut nodes = Nodes::of([Node::open(&restored, identity.format)].into());
-    nodes.assert_whole(&VERSION_0_2, identity.format);
+    Nodes::of([Node::open(&restored, identity.format)].into())
+}
+
+#[test]
+fn a_backup_of_version_0_2_is_restored_whole() {
+    restore(&unpack(VERSION_0_2.commit)).assert_whole(&VERSION_0_2, Format::NEWEST);
+}
+
+/// This archive has every type, small and large, in compressed snapshots and in the journal. Its
+/// file `reads` has commands with the replies that Redis 8.8 gave after the same writes.
+#[test]
+fn the_data_and_the_backup_of_version_0_3_are_whole() {
+    let dir = unpack("30a1028");
+    let reads = std::fs::read_to_string(dir.path().join("reads")).unwrap();
+    for mut nodes in [Nodes::start(dir.path(), Format::V3), restore(&dir)] {
+        for node in nodes.ids() {
+            assert_eq!(nodes.names(node, 0).len(), 838);
+            for (line, expected) in reads.lines().map(|line| line.split_once(" => ").unwrap()) {
+                let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
+                let answers = nodes.read(node, vec![Command::Call(call)]);
+                let [Answer::Value(value)] = &answers[..] else { panic!("{answers:?}") };
+                assert_eq!(show(&value.clone().unpacked().unwrap()), expected, "{line}");
+            }
+        }
+    }
 }
