@@ -9,12 +9,12 @@ use std::vec::Drain;
 
 use crate::acl::Calls;
 use crate::format::Format;
-use crate::fsm::MAX_EXPIRED_PER_ENTRY;
 use crate::group::{Group, Input, Ticket};
 use crate::request::{Command, Condition, Expiry, Reply, Request};
 
-/// The largest number of commands in a bundle. An entry removes more expired keys than it can add.
-const MAX_COMMANDS: usize = MAX_EXPIRED_PER_ENTRY / 2;
+/// The largest number of commands in a bundle. It has to stay below the 64 expired keys that an
+/// entry removes, or expiry would fall behind.
+const MAX_COMMANDS: usize = 32;
 
 /// The largest size of a key with its value. A larger one would gain little.
 const MAX_COMMAND_BYTES: usize = 2048;
