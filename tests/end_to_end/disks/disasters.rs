@@ -14,6 +14,7 @@ use raftcache::request::{BackupChunk, BackupStep, Consistency, ErrorKind, Reply,
 use raftcache::storage::backup;
 use raftcache::wal::{SnapshotWriter, StdDisk};
 
+use crate::support::processes::churn::noise;
 use crate::support::processes::load::Load;
 use crate::support::processes::{CACHED, Cluster, Node, contents, eventually};
 
@@ -43,7 +44,7 @@ fn lose(node: &mut Node) {
 fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
     let mut cluster = Cluster::of(3, &SMALL);
     // The backup takes several chunks.
-    cluster.user().set("large", vec![7; 3 << 20]).unwrap();
+    cluster.user().set("large", noise(3 << 20, 1)).unwrap();
     let (before, during) = (Load::start(&cluster, "before", 4), Load::start(&cluster, "during", 2));
     before.wait_for(300);
     let before = before.stop();
@@ -77,7 +78,7 @@ fn a_lost_cluster_comes_back_from_a_backup_that_a_follower_gave_under_load() {
         cluster.wait_serving(number);
         let mut user = cluster.nodes[number].user();
         before.verify(&mut user, Consistency::Linearizable);
-        assert_eq!(user.get("large").unwrap().unwrap(), vec![7; 3 << 20]);
+        assert_eq!(user.get("large").unwrap().unwrap(), noise(3 << 20, 1));
         assert!(user.get("new").unwrap().is_some());
         assert_ne!(user.status().unwrap().cluster, old.cluster);
     }
@@ -254,7 +255,7 @@ fn a_backup_comes_from_the_first_node_that_can_serve_it() {
 #[test]
 fn a_backup_outlasts_a_pipe_that_pauses_beyond_the_idle_timeout() {
     let cluster = Cluster::one(&["--segment-bytes", "1mb", "--idle-timeout-s", "3"]);
-    cluster.user().set("large", vec![7; 3 << 20]).unwrap();
+    cluster.user().set("large", noise(3 << 20, 1)).unwrap();
     // After its first byte, the pipe waits until the node has closed a newer connection as idle.
     let pipe = "{ dd bs=1 count=1; cat </dev/tcp/${1/:/\\/} >&2; cat; }";
     shell(&cluster, &format!("cachecli backup - | {pipe} | cachecli backup --check -"), 0);

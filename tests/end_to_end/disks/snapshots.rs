@@ -40,11 +40,12 @@ fn the_log_stays_short_and_a_restart_loses_nothing() {
             (files == cluster.nodes[0].snapshots()).then_some(()).ok_or(format!("{files:?}"))
         });
     }
+    const UNCOMPRESSED_BYTES: u64 = 2_100_000;
     // 24 MB were written to the log. The disk may hold two snapshots, an unfinished one, and the
-    // log since the older one, which may grow to the size of a snapshot.
+    // log since the older one, which may grow to the uncompressed size of a snapshot.
     let snapshot = cluster.nodes[0].snapshots().last().map_or(0, |(_, bytes)| *bytes);
     assert!(snapshot > 1_000_000, "{snapshot}");
-    assert!(most < 7 * snapshot, "{most} bytes at most, a snapshot has {snapshot}");
+    assert!(most < 7 * UNCOMPRESSED_BYTES, "{most} bytes at most, a snapshot has {snapshot}");
     cluster.nodes[0].wait_compacted();
     let keys = user.status().expect("the node returns its status").keys;
     assert_eq!(keys, 20_400);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::request::{Consistency, Key};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{Cluster, Node, PATIENCE, User, eventually};
 
@@ -17,6 +18,13 @@ const AT_ONCE: usize = 500;
 
 /// Flags for files so small that they are compacted within a test.
 pub const COMPACTING: [&str; 4] = ["--segment-bytes", "200000", "--snapshot-log-bytes", "200000"];
+
+/// Bytes that keep their size in a compressed snapshot.
+pub fn noise(bytes: usize, seed: u64) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    SmallRng::seed_from_u64(seed).fill(&mut noise[..]);
+    noise
+}
 
 /// A fixed set of keys. Their values depend on the round in which they are written.
 #[derive(Debug, Clone)]
@@ -33,7 +41,7 @@ impl Data {
 
     fn value(&self, number: usize, round: u64) -> Bytes {
         let mut value = format!("{round} {number} ").into_bytes();
-        value.resize(value.len().max(self.value_bytes), b'.');
+        value.extend(noise(self.value_bytes.saturating_sub(value.len()), number as u64));
         value.into()
     }
 
