@@ -223,7 +223,10 @@ impl Invariants {
         // as one does that waits for the worker of long calls.
         // A node on an old copy applies nothing, so it keeps what it has read from its journal.
         let is_slow = plan.applies_slowly || plan.has_collections();
-        let unapplied = raft.peek_committed().take_while(|_| is_slow || machine.is_copy);
+        // After a start, a node holds its whole journal, and may need several turns to apply it.
+        let may_wait =
+            |it: &&Entry| is_slow || machine.is_copy || it.id.index <= process.replays_until;
+        let unapplied = raft.peek_committed().take_while(may_wait);
         let most = plan.log_limit_bytes() + unapplied.map(Entry::size).sum::<usize>();
         assert!(
             log_bytes < most,

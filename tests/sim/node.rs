@@ -149,6 +149,8 @@ pub enum CrashPoint {
 pub struct Process {
     pub epoch: u64,
     pub run: Run,
+    /// The last entry that its journal had at the start.
+    pub replays_until: raftcache::raft::Index,
     /// The time at which it stores its evidence next.
     pub evidence_due: u64,
     /// The inputs that need no turn, as the last turn has named them.
@@ -284,6 +286,7 @@ pub fn boot(
         epoch: machine.epoch,
         run,
         evidence_due: now_us,
+        replays_until: router.group().raft().last().index,
         can_wait: CanWait::default(),
         identity,
         recovered,
