@@ -49,17 +49,17 @@ fn restore(dir: &Path, files: &[(std::path::PathBuf, Vec<u8>)]) {
     }
 }
 
-/// Returns offsets within values of a segment that are covered by its mark (see `wal::mark`). A
+/// Returns the offsets of the keys in a segment that are covered by its mark (see `wal::mark`). A
 /// restart can't tell damage behind the mark from a write that a crash has interrupted. Damage
 /// between the batches has no effect.
-fn marked_values(content: &[u8]) -> Vec<usize> {
+fn marked_keys(content: &[u8]) -> Vec<usize> {
     let end_of = |slot: usize| match content[slot..].starts_with(b"RMRK") {
         true => u64::from_le_bytes(content[slot + 24..slot + 32].try_into().expect("8 bytes")),
         false => 0,
     };
     let end = end_of(4096).max(end_of(8192)) as usize;
-    let dots = |&at: &usize| content[at..at + 8].iter().all(|&byte| byte == b'.');
-    (0..end.saturating_sub(8)).filter(dots).collect()
+    let is_key = |&at: &usize| content[at..].starts_with(b"some:");
+    (0..end.saturating_sub(8)).filter(is_key).collect()
 }
 
 /// Damages the files in several ways, one after the other, and checks the message. The last damage
@@ -89,12 +89,12 @@ fn a_damaged_node_refuses_to_start_and_can_be_rebuilt() {
         restore(&dir, &whole);
     };
 
-    let has_marked = |name: &&String| !marked_values(&read(name)).is_empty();
+    let has_marked = |name: &&String| !marked_keys(&read(name)).is_empty();
     let newest = journal.iter().rev().find(has_marked).expect("closed segments are marked");
     for segment in [&journal[0], newest] {
         let mut content = read(segment);
-        let values = marked_values(&content);
-        content[values[values.len() / 2]] ^= 0x10;
+        let keys = marked_keys(&content);
+        content[keys[keys.len() / 2]] ^= 0x10;
         fs::write(dir.join(segment), &content).expect("the file can be written");
         is_refused("a flipped bit", segment);
     }
