@@ -358,6 +358,9 @@ impl Plan {
             slots_per_move: rng.random_range(SLOTS / 8..=SLOTS / 2),
             // A move needs up to three shards at once, and each has faults of its own.
             fault_every_ms: 2 * plan.fault_every_ms,
+            // As on a real node, one entry of a move is less than a disk may lag. Otherwise the
+            // target's leader would hand over at each attempt.
+            disk_lag_bytes: if seed.is_multiple_of(3) { 200_000 } else { plan.disk_lag_bytes },
             applies_slowly: seed % 10 == 9,
             wants_collections: seed.is_multiple_of(3),
             wants_queues: seed.is_multiple_of(2),
