@@ -33,8 +33,10 @@ impl Format {
     pub const V2: Self = Self(2);
     /// The format that version 0.3 has added.
     pub const V3: Self = Self(3);
+    /// The format that version 0.4 has added.
+    pub const V4: Self = Self(4);
     /// The highest format that this program reads. New clusters start with it.
-    pub const NEWEST: Self = Self::V3;
+    pub const NEWEST: Self = Self::V4;
 
     /// Names the versions that read this format, for messages.
     pub fn readers(self) -> &'static str {
@@ -42,6 +44,7 @@ impl Format {
             Self::V1 => "0.1 or later",
             Self::V2 => "0.2 or later",
             Self::V3 => "0.3 or later",
+            Self::V4 => "0.4 or later",
             _ => "a later version",
         }
     }

@@ -14,7 +14,7 @@ use crate::{error, get, is_stored, members, set, value};
 
 const UPGRADE: Request = Request::Upgrade { check: false };
 const CHECK: Request = Request::Upgrade { check: true };
-const RAISED: Reply = Reply::Upgrade(Upgrade { from: Format::V1, to: Format::V3 });
+const RAISED: Reply = Reply::Upgrade(Upgrade { from: Format::V1, to: Format::NEWEST });
 
 /// Three nodes that could be upgraded: the leader, and both followers.
 fn three() -> (Cluster, [NodeId; 3]) {
@@ -43,9 +43,9 @@ fn only_an_upgrade_raises_the_format_and_a_second_one_changes_nothing() {
     assert_eq!(cluster.wait_for(first), RAISED);
     assert_eq!(
         cluster.wait_for(second),
-        Reply::Upgrade(Upgrade { from: Format::V3, to: Format::V3 })
+        Reply::Upgrade(Upgrade { from: Format::NEWEST, to: Format::NEWEST })
     );
-    assert_eq!(formats(&mut cluster), [3, 3, 3]);
+    assert_eq!(formats(&mut cluster), [Format::NEWEST.0; 3]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn a_member_that_is_not_ready_blocks_the_upgrade_and_is_named() {
     type Fault = fn(&mut Cluster, NodeId);
     let faults: [(Fault, &str); 5] = [
         (|cluster, node| cluster.stuck_disks.extend([node]), "lags behind"),
-        (go_back, "runs 0.1.0, which can't read format 3"),
+        (go_back, "runs 0.1.0, which can't read format 4"),
         (|cluster, node| drop(cluster.kill(node)), "doesn't respond"),
         (
             |cluster, node| cluster.input(cluster.leader().unwrap(), Input::PeerDisconnected(node)),
@@ -72,7 +72,7 @@ fn a_member_that_is_not_ready_blocks_the_upgrade_and_is_named() {
                 &format!("node{} {reason}", victim.0),
             );
         }
-        assert!(!formats(&mut cluster).contains(&3));
+        assert!(!formats(&mut cluster).contains(&Format::NEWEST.0));
     }
 }
 
@@ -221,7 +221,7 @@ fn a_follower_whose_disk_has_just_filled_up_stores_the_entry_later() {
     assert_eq!(cluster.nodes[&full].router.group().raft().format(), None);
     cluster.nodes.get_mut(&full).unwrap().set_room(u64::MAX);
     cluster.run_ms(1000);
-    assert_eq!(formats(&mut cluster), [3, 3, 3]);
+    assert_eq!(formats(&mut cluster), [Format::NEWEST.0; 3]);
 }
 
 /// The node has entries of the current term before it gets the one that raised the format.
@@ -243,16 +243,16 @@ fn format_2_is_raised_once_version_0_2_is_gone_and_keeps_its_secret_and_settings
     let [leader, follower, _] = cluster.roles();
     assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
     go_back(&mut cluster, follower);
-    assert_refused(cluster.call(leader, 1, UPGRADE), "runs 0.2.0, which can't read format 3");
+    assert_refused(cluster.call(leader, 1, UPGRADE), "runs 0.2.0, which can't read format 4");
     cluster.old = [id(4)].into();
     cluster.restart(follower);
     let kept = |cluster: &Cluster| {
         let fsm = cluster.nodes[&leader].router.group().fsm();
         (fsm.name_hash(b"k"), fsm.memory_settings().unwrap())
     };
-    let (before, raised) = (kept(&cluster), Upgrade { from: Format::V2, to: Format::V3 });
+    let (before, raised) = (kept(&cluster), Upgrade { from: Format::V2, to: Format::NEWEST });
     assert_eq!(cluster.call(follower, 1, UPGRADE), Reply::Upgrade(raised));
-    assert_eq!((formats(&mut cluster), kept(&cluster)), (vec![3; 3], before));
+    assert_eq!((formats(&mut cluster), kept(&cluster)), (vec![Format::NEWEST.0; 3], before));
     assert_eq!(value(&cluster.call(follower, 1, get("k"))).unwrap(), "v");
     cluster.start_newcomer(4);
     assert_refused(cluster.call(leader, 1, join(4)), "node4 runs 0.2.0");

@@ -274,7 +274,7 @@ fn random_commands_get_the_replies_of_redis() {
 #[test]
 fn scripts_have_the_same_effect_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
-    for format in [Format::V2, Format::V3] {
+    for format in [Format::V2, Format::NEWEST] {
         let cluster = Cluster::in_format(format, 3, &[]);
         let follower = (cluster.wait_leader() + 1) % 3;
         RespClient::to(&redis.address).ask(&["FLUSHALL"]);

@@ -60,7 +60,7 @@ fn each_version_rebuilds_a_node_of_the_other_and_old_members_block_the_upgrade()
     rollout.rebuild_from_snapshot(1, 2, released("cached"));
     for node in &rollout.cluster.nodes {
         assert!(
-            cli(CACHECLI, node, "upgrade", 4).contains("runs 0.2.0, which can't read format 3")
+            cli(CACHECLI, node, "upgrade", 4).contains("runs 0.2.0, which can't read format 4")
         );
     }
     rollout.expect([OLD, VERSION, OLD], 2);
@@ -112,7 +112,7 @@ fn a_new_cluster_admits_no_old_node() {
     let node = cluster.add_joining();
     cluster.nodes[node].program = released("cached");
     cluster.nodes[node].start();
-    cluster.nodes[node].wait_log("node2 runs 0.2.0, which can't read format 3");
+    cluster.nodes[node].wait_log("node2 runs 0.2.0, which can't read format 4");
     cluster.nodes[node].program = CACHED.into();
     cluster.nodes[node].restart();
     cluster.wait_voter(node);

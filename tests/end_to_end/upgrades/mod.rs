@@ -106,7 +106,7 @@ fn assert_refuses_old_program(node: &mut Node) {
     assert_eq!(node.wait_for_end().code(), Some(1));
     let said = node.log().split_off(logged);
     assert!(
-        said.contains("format 3") && said.contains(" later") && !said.contains("rebuild"),
+        said.contains("format 4") && said.contains(" later") && !said.contains("rebuild"),
         "{said}"
     );
     assert_eq!(said.lines().count(), 1, "{said}");
@@ -209,15 +209,15 @@ impl Rollout {
         self.cluster.nodes.iter().for_each(|node| expect_reply(node, "cachecli upgrade"));
         let upgrade = self.under_load(|cluster, _| {
             let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
-            assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 3 now"));
+            assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 4 now"));
         });
-        self.expect([VERSION; 3], 3);
+        self.expect([VERSION; 3], 4);
         self.cluster.nodes.iter().for_each(assert_executes_new_command);
         // The reply is 0 once the field exists.
         self.cluster.nodes.iter().for_each(|node| expect_reply(node, ":0"));
-        assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":3"#));
+        assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":4"#));
         assert!(
-            http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 3")
+            http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 4")
         );
         for node in 0..3 {
             self.under_load(|cluster, _| {
