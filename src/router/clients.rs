@@ -5,12 +5,13 @@ use super::forward_ids::{ReceivedForwards, Sender, is_from_peer};
 use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
-use super::receipts::Receipts;
+use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
 use super::trackers::Trackers;
 use super::waiters::Waiters;
+use crate::format::Format;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
-use crate::raft::{EntryId, NodeId};
+use crate::raft::{EntryId, NodeId, Time};
 use crate::request::event::Push;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
@@ -70,6 +71,7 @@ impl Clients {
     pub fn answer_inquiry(
         &mut self,
         group: &Group,
+        now: Time,
         from: NodeId,
         relay: Option<NodeId>,
         inquiry: &Inquiry,
@@ -82,6 +84,16 @@ impl Clients {
         for (id, answer) in self.receipts.answer(from, inquiry, &refusal) {
             let reply = PeerMessage::ForwardReply { id, answer };
             self.messages.push(path::address(from, relay, reply));
+        }
+        if group.fsm().format() < Format::V4 {
+            return;
+        }
+        for ticket in group.committed_writes_due_by(now + NOTICE_SPAN) {
+            if let Some(id) = self.received.id_in(ticket, from, inquiry) {
+                let answer = LeaderReply { reply: COMMIT_NOTICE, applied: group.applied() };
+                let notice = PeerMessage::ForwardReply { id, answer };
+                self.messages.push(path::address(from, relay, notice));
+            }
         }
     }
 

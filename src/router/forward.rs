@@ -15,7 +15,8 @@
 //!   meanwhile, it may have skipped the entry, so the write no longer counts as traced.
 //! - *Another leader is known*, and the connection has no traced write. A read is sent again. The
 //!   client of any other request is told that the outcome is unknown.
-//! - *The deadline passes.*
+//! - *The deadline passes.* It doesn't count for a write whose entry this node has as a committed
+//!   one. A node that lacks the entry waits as long as the leader keeps saying that it is committed.
 //!
 //! A link that breaks may lose requests and replies. When this node has a path to the same leader
 //! again, or a reply is overdue, it sends an *inquiry*. The leader then repeats the replies, and
@@ -31,6 +32,7 @@ use hashbrown::HashMap;
 use super::clients::{Clients, no_leader};
 use super::forward_ids::{SentForward, SentForwards};
 use super::path::{self, Path};
+use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN};
 use crate::format::Format;
 use crate::group::requests::pending::{
     OUTCOME_UNKNOWN, PendingRequest, Reclaimed, is_one_entry, is_retryable, reads_of,
@@ -167,7 +169,7 @@ impl Forwarding {
         if !is_traced && !is_retryable(&request) {
             forwarded.forbid_retries_before(&pending);
         }
-        self.sent.insert(SentForward { id, pending, path, bytes, is_traced });
+        self.sent.insert(SentForward { id, pending, path, bytes, is_traced, is_committed: false });
         let forward = Forward { id, term: path.term, timeout, connection, request, author };
         let message = path::address(path.leader, path.relay, PeerMessage::Forward(forward));
         if mutants::on(Mutant::ForwardedTwice) {
@@ -220,12 +222,11 @@ impl Forwarding {
         (from, id): (NodeId, u64),
         LeaderReply { mut reply, applied }: LeaderReply,
     ) {
-        // If the leader doesn't know the outcome, this node's own log will still show it. A node
-        // that needs a relay may get no entries, so it doesn't wait for that.
-        let is_unknown = matches!(reply, Reply::Error(ErrorKind::Unknown, _));
-        let knows_better = |sent: &SentForward| sent.is_traced && sent.path.relay.is_none();
-        let ends =
-            |sent: &SentForward| sent.path.leader == from && !(is_unknown && knows_better(sent));
+        if matches!(reply, COMMIT_NOTICE) {
+            let span = group.config().request_timeout.max(NOTICE_SPAN);
+            return self.sent.postpone(from, id, now + span);
+        }
+        let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
         let Some(sent) = self.sent.take_if(id, ends) else { return };
         let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else { return };
         if !has_all_answers(&pending.request, &reply) {
@@ -261,6 +262,7 @@ impl Forwarding {
 
     /// Stops relying on the log for the present writes, because a snapshot may hide their entries.
     pub fn stop_tracing(&mut self) {
+        self.sent.restore_deadlines();
         if mutants::on(Mutant::ResentAfterSnapshot) {
             return;
         }
@@ -310,7 +312,11 @@ impl Forwarding {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, group: &Group, clients: &mut Clients, now: Time) {
-        for sent in self.sent.take_expired(now) {
+        if !group.serves() {
+            self.sent.restore_deadlines();
+        }
+        let committed = group.committed_forwards().take_while(|_| group.serves());
+        for sent in self.sent.take_expired(now, committed) {
             if !is_retryable(&sent.pending.request) {
                 self.expired_id = self.expired_id.max(sent.id);
             }
@@ -326,6 +332,17 @@ impl Forwarding {
             clients.tell(pending.ticket, outcome, group.applied());
         }
     }
+}
+
+/// Whether a request goes on waiting after this reply, because the leader doesn't know the outcome.
+fn may_learn_more(sent: &SentForward, reply: &Reply) -> bool {
+    let Reply::Error(ErrorKind::Unknown, reason) = reply else { return false };
+    // The leader has lost its majority, so the next one may still serve the read.
+    if reads_of(&sent.pending.request).is_some() {
+        return reason == OUTCOME_UNKNOWN;
+    }
+    // This node's own log will show the outcome. A node that needs a relay may get no entries.
+    sent.is_traced && sent.path.relay.is_none()
 }
 
 /// Whether the member with this name leads; without a name, whether any node is known to lead.

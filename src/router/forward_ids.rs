@@ -30,6 +30,9 @@ pub struct SentForward {
     pub path: Path,
     /// Whether this node will see the request's entry, if it gets one.
     pub is_traced: bool,
+    /// Whether this node's log has the request's entry as a committed one. Then the deadline doesn't
+    /// count.
+    pub is_committed: bool,
     /// Memory that the request takes.
     pub bytes: usize,
 }
@@ -123,14 +126,42 @@ impl SentForwards {
         self.sent.values_mut()
     }
 
-    /// Removes the requests whose deadline has passed.
-    pub fn take_expired(&mut self, now: Time) -> Vec<SentForward> {
+    /// Removes the requests whose deadline has passed, other than committed writes. `committed` has
+    /// the ids of those. It is read only if a traced write is late.
+    pub fn take_expired(
+        &mut self,
+        now: Time,
+        committed: impl IntoIterator<Item = u64>,
+    ) -> Vec<SentForward> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
-        let taken = self.take(|sent| sent.pending.deadline <= now);
-        self.due = self.sent.values().map(|sent| sent.pending.deadline).collect();
+        let is_late = |sent: &SentForward| sent.pending.deadline <= now && !sent.is_committed;
+        if self.iter().any(|sent| sent.is_traced && is_late(sent)) {
+            for id in committed {
+                self.sent.entry(id).and_modify(|sent| sent.is_committed = true);
+            }
+        }
+        let taken = self.take(is_late);
+        let with_deadline = self.iter().filter(|sent| !sent.is_committed);
+        self.due = with_deadline.map(|sent| sent.pending.deadline).collect();
         taken
+    }
+
+    /// Lets the deadlines of the committed writes count again, because this node may never apply
+    /// their entries.
+    pub fn restore_deadlines(&mut self) {
+        for sent in self.sent.values_mut().filter(|sent| sent.is_committed) {
+            sent.is_committed = false;
+            self.due.note(sent.pending.deadline);
+        }
+    }
+
+    /// Lets a request that was sent to this leader wait at least until this time.
+    pub fn postpone(&mut self, leader: NodeId, id: u64, deadline: Time) {
+        if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.path.leader == leader) {
+            sent.pending.deadline = sent.pending.deadline.max(deadline);
+        }
     }
 
     /// A lower bound for all deadlines.
@@ -158,6 +189,15 @@ pub struct Sender {
     pub id: u64,
     /// The node that has passed the request on, and passes the reply back.
     pub relay: Option<NodeId>,
+}
+
+impl Sender {
+    /// Whether the inquiry of a node names this request.
+    fn is_in(&self, from: NodeId, inquiry: &Inquiry) -> bool {
+        self.node == from
+            && self.run == Some(inquiry.run)
+            && inquiry.ids.binary_search(&self.id).is_ok()
+    }
 }
 
 /// The requests that other nodes have forwarded to this one, and that it has not replied to.
@@ -230,13 +270,15 @@ impl ReceivedForwards {
 
     /// Lets the replies to the requests of an inquiry take the path on which that has come.
     pub fn redirect(&mut self, from: NodeId, relay: Option<NodeId>, inquiry: &Inquiry) {
-        for sender in self.waiting.values_mut() {
-            if (sender.node, sender.run) == (from, Some(inquiry.run))
-                && inquiry.ids.binary_search(&sender.id).is_ok()
-            {
-                sender.relay = relay;
-            }
+        for sender in self.waiting.values_mut().filter(|sender| sender.is_in(from, inquiry)) {
+            sender.relay = relay;
         }
+    }
+
+    /// The id of a request on the node that has forwarded it, if that node's inquiry names it.
+    pub fn id_in(&self, ticket: Ticket, from: NodeId, inquiry: &Inquiry) -> Option<u64> {
+        let sender = self.waiting.get(&ticket)?;
+        sender.is_in(from, inquiry).then_some(sender.id)
     }
 
     /// Removes a request, and returns its sender.
@@ -270,7 +312,7 @@ mod tests {
             PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
         let path = Path { leader: NodeId(1), term: Term(term), relay: None };
         let id = sent_forwards.next_id();
-        sent_forwards.insert(SentForward { id, pending, path, bytes: 0, is_traced: true });
+        sent_forwards.insert(SentForward { id, pending, path, bytes: 0, is_traced: true, is_committed: false });
         id
     }
 
@@ -290,8 +332,8 @@ mod tests {
         add(&mut sent_forwards, 2, 20);
         assert!(sent_forwards.take_outdated(Term(2), |_| false).is_empty());
         assert_eq!(sent_forwards.take_outdated(Term(2), |_| true).len(), 1);
-        assert!(sent_forwards.take_expired(Time::from_millis(19)).is_empty());
-        assert_eq!(sent_forwards.take_expired(Time::from_millis(20)).len(), 1);
+        assert!(sent_forwards.take_expired(Time::from_millis(19), []).is_empty());
+        assert_eq!(sent_forwards.take_expired(Time::from_millis(20), []).len(), 1);
         assert_eq!(sent_forwards.len(), 0);
     }
 

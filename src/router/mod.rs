@@ -62,7 +62,7 @@
 //!   never repeats a request that may have had an effect. It may repeat one that had none, such as
 //!   a write that a node refused because it doesn't lead.
 //! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.
-//!   Only a write whose long entry this node is applying by then gets the time to finish.
+//!   Only a write that is known to be committed by then waits longer, for its result.
 //!   A blocking command has this deadline for each of its attempts.
 //!
 //! # Which file has what
@@ -78,6 +78,7 @@
 //! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `waiters` | clients in a blocking command, and their attempts |
 //! | `queue` | requests that wait for a leader |
+//! | `patience` | how long a busy leader lets a request wait |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `sentinel` | which node SENTINEL names to clients |
 //! | `problems` | which disks and links don't work, as this node sees it and as the others report it |
@@ -90,6 +91,7 @@ mod forward;
 mod forward_ids;
 mod monitor;
 mod path;
+mod patience;
 mod peers;
 mod problems;
 mod queue;

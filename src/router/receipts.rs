@@ -5,7 +5,8 @@
 //! [`Inquiry`], and the leader looks each request up:
 //!
 //! - *It has a receipt with a reply.* The leader repeats the reply.
-//! - *It has a receipt without one.* The reply will take the path of the inquiry.
+//! - *It has a receipt without one.* The reply will take the path of the inquiry. If the request is
+//!   a committed write whose deadline is near or past, the leader sends a [`COMMIT_NOTICE`].
 //! - *It has no receipt.* The leader refuses the request, and won't execute it if it still arrives.
 //!   So the node can send it again.
 //!
@@ -15,11 +16,22 @@
 //! receipts as requests under way. They need format 2, and they end with the leadership.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::forward_ids::Sender;
 use crate::group::{Forward, Inquiry, LeaderReply, Run};
 use crate::mutants::{self, Mutant};
 use crate::raft::NodeId;
+use crate::request::Reply;
+
+/// The answer to an inquiry which says that a write is committed, and that its reply will follow.
+/// No forwarded request has this reply, because every node answers a ping itself. This needs
+/// format 4.
+pub const COMMIT_NOTICE: Reply = Reply::Pong;
+
+/// A notice is sent from this long before the deadline of a write on, and lets the write wait at
+/// least this long. Several inquiries fit into this time, so one of them may be lost.
+pub const NOTICE_SPAN: Duration = Duration::from_millis(1300);
 
 /// The most receipts for one run of a node. Beyond that, the oldest ones are dropped.
 const MAX_RECEIPTS: usize = 1 << 18;
@@ -142,12 +154,10 @@ impl Receipts {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::group::Author;
     use crate::raft::{EntryId, Term};
-    use crate::request::{ErrorKind, Reply, Request};
+    use crate::request::{ErrorKind, Request};
     use crate::router::clients::no_leader;
 
     const NODE: NodeId = NodeId(1);

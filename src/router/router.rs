@@ -13,12 +13,15 @@ use std::time::Duration;
 use super::bundles::Bundles;
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
+use super::forward_ids::is_from_peer;
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
+use super::patience::{self, Patience};
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::Waiters;
 use crate::acl::Claim;
+use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
@@ -41,6 +44,7 @@ pub struct Router {
     clients: Clients,
     forwarding: Forwarding,
     pathfinder: Pathfinder,
+    patience: Patience,
     sentinel: Sentinel,
     inbox: Vec<Input>,
     monitor: Monitor,
@@ -57,6 +61,7 @@ impl Router {
             clients: Clients { waiters: Waiters::new(group.raft().seed()), ..Clients::default() },
             group,
             pathfinder: Pathfinder::default(),
+            patience: Patience::default(),
             sentinel: Sentinel::default(),
             inbox: Vec::new(),
             monitor: Monitor::default(),
@@ -182,7 +187,7 @@ impl Router {
         effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         let times = times.into_iter().chain([pathfinder.wake_at(), clients.waiters.wake_at(group)]);
-        effects.wake_at = times.flatten().min();
+        effects.wake_at = times.chain([self.patience.wake_at()]).flatten().min();
         if self.shards.is_active() {
             self.shards.end_turn(group, self.monitor.availability(group, now.time), &mut effects);
         }
@@ -329,7 +334,13 @@ impl Router {
             return self.clients.reply(&self.group, ticket, Reply::Error(kind, reason));
         }
         let deadline = now.time + timeout.min(self.group.config().request_timeout);
-        let pending = PendingRequest::new(ticket, request, claim, deadline);
+        let mut pending = PendingRequest::new(ticket, request, claim, deadline);
+        if is_from_peer(ticket) && reads_of(&pending.request).is_some() {
+            // A read also waits in the group, and its BUSY has to reach the follower in time too.
+            pending.deadline = patience::gives_up_at(now.time, deadline);
+        } else {
+            pending.arrived_at = now.time;
+        }
         if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
     }
 
@@ -416,18 +427,18 @@ impl Router {
 
     /// Ends the requests whose deadline has passed, wherever they wait.
     fn expire(&mut self, now: Time) {
-        let Self { group, clients, forwarding, .. } = self;
+        let Self { group, clients, forwarding, patience, .. } = self;
         let now = if mutants::on(Mutant::LateNeverAnswered) { Time::ZERO } else { now };
         group.expire(now);
         clients.take_outputs(group);
         forwarding.expire(group, clients, now);
         for PendingRequest { ticket, .. } in clients.queue.take_expired(now) {
-            if group.is_busy_with_scripts() && !clients.waiters.has(ticket) {
-                let reason = "the leader is running scripts, not applied: retry later";
-                clients.reply(group, ticket, Reply::Error(ErrorKind::Busy, reason.to_owned()));
+            if group.leads_with_majority(now) {
+                clients.reply(group, ticket, leader_busy());
             } else {
                 clients.tell(ticket, Outcome::Overtaken, group.applied());
             }
         }
+        patience.advance(group, clients, now);
     }
 }

@@ -15,6 +15,7 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::acl::Claim;
+use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::{Group, Ticket};
 use crate::mutants::{self, Mutant};
@@ -60,6 +61,8 @@ struct Waiter {
     queries: Vec<Call>,
     /// The number of requests that it has yet to make, up to and including its first attempt.
     starts_in: u8,
+    /// Whether its last attempt was refused with BUSY.
+    was_busy: bool,
 }
 
 impl Waiter {
@@ -86,6 +89,7 @@ impl Waiter {
         let is_guess = self.queries.is_empty() && self.deadline != Time::ZERO;
         let value = match self.ending {
             Unblock::Error => Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
+            Unblock::Timeout if is_guess && self.was_busy => return leader_busy(),
             ending if ending == Unblock::Close || is_guess => {
                 return Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
             }
@@ -168,6 +172,7 @@ impl Waiters {
             ending: Unblock::Timeout,
             queries: Vec::new(),
             starts_in: if competes { DELAYED_START } else { 1 },
+            was_busy: false,
         };
         Some(self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt())
     }
@@ -210,13 +215,11 @@ impl Waiters {
         }
         let is_nil = |it: &Answer| matches!(it, Answer::Value(Value::Null | Value::NullList));
         let is_nil = matches!(&reply, Reply::Answers(answers) if answers.iter().all(is_nil));
+        waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
-            Reply::Error(ErrorKind::Busy | ErrorKind::DiskFull, ref why)
-                if is_queued && why != ELSEWHERE =>
-            {
-                self.now + RETRY_AFTER
-            }
+            Reply::Error(ErrorKind::Busy, ref why) if why != ELSEWHERE => self.now + RETRY_AFTER,
+            Reply::Error(ErrorKind::DiskFull, _) if is_queued => self.now + RETRY_AFTER,
             _ if is_nil => Time::MAX,
             _ => return self.remove(connection, seen).and(Some(reply)),
         };

@@ -23,6 +23,8 @@ struct Guest {
 pub struct Host {
     /// Whether this node can serve guests.
     pub serves: bool,
+    /// Whether it reaches a leader, so that the writes of guests that leave will get their replies.
+    pub has_leader: bool,
     guests: BTreeMap<u64, Guest>,
     /// The tunnel and the stream of each connection.
     origins: BTreeMap<u64, (u64, u64)>,
@@ -84,6 +86,8 @@ impl Host {
             } else if !self.serves && !guest.is_leaving {
                 events.push((tunnel, Tunnel::Leaving));
             }
+            let asks_to_wait = beat == Some(Tunnel::Alive) && guest.is_leaving && self.has_leader;
+            let beat = if asks_to_wait { Some(Tunnel::Leaving) } else { beat };
             net.tunnels.extend(beat.map(|event| (tunnel, event)));
         }
         events.into_iter().for_each(|(tunnel, event)| self.on_tunnel(net, tunnel, event));

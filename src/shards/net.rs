@@ -226,8 +226,11 @@ impl Net {
     pub fn on_tunnel(&mut self, tunnel: u64, event: Tunnel) {
         let is_meant = |it: &&mut Link| it.tunnel == tunnel && it.phase != Phase::Closed;
         let Some(link) = self.links.values_mut().find(is_meant) else { return };
-        // No new tunnel opens while this one leaves, so it must not linger.
-        if link.phase != Phase::Leaving {
+        // No new tunnel opens while this one leaves, so it must not linger. It waits only for
+        // writes, whose outcome would be lost, and only while the host repeats `Leaving`. A host
+        // does that as long as it reaches a leader.
+        let has_writes = || link.requests.values().any(|&is_harmless| !is_harmless);
+        if link.phase != Phase::Leaving || (event == Tunnel::Leaving && has_writes()) {
             link.pulse.heard_at = self.now;
         }
         match event {

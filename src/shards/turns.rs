@@ -321,6 +321,7 @@ impl Shards {
     pub fn end_turn(&mut self, group: &Group, availability: Availability, effects: &mut Effects) {
         self.is_ready = availability.error().is_none() && !group.raft().is_loading();
         self.host.serves = self.is_ready && !self.is_stopping;
+        self.host.has_leader = group.raft().leader().is_some() && group.serves();
         self.observe(group);
         let mut net = self.net.borrow_mut();
         net.pushes.append(&mut effects.pushes);

@@ -59,12 +59,12 @@ fn a_write_gets_its_reply_even_if_applying_it_outlasts_the_request_timeout() {
         let node = if is_forwarded { cluster.follower() } else { leader };
         let long = cluster.send(node, 1, together(count_up(4000)));
         let behind = cluster.send(node, 1, increment("n"));
-        // A request that only waits for the entry ends in time.
-        assert_eq!(error(&cluster.wait_for(behind)).0, ErrorKind::Unknown);
+        cluster.run_ms(3100);
         assert!(fsm(&cluster, node).is_applying());
         let read = cluster.send(node, 1, get("n"));
         let counted = (1..=4000).map(Answer::Integer).collect();
         assert!(cluster.wait_for(long) == Reply::Answers(counted), "forwarded: {is_forwarded}");
+        assert_eq!(cluster.wait_for(behind), Reply::Answers(vec![Answer::Integer(4001)]));
         assert_eq!(value(&cluster.wait_for(read)).as_deref(), Some("4001"));
     }
 }

@@ -39,6 +39,7 @@ mod snapshots;
 mod turns;
 mod upgrade;
 mod users;
+mod waiting;
 mod wrong_disks;
 
 use bytes::Bytes;

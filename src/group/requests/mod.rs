@@ -5,6 +5,7 @@
 
 pub(super) mod apply;
 pub(super) mod await_durable;
+pub(crate) mod deadlines;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(super) mod long_calls;

@@ -70,12 +70,15 @@ pub struct PendingRequest {
     /// The earliest time to dispatch the request. It is in the future if the leader has just
     /// refused the request.
     pub not_before: Time,
+    /// When the request reached this node. A busy leader refuses it some time before its deadline,
+    /// unless this time is not before the deadline.
+    pub(crate) arrived_at: Time,
 }
 
 impl PendingRequest {
     /// A request that can be dispatched at once.
     pub fn new(ticket: Ticket, request: Request, claim: Claim, deadline: Time) -> Self {
-        Self { ticket, request, claim, deadline, not_before: Time::ZERO }
+        Self { ticket, request, claim, deadline, not_before: Time::ZERO, arrived_at: deadline }
     }
 }
 

@@ -77,11 +77,6 @@ impl Scripts {
         self.running.as_ref().is_some_and(|running| running.ticket != ticket)
     }
 
-    /// Whether scripts keep the queued writes from the end of the log.
-    pub fn delays_writes(&self) -> bool {
-        self.running.is_some() || self.wants_turn || self.is_turn_full()
-    }
-
     /// Whether scripts have used up their time in this turn.
     pub fn is_turn_full(&self) -> bool {
         self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())

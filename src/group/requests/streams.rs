@@ -6,6 +6,7 @@
 
 use hashbrown::HashMap;
 
+use super::deadlines::{is_committed, leader_busy, leads_with_majority};
 use super::long_calls::LongCalls;
 use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
@@ -251,14 +252,18 @@ impl Streams {
 
     /// Ends the requests whose deadline has passed.
     pub fn expire(&mut self, core: &mut Core, now: Time) {
-        let applying = core.fsm.is_applying().then(|| core.raft.peek_committed().next()).flatten();
-        let expired = core.writes.take_expired(now, applying.map(|entry| entry.id));
+        let expired = core.writes.take_expired(now, |entry| is_committed(&core.raft, entry));
         self.abandon(core, expired);
         while let Some((ticket, reply)) = self.long_calls.next_expired(now) {
             core.reply(ticket, reply);
         }
         for Read { ticket, .. } in self.reads.take_expired(now) {
-            self.end_read(core, ticket, Outcome::Overtaken);
+            let outcome = if leads_with_majority(core, now) {
+                Outcome::Reply(leader_busy())
+            } else {
+                Outcome::Overtaken
+            };
+            self.end_read(core, ticket, outcome);
         }
     }
 

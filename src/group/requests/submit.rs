@@ -187,11 +187,6 @@ impl Group {
         self.scripts.is_turn_full()
     }
 
-    /// Whether the queued requests wait for scripts, not for a leader.
-    pub(crate) fn is_busy_with_scripts(&self) -> bool {
-        self.core.leads && self.scripts.delays_writes()
-    }
-
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     /// The entry of a write names its `origin`.
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {

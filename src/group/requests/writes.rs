@@ -16,7 +16,7 @@ use crate::raft::{EntryId, Index, Term, Time};
 pub struct PendingWrite {
     /// The request to reply to.
     pub ticket: Ticket,
-    /// When the client is told that the outcome is unknown.
+    /// When the client is told that the outcome is unknown, unless the entry is committed by then.
     pub deadline: Time,
     /// How much the write may add to the data set.
     pub growth: Growth,
@@ -108,16 +108,25 @@ impl Writes {
         self.take(|entry, _| entry.index <= upto.index || entry.term < upto.term)
     }
 
-    /// Removes the writes whose deadline has passed. The write in the entry that is being applied
-    /// has no deadline any more, because its reply depends on this node alone.
-    pub fn take_expired(&mut self, now: Time, applying: Option<EntryId>) -> Vec<(EntryId, Ticket)> {
+    /// Removes the writes whose deadline has passed. A committed write has no deadline any more,
+    /// because its reply depends on this node alone.
+    pub fn take_expired(
+        &mut self,
+        now: Time,
+        is_committed: impl Fn(EntryId) -> bool,
+    ) -> Vec<(EntryId, Ticket)> {
         if !self.due.is_reached(now) {
             return Vec::new();
         }
-        let taken = self.take(|entry, write| write.deadline <= now && Some(entry) != applying);
-        let waiting = self.by_entry.iter().filter(|(entry, _)| Some(*entry) != applying);
+        let taken = self.take(|entry, write| write.deadline <= now && !is_committed(entry));
+        let waiting = self.by_entry.iter().filter(|(entry, _)| !is_committed(*entry));
         self.due = waiting.map(|(_, write)| write.deadline).collect();
         taken
+    }
+
+    /// All writes, in the order of their entries.
+    pub(in crate::group) fn iter(&self) -> impl Iterator<Item = &(EntryId, PendingWrite)> {
+        self.by_entry.iter()
     }
 
     /// Removes all writes.
@@ -209,7 +218,7 @@ mod tests {
         let settled = writes.take_settled(EntryId::new(5, 4));
         assert_eq!((settled.done, numbers(&settled.replaced)), (None, vec![5, 6, 7, 8, 4]));
         assert_eq!(writes.take_settled(EntryId::new(5, 5)).done.unwrap().number, 50);
-        let expired = writes.take_expired(Time::from_millis(60), None);
+        let expired = writes.take_expired(Time::from_millis(60), |_| false);
         assert_eq!(expired, [(EntryId::new(5, 6), Ticket { connection: 1, number: 60 })]);
         assert_eq!((writes.len(), writes.entry_bytes(), writes.deadline()), (0, 0, None));
     }
