@@ -332,6 +332,28 @@ mutants! {
     /// Nodes never compare their state hashes, because the messages about them get lost.
     StateHashIgnored,
 
+    // The ceiling of memory, and the leader's backlog.
+    /// The bound of a copy or a stored result ignores what pending writes add to its sources.
+    BoundMissesPendingWrites,
+    /// A write is admitted as if the pending writes added nothing.
+    PendingGrowthIgnored,
+    /// A stored result is admitted without a trial although its bound doesn't fit.
+    ResultNotTried,
+    /// The reserve counts from the present size of the data set, so it never ends.
+    ReserveGrantedAnew,
+    /// A victim is spared whenever it was written meanwhile.
+    BusyKeyNeverEvicted,
+    /// A busy key is evicted although a pending write has taken its deadline away.
+    PersistedKeyEvicted,
+    /// Live keys are evicted while expired ones still take memory.
+    LiveKeysEvictedForDead,
+    /// No ticks are proposed while writes are under way.
+    NoTicksBetweenWrites,
+    /// The leader proposes writes however much work waits to be applied.
+    BacklogUnbounded,
+    /// A connection keeps its place in the queue for as long as it has requests there.
+    PipelineKeepsItsPlace,
+
     // Requests and their outcomes.
     /// A write is answered when it is proposed, not when it is applied.
     ReplyBeforeApply,

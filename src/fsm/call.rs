@@ -68,6 +68,11 @@ impl Job {
         }
     }
 
+    /// The rows that the job has spent, given the budget that it began with.
+    pub(super) fn spent_rows(&self, before: Budget) -> usize {
+        before.rows.saturating_sub(self.budget.rows)
+    }
+
     /// The reply of a query whose job has run.
     pub fn into_reply(self) -> Reply {
         Reply::Answers(self.answers)
@@ -182,18 +187,12 @@ impl View<'_> {
         }
     }
 
-    /// Runs a write on clones of its keys, and returns the memory of those that it changes. Returns
-    /// `None` if it fails, as it does beyond its budget.
-    pub(super) fn try_out(&self, call: &Call, budget: &mut Budget) -> Option<u64> {
-        let mut opened = self.open(call, [0; 2]);
-        opened.run(Some(self), budget).filter(|reply| !matches!(reply, Value::Error(_)))?;
-        let changed =
-            opened.slots.into_iter().filter(|it| it.is_changed).filter_map(|it| it.object);
-        let sizes = changed.map(|object| match object.content {
-            Content::String(value) => value.len() as u64,
-            Content::Rows(_, rows) => rows.totals().memory_bytes,
-        });
-        Some(sizes.sum())
+    /// Runs a call on clones of its keys, and returns the rows that it has spent. Returns `None`
+    /// if it fails, as it does beyond `max_rows`.
+    pub(super) fn count_rows(&self, call: &Call, max_rows: usize) -> Option<usize> {
+        let mut budget = Budget { rows: max_rows, ..Budget::ENTRY };
+        let reply = self.open(call, [0; 2]).run(Some(self), &mut budget)?;
+        (!matches!(reply, Value::Error(_))).then_some(max_rows - budget.rows)
     }
 }
 

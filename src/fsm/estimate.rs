@@ -1,4 +1,4 @@
-//! Estimates how much work a batch causes, before it is proposed.
+//! Estimates how many bytes of strings a batch changes, so that too many are refused up front.
 //!
 //! The time to copy or change a value depends on its size when the batch is applied. That size
 //! isn't known yet. It is at most the current size plus everything that is written before, and
@@ -6,8 +6,6 @@
 //! batch can copy a large value ten thousand times.
 
 use super::command::{DECIMAL_BYTES, INTEGER_BYTES};
-use super::form::Form;
-use super::item::Item;
 use super::limits::GROWN_VALUE_BYTES;
 use super::store::Store;
 use crate::request::{Batch, Command, Key};
@@ -15,17 +13,14 @@ use crate::request::{Batch, Command, Key};
 /// How many bytes of existing values a batch copies or changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WorkEstimate {
-    /// Bytes of values that are copied to other keys.
-    pub copied_bytes: u64,
     /// Bytes of values that have to be written again, or hashed.
     pub altered_bytes: u64,
 }
 
 impl WorkEstimate {
-    /// Estimates the work of a batch. Writes that are proposed but not applied yet have
-    /// `in_flight_bytes`.
-    pub fn of(batch: &Batch, store: &Store, in_flight_bytes: u64) -> Self {
-        let (mut estimate, mut written_bytes) = (Self::default(), in_flight_bytes);
+    /// Estimates the work of a batch on the present values.
+    pub fn of(batch: &Batch, store: &Store) -> Self {
+        let (mut estimate, mut written_bytes) = (Self::default(), 0);
         let size_of = |key: &Key, written_bytes: u64| {
             let now = store.find(key).map_or(0, |item| item.string_len() as u64);
             now.saturating_add(written_bytes).min(GROWN_VALUE_BYTES as u64)
@@ -36,11 +31,10 @@ impl WorkEstimate {
         for command in &batch.commands {
             command.each_condition(&mut |key, condition| {
                 if condition.hashes() {
-                    estimate.altered_bytes += size_of(key, in_flight_bytes);
+                    estimate.altered_bytes += size_of(key, 0);
                 }
             });
         }
-        let mut largest_rows_bytes = 0;
         for command in batch.commands.iter().flat_map(Command::steps) {
             let altered_bytes = match command {
                 Command::Copy { from: key, .. }
@@ -53,13 +47,6 @@ impl WorkEstimate {
                 _ => 0,
             };
             estimate.altered_bytes += altered_bytes;
-            if let Command::Copy { from, .. } = command {
-                // An absent key may be an earlier copy of this batch.
-                let rows = |it: Item| if it.form() == Form::PLAIN { 0 } else { it.memory_bytes() };
-                let rows_bytes = store.find(from).map_or(largest_rows_bytes, rows);
-                largest_rows_bytes = largest_rows_bytes.max(rows_bytes);
-                estimate.copied_bytes += altered_bytes.max(rows_bytes);
-            }
             command.each_value(&mut |value| written_bytes += value.len() as u64);
             written_bytes += match command {
                 // The value can be copied again under its new name.

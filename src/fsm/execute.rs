@@ -79,6 +79,20 @@ pub struct Execution<'a> {
     pub format: Format,
     /// In a preview, the store that has all other keys.
     pub(super) beneath: Option<Beneath<'a>>,
+    /// Whether the current command is an eviction.
+    pub(super) is_evicting: bool,
+}
+
+/// Whether a chain has one of the shapes that the leader gives to an eviction: it tests one key for
+/// its version or for nothing, and then removes that key. Clients send a `When` for that.
+fn is_eviction(tests: &[Test], then: &[Command]) -> bool {
+    let ([Test { key, condition }], [removal]) = (tests, then) else { return false };
+    let removes_it = match removal {
+        Command::Delete(victim) => victim == key,
+        Command::ExpireOnly { key: victim, expiry: Expiry::AfterMs(0), .. } => victim == key,
+        _ => false,
+    };
+    removes_it && matches!(condition, Condition::IfVersion(1..) | Condition::Always)
 }
 
 impl<'a> Execution<'a> {
@@ -97,6 +111,7 @@ impl<'a> Execution<'a> {
             short_rows: usize::MAX,
             format: Format::V1,
             beneath: None,
+            is_evicting: false,
         }
     }
 
@@ -260,7 +275,7 @@ impl<'a> Execution<'a> {
             Command::Set { key, value, expiry, condition } => {
                 self.set(key, value, *expiry, condition)
             }
-            Command::Delete(key) => Ok(Answer::Integer(self.delete_as('g', "del", key).into())),
+            Command::Delete(key) => Ok(Answer::Integer(self.delete_and_notify(key).into())),
             Command::Expire { key, expiry } => self.expire(key, *expiry),
             Command::Increment { key, by } => self.increment(key, *by),
             Command::Clear { db } => Ok(self.clear(*db)?),
@@ -274,17 +289,12 @@ impl<'a> Execution<'a> {
             Command::Copy { from, to, replace } => self.copy(from, to, *replace, false),
             Command::Many(many) => Ok(self.execute_many(many)?),
             Command::When { tests, then } => self.execute_if(tests, then, false).transpose()?,
-            // This shape marks an eviction. It has the effect and the answer of any other chain.
-            Command::Chain { tests, then }
-                if let ([Test { key, condition }], [Command::Delete(victim)]) =
-                    (&tests[..], &then[..])
-                    && let Condition::IfVersion(version @ 1..) = *condition
-                    && key == victim =>
-            {
-                let is_gone =
-                    self.view().version(key) == version && self.delete_as('e', "evicted", key);
-                self.work_bytes += 2 * COMMAND_COST_BYTES;
-                Ok(Answer::Nested(is_gone.then(|| vec![Answer::Integer(1)])))
+            // An eviction has the effect and the answer of any other chain, but another notification.
+            Command::Chain { tests, then } if is_eviction(tests, then) => {
+                self.is_evicting = true;
+                let result = self.execute_if(tests, then, true);
+                self.is_evicting = false;
+                result.transpose()?
             }
             Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
             Command::Get(_)
@@ -318,7 +328,7 @@ impl<'a> Execution<'a> {
                 self.store.notify('g', "expire", key);
             }
         } else {
-            self.delete_as('g', "del", key);
+            self.delete_and_notify(key);
         }
         Ok(Answer::Stored { version: self.index })
     }
@@ -390,7 +400,7 @@ impl<'a> Execution<'a> {
                 );
             }
             _ => {
-                self.delete_as('g', "del", key);
+                self.delete_and_notify(key);
             }
         }
         Ok(Answer::Integer(1))

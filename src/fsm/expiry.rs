@@ -69,6 +69,11 @@ impl ExpiryIndex {
         self.chunks.first().map(|chunk| chunk[0])
     }
 
+    /// All entries, in order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = ExpiryEntry> {
+        self.chunks.iter().flatten().copied()
+    }
+
     /// The number of keys with a deadline.
     pub fn count(&self) -> usize {
         self.count

@@ -201,6 +201,11 @@ impl<'a> Item<'a> {
         NewItem { name, value, deadline_ms, version, form, tree: self.tree, record }
     }
 
+    /// Whether a call has taken the item's tree, so that [`Self::object`] is not available.
+    pub(super) fn is_lent(self) -> bool {
+        self.form().is_tree() && self.tree.is_none()
+    }
+
     /// A copy of what the key holds, which shares a tree or a large string.
     pub(crate) fn object(self) -> Object {
         let content = match self.form() {

@@ -34,9 +34,9 @@
 //! # Memory and eviction
 //!
 //! This module decides nothing about eviction, and applying an entry never fails for lack of
-//! memory. Before the leader proposes a write, it asks [`Fsm::fits`] whether there is room for it.
-//! If there is none, it refuses the write, or it proposes to delete other keys first. It chooses
-//! them in `group::capacity::eviction`.
+//! memory. Before the leader proposes a write, it gets a bound on its growth from `forecast`, or its
+//! true growth from the [`preview`]. If there is no room for that, it refuses the write, or it
+//! proposes to delete other keys first. `group::capacity` has these rules.
 //!
 //! # Comparing nodes
 //!
@@ -52,7 +52,7 @@
 //! | [`apply`] | applying an entry, at once or in parts |
 //! | `view`, [`execute`], [`edit`] | reads, writes, and the writes that change a string in place |
 //! | [`call`], `objects` | runs the commands of the value types, long ones as jobs; opens and stores their keys |
-//! | [`preview`] | the keys at the end of the leader's log, on which scripts run |
+//! | [`preview`] | the keys at the end of the leader's log, on which scripts and trials run |
 //! | [`operation`] | runs the commands that `request::operation` declares |
 //! | `notify` | keyspace notifications |
 //! | `import` | the transactions of `cachecli import`, and the grace of the keys that it follows |
@@ -67,7 +67,7 @@
 //! | [`walk`], [`snapshot`] | taking a snapshot while writes go on, and restoring it |
 //! | [`hash`], [`hasher`] | the hash functions for keys and for the state hash, and the cluster's secret |
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
-//! | `forecast` | how much memory a write needs after the pending ones |
+//! | `forecast` | how much memory and work a write needs after the pending ones |
 //! | [`answer_size`] | refusing a batch before it runs, if its reply would be too large |
 
 pub mod answer_size;
@@ -114,6 +114,7 @@ pub use origin::Origin;
 pub use snapshot::{Restore, RestoreError, SnapshotHead};
 pub use walk::{Piece, SnapshotProgress};
 
+use std::ops::{AddAssign, SubAssign};
 use std::sync::Arc;
 
 use apply::Unfinished;
@@ -135,10 +136,31 @@ pub const MAX_EXPIRED_PER_ENTRY: usize = 64;
 /// By how much an action may increase the size of the data set.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Growth {
-    /// The increase if the values that the action copies have their current size.
+    /// The increase to be expected. Keys are evicted for it.
     pub likely_bytes: u64,
-    /// The increase if other writes make those values as large as possible first.
+    /// An upper bound, whatever the writes before the action do.
     pub max_bytes: u64,
+}
+
+impl Growth {
+    /// A growth that is known.
+    pub(crate) const fn exactly(bytes: u64) -> Self {
+        Self { likely_bytes: bytes, max_bytes: bytes }
+    }
+}
+
+impl AddAssign for Growth {
+    fn add_assign(&mut self, other: Self) {
+        self.likely_bytes += other.likely_bytes;
+        self.max_bytes += other.max_bytes;
+    }
+}
+
+impl SubAssign for Growth {
+    fn sub_assign(&mut self, other: Self) {
+        self.likely_bytes -= other.likely_bytes;
+        self.max_bytes -= other.max_bytes;
+    }
 }
 
 /// Combines the salted hash of all keys with the rest of a state.
@@ -316,6 +338,19 @@ impl Fsm {
         self.store.choose(numbers, is_volatile)
     }
 
+    /// Whether [`Fsm::choose`] has a key to choose from.
+    pub(crate) fn has_evictable_keys(&self, is_volatile: bool) -> bool {
+        if is_volatile { self.store.has_volatile_keys() } else { self.store.totals().keys > 0 }
+    }
+
+    /// The number of entries that it takes to remove what has expired at a log time. It is an
+    /// estimate if many collections have expired members.
+    pub(crate) fn entries_to_expire(&self, at_ms: u64) -> usize {
+        let now_ms = at_ms.saturating_sub(self.store.grace_ms);
+        let due = self.store.count_due_keys(now_ms).max(self.store.estimate_due_members(now_ms));
+        due.div_ceil(MAX_EXPIRED_PER_ENTRY)
+    }
+
     /// The hash of a key's name, with the cluster's secret.
     pub fn name_hash(&self, name: &[u8]) -> u64 {
         self.store.hasher().name_hash(name)
@@ -374,12 +409,15 @@ impl Fsm {
         growth_bytes == 0 || sum <= limit_bytes
     }
 
-    /// Estimates how many bytes an action adds to the data set. The writes that are proposed but
-    /// not applied yet have `in_flight_bytes`, by which a copied value may still grow. Reads,
-    /// deletes and changes of a deadline count as 0, because they must be possible when memory is
-    /// full.
-    pub fn growth(&self, action: &Action, in_flight_bytes: u64) -> Growth {
-        forecast::Forecast::default().growth(self, action, in_flight_bytes)
+    /// Estimates how many bytes an action adds to the data set if it is applied next. Reads and
+    /// deletes count as 0.
+    pub fn growth(&self, action: &Action) -> Growth {
+        match action {
+            Action::Run { batch, .. } | Action::Scripted { batch, .. } => {
+                forecast::Forecast::default().cost(self, batch, forecast::Measuring::NEVER).growth
+            }
+            _ => Growth::exactly(action.growth_bytes()),
+        }
     }
 
     /// Checks whether a batch may be proposed or run as a query. If not, returns the message for
@@ -391,7 +429,7 @@ impl Fsm {
         // commands in a single `When` or `Chain`, only the limit of the entry applies.
         let altered = match batch.commands.len() {
             0 | 1 => 0,
-            _ => WorkEstimate::of(batch, &self.store, 0).altered_bytes,
+            _ => WorkEstimate::of(batch, &self.store).altered_bytes,
         };
         self.limits.check_altered(altered)
     }

@@ -66,7 +66,13 @@ impl Execution<'_> {
         self.store.classes.notify_replaced(&mut self.store.events, kinds, key);
     }
 
-    /// Deletes a key, and announces that if it existed.
+    /// Deletes a key, and announces its deletion or its eviction if it existed.
+    pub(super) fn delete_and_notify(&mut self, key: &Key) -> bool {
+        let (class, event) = if self.is_evicting { ('e', "evicted") } else { ('g', "del") };
+        self.delete_as(class, event, key)
+    }
+
+    /// Deletes a key, and announces that by this event if it existed.
     pub(super) fn delete_as(&mut self, class: char, event: &'static str, key: &Key) -> bool {
         let existed = self.delete(key);
         if existed {

@@ -2,7 +2,8 @@
 //!
 //! A script has to see the writes before it, but waiting for their commit would cost each script a
 //! sync of its own. So the leader executes them in advance, on a scratch store into which their keys
-//! are copied. The script's commands run there too, with the same code that later applies them.
+//! are copied. The script's commands run there too, with the same code that later applies them. So
+//! does the *trial* of a batch whose growth has no bound that fits into memory.
 //!
 //! Invariant: once `unknown_until` is applied, no entry between the last applied one and `seen`
 //! changes a key that isn't in `keys`. Such a key is read from the real store. A key that is in
@@ -18,18 +19,22 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::Fsm;
 use super::call::{Job, LongCall, ROW_COST_BYTES};
 use super::command::{Action, Proposal};
-use super::execute::{Execution, Progress, View};
+use super::execute::{COMMAND_COST_BYTES, Execution, Progress, View};
+use super::forecast::{Basis, Cost, Reserve};
 use super::import::step_of;
 use super::store::Store;
+use super::{Fsm, Growth};
 use crate::mutants::{self, Mutant};
-use crate::request::{Answer, Batch, Command, Condition, Key, Reply};
+use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
 
 /// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
 /// of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;
+
+/// The most that a script may add while it counts as draining a queue.
+const MAX_NOTES_BYTES: i64 = 4096;
 
 /// Stands for the entry of the running script, which has no index yet.
 const RUNNING: u64 = u64::MAX;
@@ -57,7 +62,7 @@ pub enum Delay {
     Job(Box<Job>),
 }
 
-/// What the running script has done so far.
+/// What the running script or trial has done so far.
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The commands that have changed or published something.
@@ -70,6 +75,30 @@ pub struct Changes {
     pub growth_bytes: i64,
     /// The keys that the script has opened for writing.
     pub keys: Vec<Key>,
+    /// The most memory that they had added after a command or at a pause.
+    pub(crate) peak_bytes: u64,
+    /// Their work, with that of their jobs.
+    pub(crate) work_bytes: usize,
+    /// Whether one of them has freed memory, or is allowed to use the reserve.
+    takes_something: bool,
+    /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
+    plain_bytes: i64,
+}
+
+impl Changes {
+    /// Whether the script helps to drain a queue: it moves or removes something, and adds no more
+    /// than a worker's lock and notes take.
+    pub(crate) fn drains(&self) -> bool {
+        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES
+    }
+
+    /// The cost of an entry that makes these changes.
+    pub(crate) fn cost(&self, reserve: Reserve) -> Cost {
+        let likely_bytes = self.growth_bytes.max(0) as u64;
+        let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
+        let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
+        Cost { growth, basis: Basis::Final, reserve, work_bytes }
+    }
 }
 
 /// See the [module](self).
@@ -208,7 +237,7 @@ impl Preview {
         }
     }
 
-    /// Runs the commands of one `redis.call`, until their work reaches `max_bytes`.
+    /// Runs the commands of one `redis.call` or of a trial, until their work reaches `max_bytes`.
     pub fn run(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
         self.release(fsm);
         let needs_all = self.seen > fsm.applied && steps(batch).any(reads_unnamed_keys);
@@ -224,8 +253,17 @@ impl Preview {
         }
         let before_bytes = self.store.totals().memory_bytes;
         let mut execution = self.execution(fsm, max_bytes);
-        let (reply, mut progress) = (execution.run(batch), execution.progress);
-        self.changes.growth_bytes += self.store.totals().memory_bytes as i64 - before_bytes as i64;
+        let reply = execution.run(batch);
+        let Execution { mut progress, work_bytes, .. } = execution;
+        let added_bytes = self.store.totals().memory_bytes as i64 - before_bytes as i64;
+        self.changes.growth_bytes += added_bytes;
+        self.changes.peak_bytes =
+            self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
+        self.changes.work_bytes += work_bytes;
+        let may_use_reserve = batch.commands.iter().any(uses_reserve);
+        if !may_use_reserve {
+            self.changes.plain_bytes += added_bytes;
+        }
         let Some(reply) = reply else {
             let job = progress.long_call.as_mut().and_then(LongCall::take_job);
             self.progress = progress;
@@ -235,6 +273,7 @@ impl Preview {
             self.changes.commands.extend_from_slice(&batch.commands);
             self.changes.bytes += batch.size_bytes();
             self.changes.parts += batch.parts();
+            self.changes.takes_something |= added_bytes < 0 || may_use_reserve;
         }
         Ok(reply)
     }
@@ -242,6 +281,7 @@ impl Preview {
     /// Takes back a job after it has run, unless its script has ended.
     pub fn finish_job(&mut self, job: Box<Job>) {
         if let Some(state) = &mut self.progress.long_call {
+            self.changes.work_bytes += job.spent_rows(self.progress.budget) * ROW_COST_BYTES;
             *state = LongCall::Finished(job);
         }
     }
@@ -264,7 +304,11 @@ impl Preview {
         }
         if before.is_none() {
             self.keys.insert(copy(), new);
-            fsm.store.find(key).inspect(|item| self.store.put(key.db, &item.shared()));
+            // An expired key isn't copied, or overwriting it would seem to need no memory.
+            let now_ms = self.now_ms.saturating_sub(fsm.store.grace_ms);
+            if let Some(item) = fsm.store.find(key).filter(|item| item.is_live(now_ms)) {
+                self.store.put(key.db, &item.shared());
+            }
         }
     }
 
@@ -352,12 +396,43 @@ fn reads_unnamed_keys(command: &Command) -> bool {
     command.database().is_some() || matches!(command, Command::Call(it) if it.reads_other_keys())
 }
 
-/// Whether the effect of a batch follows from the values of its keys. Their versions can't be
-/// predicted, because the removal of an expired field changes them.
-fn is_predictable(batch: &Batch) -> bool {
-    let mut tests_version = !batch.guards.is_empty();
-    for command in &batch.commands {
-        command.each_condition(&mut |_, it| tests_version |= matches!(it, Condition::IfVersion(_)));
+/// Whether a command moves an element or a key, or otherwise helps to drain a queue.
+fn uses_reserve(command: &Command) -> bool {
+    match command {
+        Command::Call(call) => call.definition().uses_reserve,
+        _ => matches!(command, Command::Rename { .. }),
     }
-    !tests_version && !steps(batch).any(reads_unnamed_keys)
+}
+
+/// Whether a command tests the version of a key. Versions can't be predicted, because the removal
+/// of an expired field changes them.
+fn tests_version(batch: &Batch) -> bool {
+    let mut tests = false;
+    for command in &batch.commands {
+        command.each_condition(&mut |_, it| tests |= matches!(it, Condition::IfVersion(_)));
+    }
+    tests
+}
+
+/// Whether the effect of a batch follows from the values of its keys.
+fn is_predictable(batch: &Batch) -> bool {
+    batch.guards.is_empty() && !tests_version(batch) && !steps(batch).any(reads_unnamed_keys)
+}
+
+/// Whether a trial can show the growth of a batch. All of its keys are opened in one turn.
+pub(crate) fn can_try(batch: &Batch) -> bool {
+    let clears = steps(batch).any(|command| matches!(command, Command::Clear { .. }));
+    !clears && !tests_version(batch) && batch.work() <= MAX_PARTS
+}
+
+/// The batch for a trial. It lacks the guards and the step of an import, which decide only whether
+/// the commands run at all.
+pub(crate) fn for_trial(batch: &Batch) -> Batch {
+    Batch::all(batch.commands.iter().filter(|it| step_of(it).is_none()).cloned().collect())
+}
+
+/// Whether the entry of a batch will have the effect of its trial, and not none at all.
+pub(crate) fn runs_as_tried(fsm: &Fsm, batch: &Batch) -> bool {
+    let has_step = batch.commands.first().and_then(step_of).is_some();
+    batch.guards.is_empty() && !has_step && !fsm.refuses(batch)
 }

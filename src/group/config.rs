@@ -47,6 +47,9 @@ pub struct Config {
     /// appends to a value of 16 MiB would keep the node from answering heartbeats for seconds.
     /// The last entry of a turn may take as much again.
     pub applied_bytes_per_turn: usize,
+    /// The estimated work of the entries that a leader hasn't applied, in the same unit, at which it
+    /// lets the writes of clients wait. Long and short writes get half of it each.
+    pub max_backlog_bytes: usize,
     /// The largest number of requests without a reply. Further requests are refused.
     pub max_pending_requests: usize,
     /// The largest size of writes in the log that are not applied yet, and of the other pending
@@ -55,6 +58,8 @@ pub struct Config {
     /// The memory limit of the data set, and what happens when it is reached. It begins as this node's
     /// flags, and follows the cluster's settings once there are any.
     pub memory: MemoryLimit,
+    /// The data set may pass its limit by an eighth or by this many bytes, whichever is more.
+    pub memory_reserve_bytes: u64,
     /// The default memory limit, while the node starts without a limit from its operator.
     pub default_memory_bytes: Option<u64>,
     /// The largest data set that this machine can hold, in bytes.
@@ -103,9 +108,11 @@ impl Config {
             snapshot_pieces_under_way: 8,
             longest_snapshot_refusal: Duration::from_secs(300),
             applied_bytes_per_turn: 512 << 10,
+            max_backlog_bytes: 64 << 20,
             max_pending_requests: 200_000,
             max_pending_bytes: 64 << 20,
             memory: MemoryLimit { bytes: memory_limit_bytes, ..MemoryLimit::default() },
+            memory_reserve_bytes: 64 << 20,
             default_memory_bytes: None,
             machine_limit_bytes: memory_limit_bytes,
         }

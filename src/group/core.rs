@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use super::auth::early_users::EarlyUsers;
 use super::auth::key_holders::KeyHolders;
+use super::capacity::backlog::Backlog;
+use super::capacity::ceiling::Ceiling;
 use super::capacity::eviction::Evictions;
 use super::config::Config;
 use super::effects::{Effects, Outcome, Output};
@@ -84,6 +86,8 @@ pub struct Core {
     pub early_users: Option<EarlyUsers>,
     /// The writes of clients that are in the log, but not applied.
     pub writes: Writes,
+    pub backlog: Backlog,
+    pub ceiling: Ceiling,
     pub evictions: Evictions,
     /// The programs that nodes have named on their present connections to this one.
     pub programs: BTreeMap<NodeId, Program>,
@@ -91,7 +95,7 @@ pub struct Core {
     pub counts: Counts,
     pub keys: KeyHolders,
     pub leads: bool,
-    /// Whether a script has the end of the log, so that no other command may be proposed.
+    /// Whether a script or a trial has the end of the log, so that no other command may be proposed.
     pub is_script_running: bool,
     /// Whether the router wants events.
     pub listens: bool,
@@ -121,6 +125,8 @@ impl Core {
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
             writes: Writes::default(),
+            backlog: Backlog::new(&config),
+            ceiling: Ceiling::default(),
             programs: BTreeMap::new(),
             counts: Counts::default(),
             keys: KeyHolders::default(),
@@ -199,6 +205,11 @@ impl Core {
             // Eviction begins as soon as not one more byte fits.
             self.config.memory.bytes = default_bytes.max(bytes + 1);
         }
+        self.backlog.release(self.applied.index);
+        self.ceiling.follow(&self.config, bytes, self.fsm.sessions_bytes());
+        if bytes <= self.config.memory.bytes && self.backlog.wanted_bytes.is_none() {
+            self.evictions.forget_spared();
+        }
     }
 
     /// The format that the cluster has once this node's whole log is applied.
@@ -209,23 +220,14 @@ impl Core {
     /// Proposes an entry that is stamped with the current log time. Returns its id and the size of
     /// its command.
     pub fn propose(&mut self, now: Now, action: Action) -> Result<(EntryId, usize), ProposeError> {
-        self.propose_from(now, None, action)
-    }
-
-    /// Like [`Core::propose`], with the origin of a forwarded write.
-    pub fn propose_from(
-        &mut self,
-        now: Now,
-        origin: Option<Origin>,
-        action: Action,
-    ) -> Result<(EntryId, usize), ProposeError> {
         if self.is_script_running {
             return Err(ProposeError::LogFull);
         }
-        self.append(origin, Proposal { stamp_ms: self.log_time_ms(now), action })
+        self.append(None, Proposal { stamp_ms: self.log_time_ms(now), action })
     }
 
-    /// Proposes an entry that has its stamp already, as that of a script has.
+    /// Proposes an entry that has its stamp already, with the origin of a forwarded write. No other
+    /// request may have the end of the log.
     ///
     /// Only the encoded proposal is kept, and it is decoded again when it is applied. The decoded
     /// command would keep its client's whole input buffer in memory.

@@ -2,8 +2,9 @@
 
 use super::auth::key_rotation;
 use super::auth::passwords::Passwords;
-use super::capacity::admission;
+use super::capacity::backlog::Backlog;
 use super::capacity::settings::Memory;
+use super::capacity::victims;
 use super::config::Config;
 use super::core::Core;
 use super::effects::{CanWait, Effects, Input, Output, RunEvent};
@@ -17,6 +18,7 @@ use super::members::{removal, upgrade};
 use super::messages::PeerMessage;
 use super::requests::apply::Applier;
 use super::requests::pending::Reclaim;
+use super::requests::prepare::Prepared;
 use super::requests::scripts::Scripts;
 use super::requests::streams::Streams;
 use super::snapshots::jobs::SnapshotInfo;
@@ -39,6 +41,8 @@ pub struct Group {
     pub(super) core: Core,
     pub(super) streams: Streams,
     pub(super) scripts: Scripts,
+    /// The write that is about to be submitted.
+    pub(super) prepared: Option<Prepared>,
     pub(super) tasks: Tasks,
     pub(super) replacements: Replacements,
     pub(super) snapshots: Snapshots,
@@ -82,6 +86,7 @@ impl Group {
             core,
             streams: Streams::default(),
             scripts: Scripts::default(),
+            prepared: None,
             tasks: Tasks::default(),
             replacements: Replacements::default(),
             snapshots,
@@ -253,6 +258,9 @@ impl Group {
     pub(crate) fn update_role(&mut self, now: Now) {
         let core = &mut self.core;
         let leads = matches!(core.raft.role(), Role::Leader(_));
+        if leads != core.leads {
+            core.backlog = Backlog::new(&core.config);
+        }
         if leads && !core.leads {
             ticks::start_leading(core, now);
         }
@@ -289,9 +297,10 @@ impl Group {
         self.wall_clocks.advance(core, now);
         self.memory.advance(core, now);
         ticks::tick(core, &self.streams.reads, now);
-        let has_more_work = !core.is_script_running && admission::evict(core, now);
+        victims::evict(core, now);
+        core.backlog.forecast.end_turn();
         self.scripts.on_decided();
-        Turn { ready: core.raft.ready(now.time), has_more_work }
+        Turn { ready: core.raft.ready(now.time), has_more_work: false }
     }
 
     /// The second step: applies entries, serves reads, and continues snapshots and state checks.
@@ -357,6 +366,7 @@ impl Group {
         }
         let has_more_work = core.draft.end_turn() || has_more_work;
         let has_more_work = self.scripts.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
+        let has_more_work = victims::is_due(core, now) || has_more_work;
         core.out.work.extend(self.streams.long_calls.end_turn());
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());

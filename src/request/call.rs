@@ -19,6 +19,8 @@
 //!   anything. Edit only if a change is certain, because an edit fails a WATCH.
 //! - **Spend before you work.** `Data::spend` counts rows. If they are many, the function ends
 //!   there, and runs again on a worker thread.
+//! - **State the cost.** The leader bounds a write's memory and work by its row. If the command adds
+//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there.
 //! - **Never panic.** That would stop all nodes at every start.
 //! - Old logs are applied again, and sessions keep replies. So once a format is released, the
 //!   effects, replies and spending of its commands change only with a new format.
@@ -67,7 +69,7 @@ pub(crate) use hash::put_shifted;
 pub(crate) use words::Words;
 
 use super::answer::Encoding;
-use super::declaration::{Access, Declaration};
+use super::declaration::{Access, Category, Declaration};
 use super::event::Events;
 use super::key::{DATABASES, HIDDEN, Key};
 use super::syntax::{CommandError, wrong_arity};
@@ -215,6 +217,15 @@ impl Call {
     /// Whether the call also reads keys that its words don't name, as SORT does with a pattern.
     pub(crate) fn reads_other_keys(&self) -> bool {
         (self.0.definition.reads_other_keys)(self.words())
+    }
+
+    /// The most rows that the call visits besides its words; `usize::MAX` if only the size of its
+    /// keys limits that.
+    pub(crate) fn visited_rows(&self) -> usize {
+        let rows = (self.0.definition.visits)(self.words());
+        let is_fast_query =
+            || !self.is_write() && self.declaration().categories.contains(&Category::Fast);
+        if rows > 0 && is_fast_query() { 0 } else { rows }
     }
 
     /// Whether the call names a deadline by the wall clock.

@@ -312,7 +312,14 @@ mod tests {
             PendingRequest::new(ticket, Request::OpenSession, Default::default(), deadline);
         let path = Path { leader: NodeId(1), term: Term(term), relay: None };
         let id = sent_forwards.next_id();
-        sent_forwards.insert(SentForward { id, pending, path, bytes: 0, is_traced: true, is_committed: false });
+        sent_forwards.insert(SentForward {
+            id,
+            pending,
+            path,
+            bytes: 0,
+            is_traced: true,
+            is_committed: false,
+        });
         id
     }
 

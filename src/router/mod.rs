@@ -77,7 +77,7 @@
 //! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
 //! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `waiters` | clients in a blocking command, and their attempts |
-//! | `queue` | requests that wait for a leader |
+//! | `queue` | requests that wait for a leader, or for room at the leader |
 //! | `patience` | how long a busy leader lets a request wait |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `sentinel` | which node SENTINEL names to clients |

@@ -1,19 +1,31 @@
-//! The requests that can't be dispatched yet, mostly because no leader is known. They have had no
-//! effect.
+//! The requests that can't be dispatched yet, because no leader is known or the leader is busy. They
+//! have had no effect.
+//!
+//! Each connection has a *lane*, of which only the first request can go on. So the work of trying
+//! the queue doesn't grow with the length of a pipeline. A lane that has had its turn moves behind
+//! the others, so that one client's pipeline can't starve them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::group::requests::pending::{EarliestDeadline, PendingRequest};
+use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 
-/// The queued requests, in order of arrival.
-///
-/// Invariant: the requests of one connection are in the order of their numbers.
+/// The queued requests of a connection, in the order of their numbers.
+#[derive(Debug)]
+struct Lane {
+    /// Lanes with a lower place are tried first.
+    place: u64,
+    /// Each request with its size in bytes.
+    requests: VecDeque<(PendingRequest, usize)>,
+}
+
+/// The queued requests. No lane is empty.
 #[derive(Debug, Default)]
 pub struct RequestQueue {
-    requests: Vec<PendingRequest>,
-    /// The number of requests of each connection that has any.
-    counts: BTreeMap<u64, usize>,
+    lanes: BTreeMap<u64, Lane>,
+    last_place: u64,
+    len: usize,
     bytes: usize,
     due: EarliestDeadline,
 }
@@ -21,50 +33,92 @@ pub struct RequestQueue {
 impl RequestQueue {
     /// Whether a connection has a request in the queue.
     pub fn has(&self, connection: u64) -> bool {
-        self.counts.contains_key(&connection)
+        self.lanes.contains_key(&connection)
     }
 
     /// Adds a request. No later request of its connection may be in the queue.
     pub fn push(&mut self, pending: PendingRequest) {
-        self.insert(self.requests.len(), pending);
+        self.insert(pending, VecDeque::len);
     }
 
     /// Puts a request back that was dispatched before. Later requests of its connection may be in
     /// the queue; it gets its place before them.
     pub fn requeue(&mut self, pending: PendingRequest) {
-        if !self.has(pending.ticket.connection) {
-            return self.push(pending);
-        }
-        let is_its = |other: &PendingRequest| other.ticket.connection == pending.ticket.connection;
-        let is_before =
-            |other: &PendingRequest| is_its(other) && other.ticket.number < pending.ticket.number;
-        // Requests come back in order, so the one before this is near the end if it came back.
-        let place = match self.requests.iter().rposition(is_before) {
-            Some(before) => before + 1,
-            None => self.requests.iter().position(is_its).unwrap_or(self.requests.len()),
-        };
-        self.insert(place, pending);
+        let number = pending.ticket.number;
+        self.insert(pending, |lane| {
+            lane.partition_point(|(other, _)| other.ticket.number < number)
+        });
     }
 
-    fn insert(&mut self, place: usize, pending: PendingRequest) {
-        *self.counts.entry(pending.ticket.connection).or_default() += 1;
-        self.bytes += pending.request.size_bytes();
+    fn insert(
+        &mut self,
+        pending: PendingRequest,
+        position_in: impl FnOnce(&VecDeque<(PendingRequest, usize)>) -> usize,
+    ) {
+        let bytes = pending.request.size_bytes();
+        self.len += 1;
+        self.bytes += bytes;
         self.due.note(pending.deadline);
-        self.requests.insert(place, pending);
+        self.last_place += 1;
+        let new = || Lane { place: self.last_place, requests: VecDeque::with_capacity(1) };
+        let requests =
+            &mut self.lanes.entry(pending.ticket.connection).or_insert_with(new).requests;
+        requests.insert(position_in(requests), (pending, bytes));
     }
 
-    /// Removes the matching requests, in order.
-    pub fn take(&mut self, matches: impl Fn(&PendingRequest) -> bool) -> Vec<PendingRequest> {
-        let taken: Vec<_> = self.requests.extract_if(.., |pending| matches(pending)).collect();
-        for PendingRequest { ticket, request, .. } in &taken {
-            self.bytes -= request.size_bytes();
-            match self.counts.get_mut(&ticket.connection) {
-                Some(count) if *count > 1 => *count -= 1,
-                _ => drop(self.counts.remove(&ticket.connection)),
-            }
+    /// The connections that have requests, in the order in which they are to be tried.
+    pub fn connections(&self) -> Vec<u64> {
+        let places = self.lanes.iter().map(|(&connection, lane)| (lane.place, connection));
+        let mut places: Vec<_> = places.collect();
+        places.sort_unstable();
+        places.into_iter().map(|(_, connection)| connection).collect()
+    }
+
+    /// The first request of a connection.
+    pub fn first_mut(&mut self, connection: u64) -> Option<&mut PendingRequest> {
+        let (pending, _) = self.lanes.get_mut(&connection)?.requests.front_mut()?;
+        Some(pending)
+    }
+
+    /// Removes the first request of a connection, whose lane thereby has had its turn.
+    pub fn pop(&mut self, connection: u64) -> Option<PendingRequest> {
+        let lane = self.lanes.get_mut(&connection)?;
+        let (pending, bytes) = lane.requests.pop_front()?;
+        self.len -= 1;
+        self.bytes -= bytes;
+        if lane.requests.is_empty() {
+            self.lanes.remove(&connection);
+        } else if mutants::on(Mutant::PipelineKeepsItsPlace) {
+            return Some(pending);
+        } else {
+            self.last_place += 1;
+            lane.place = self.last_place;
         }
-        // A failover can queue thousands of requests, and their memory is not needed again soon.
-        self.requests.shrink_to(2 * self.requests.len());
+        Some(pending)
+    }
+
+    /// Drops the requests of a connection.
+    pub fn close(&mut self, connection: u64) {
+        while self.pop(connection).is_some() {}
+    }
+
+    /// Removes the matching requests. Those of one connection are returned in order.
+    pub fn take(&mut self, matches: impl Fn(&PendingRequest) -> bool) -> Vec<PendingRequest> {
+        let mut taken = Vec::new();
+        self.lanes.retain(|_, lane| {
+            if lane.requests.iter().any(|(pending, _)| matches(pending)) {
+                for (pending, bytes) in std::mem::take(&mut lane.requests) {
+                    if matches(&pending) {
+                        self.bytes -= bytes;
+                        taken.push(pending);
+                    } else {
+                        lane.requests.push_back((pending, bytes));
+                    }
+                }
+            }
+            !lane.requests.is_empty()
+        });
+        self.len -= taken.len();
         taken
     }
 
@@ -74,7 +128,8 @@ impl RequestQueue {
             return Vec::new();
         }
         let taken = self.take(|pending| pending.deadline <= now);
-        self.due = self.requests.iter().map(|pending| pending.deadline).collect();
+        let requests = self.lanes.values().flat_map(|lane| &lane.requests);
+        self.due = requests.map(|(pending, _)| pending.deadline).collect();
         taken
     }
 
@@ -85,12 +140,13 @@ impl RequestQueue {
 
     /// Number of requests.
     pub fn len(&self) -> usize {
-        self.requests.len()
+        self.len
     }
 
     /// When a deadline may pass, or a refused request can be dispatched again.
     pub fn wake_at(&self, now: Time) -> Option<Time> {
-        let tries = self.requests.iter().map(|pending| pending.not_before).filter(|&at| at > now);
+        let firsts = self.lanes.values().filter_map(|lane| lane.requests.front());
+        let tries = firsts.map(|(pending, _)| pending.not_before).filter(|&at| at > now);
         tries.chain(self.due.at()).min()
     }
 }

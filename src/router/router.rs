@@ -269,7 +269,7 @@ impl Router {
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
-                self.clients.queue.take(|pending| pending.ticket.connection == connection);
+                self.clients.queue.close(connection);
                 self.clients.waiters.remove(connection, self.group.applied());
                 self.clients.trackers.close(connection);
                 self.forwarding.close(connection);
@@ -344,15 +344,20 @@ impl Router {
         if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
     }
 
-    fn dispatch(&mut self, now: Now, pending: PendingRequest) {
-        let (ticket, path) = (pending.ticket, self.path());
+    fn dispatch(&mut self, now: Now, mut pending: PendingRequest) {
+        let path = self.path();
         let Self { group, clients, forwarding, .. } = self;
         // If the path has come back in this turn, the request must not overtake lost ones.
         forwarding.inquire(group, clients, now.time, path);
-        let open_path = path.filter(|&path| forwarding.may_follow(ticket.connection, path));
-        let leader = open_path.map(|path| path.leader);
-        match group.route(&pending, forwarding.has(ticket.connection), leader) {
-            Route::Local if group.prepare_entry(now, &pending) => clients.queue.push(pending),
+        let route = prepare(group, forwarding, now, path, &mut pending);
+        self.send(now, pending, route, path);
+    }
+
+    /// Sends a request where [`prepare`] has just said.
+    fn send(&mut self, now: Now, pending: PendingRequest, route: Route, path: Option<Path>) {
+        let Self { group, clients, forwarding, .. } = self;
+        let ticket = pending.ticket;
+        match route {
             Route::Local => group.submit(now, pending, clients.received.origin_of(ticket)),
             // The connection's pending reads are forwarded ahead of the request, to keep the order.
             // Otherwise each write would have to wait until the reads before it are served here,
@@ -389,30 +394,42 @@ impl Router {
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
         let count_before = self.clients.queue.len();
         let is_paused = self.group.raft().is_transferring() || self.group.is_turn_full();
+        if count_before == 0 || !is_paused {
+            self.group.begin_retries();
+        }
         if count_before == 0 || path.is_none() || is_paused {
             return false;
         }
-        let queued = self.clients.queue.take(|_| true);
-        // The leader may refuse a forwarded request, which is then queued again. Until it has
-        // answered, later requests of that connection wait. Requests that this loop forwards
-        // don't count, because they reach the leader in order.
-        let must_wait = |pending: &PendingRequest| {
-            self.forwarding.has(pending.ticket.connection) || pending.not_before > now.time
-        };
-        let must_wait: Vec<bool> = queued.iter().map(must_wait).collect();
-        for (pending, must_wait) in queued.into_iter().zip(must_wait) {
-            if must_wait || self.clients.queue.has(pending.ticket.connection) {
-                self.clients.queue.push(pending);
-            } else if self.forwarding.is_overtaken(&pending)
-                || self.clients.waiters.is_unblocked(pending.ticket)
-            {
-                self.clients.reply(&self.group, pending.ticket, no_leader());
-            } else {
-                self.dispatch(now, pending);
-                self.clients.take_outputs(&mut self.group);
+        for connection in self.clients.queue.connections() {
+            // The leader may refuse a forwarded request, which is then queued again. Until it has
+            // answered, later requests of that connection wait. Requests that are forwarded now
+            // don't count, because they reach the leader in order.
+            if !self.forwarding.has(connection) {
+                self.dispatch_lane(now, connection, path);
             }
         }
         self.clients.queue.len() < count_before
+    }
+
+    /// Dispatches the queued requests of a connection, until one of them has to wait.
+    fn dispatch_lane(&mut self, now: Now, connection: u64, path: Option<Path>) {
+        while let Some(first) = self.clients.queue.first_mut(connection)
+            && first.not_before <= now.time
+        {
+            let ticket = first.ticket;
+            if self.forwarding.is_overtaken(first) || self.clients.waiters.is_unblocked(ticket) {
+                self.clients.queue.pop(connection);
+                self.clients.reply(&self.group, ticket, no_leader());
+                continue;
+            }
+            let route = prepare(&mut self.group, &self.forwarding, now, path, first);
+            if matches!(route, Route::Queue) {
+                return;
+            }
+            let pending = self.clients.queue.pop(connection).expect("the lane has this request");
+            self.send(now, pending, route, path);
+            self.clients.take_outputs(&mut self.group);
+        }
     }
 
     /// Adapts to a change of the role or the leader, and dispatches the queued requests. Returns
@@ -440,5 +457,22 @@ impl Router {
             }
         }
         patience.advance(group, clients, now);
+    }
+}
+
+/// Says where a request goes next. A write whose route is [`Route::Local`] is admitted or refused by
+/// then, so it has to be submitted before any other.
+fn prepare(
+    group: &mut Group,
+    forwarding: &Forwarding,
+    now: Now,
+    path: Option<Path>,
+    pending: &mut PendingRequest,
+) -> Route {
+    let connection = pending.ticket.connection;
+    let open_path = path.filter(|&path| forwarding.may_follow(connection, path));
+    match group.route(pending, forwarding.has(connection), open_path.map(|path| path.leader)) {
+        Route::Local if group.prepare_entry(now, pending) => Route::Queue,
+        route => route,
     }
 }

@@ -64,6 +64,8 @@ pub struct Cluster {
     pub snapshot_log_bytes: u64,
     pub limits: Limits,
     pub applied_bytes_per_turn: usize,
+    pub max_backlog_bytes: usize,
+    pub memory_reserve_bytes: u64,
     /// Why nodes don't serve clients.
     pub faults: BTreeMap<NodeId, String>,
     /// Whether the test expects such faults. Otherwise the first one fails it.
@@ -164,6 +166,8 @@ impl Cluster {
             snapshot_log_bytes: u64::MAX,
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
+            max_backlog_bytes: Config::new("", 0).max_backlog_bytes,
+            memory_reserve_bytes: Config::new("", 0).memory_reserve_bytes,
             faults: BTreeMap::new(),
             expects_faults: false,
             stuck_disks: BTreeSet::new(),
@@ -220,6 +224,8 @@ impl Cluster {
             machine_limit_bytes: self.machine_limit_bytes,
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
+            max_backlog_bytes: self.max_backlog_bytes,
+            memory_reserve_bytes: self.memory_reserve_bytes,
             clock_note: self.clock_notes.get(&id(number)).copied(),
             boot: self.boot,
             built_ms: WALL_MS - 100 * 24 * 3600 * 1000,

@@ -17,7 +17,7 @@ fn integer(number: i64) -> Reply {
 }
 
 /// A call that ends with a pattern, repeated with each number below `count` in place of `#`.
-fn fill(start: &str, pattern: &str, count: usize) -> Request {
+pub fn fill(start: &str, pattern: &str, count: usize) -> Request {
     let rest: String = (0..count).map(|n| pattern.replace('#', &n.to_string())).collect();
     call(&format!("{start}{rest}"))
 }

@@ -5,9 +5,11 @@
 
 mod agreement;
 mod await_durable;
+mod backlog;
 mod backups;
 mod blocking;
 mod bundles;
+mod ceiling;
 mod chaos;
 mod clocks;
 mod cluster;

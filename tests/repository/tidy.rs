@@ -75,12 +75,13 @@ const FOLDERS: [(&str, &str); 7] = [
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
          requests/pending requests/long_calls snapshots/jobs messages tunnels effects capacity/key_usage capacity/eviction \
+         capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
          members/tasks integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
-         capacity/admission requests/streams time/ticks requests/apply requests/scripts group status \
+         capacity/victims capacity/admission requests/streams time/ticks requests/apply requests/scripts requests/prepare group status \
          requests/lease_reads requests/submit",
     ),
     (

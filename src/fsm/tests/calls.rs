@@ -26,7 +26,7 @@ pub fn shown(answer: Answer) -> String {
 }
 
 /// Repeats a pattern with `#` replaced by the numbers below `count`.
-fn many(pattern: &str, count: usize) -> String {
+pub fn many(pattern: &str, count: usize) -> String {
     (0..count).map(|i| pattern.replace('#', &i.to_string())).collect::<Vec<_>>().join(" ")
 }
 
@@ -181,19 +181,10 @@ fn a_busy_queue_cancels_no_snapshot_but_a_deleted_one_counts_as_retained() {
 }
 
 #[test]
-fn growth_counts_a_bitmap_once_and_each_copy_of_it_and_evicts_nothing_in_advance() {
-    let megabytes = |commands| {
-        let action = Action::Run { batch: Batch::all(commands), session: None };
-        let growth = node().fsm.growth(&action, 0);
-        (growth.likely_bytes / 1_000_000, growth.max_bytes / 1_000_000)
-    };
-    let mut commands = vec![call("SETBIT a 8000000 1"); 60];
-    assert_eq!(megabytes(commands.clone()), (0, 1));
-    commands.extend([
-        call("BITOP NOT b a"),
-        Command::Copy { from: key("b"), to: key("c"), replace: true },
-    ]);
-    assert_eq!(megabytes(commands), (0, 3));
+fn no_key_is_evicted_in_advance_for_a_bitmap_or_a_stored_result() {
+    let commands = vec![call("SETBIT a 8000000 1"), call("BITOP NOT b a")];
+    let growth = node().fsm.growth(&Action::Run { batch: Batch::all(commands), session: None });
+    assert!(growth.likely_bytes < 1000 && growth.max_bytes > 2_000_000, "{growth:?}");
 }
 
 #[test]

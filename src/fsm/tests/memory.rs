@@ -2,7 +2,6 @@
 
 use super::random::Generator;
 use super::*;
-use crate::fsm::item::DEADLINE_BYTES;
 use crate::request::{ErrorKind, Test, Ttl};
 
 #[test]
@@ -36,14 +35,14 @@ fn only_writes_that_need_memory_are_refused() {
     let mut node = Node::new();
     let run = |command| Action::Run { batch: Batch::of(command), session: None };
     let write = run(set("a", "1234", Expiry::Never));
-    let growth = node.fsm.growth(&write, 0).max_bytes;
+    let growth = node.fsm.growth(&write).likely_bytes;
     assert!(node.fsm.fits(growth, 0, 77));
     assert!(!node.fsm.fits(growth, 1, 77), "pending proposals count");
     assert!(!node.fsm.fits(growth, u64::MAX, 77));
     node.apply(1, write);
     assert_eq!(node.fsm.memory_bytes(), 77, "the estimate was exact");
     let fits =
-        |action: &Action, limit: u64| node.fsm.fits(node.fsm.growth(action, 9).max_bytes, 0, limit);
+        |action: &Action, limit: u64| node.fsm.fits(node.fsm.growth(action).likely_bytes, 0, limit);
     assert!(!fits(&run(increment("b", 1)), 77));
     assert!(!fits(&Action::OpenSession(0), 77));
     for action in [
@@ -56,19 +55,16 @@ fn only_writes_that_need_memory_are_refused() {
     }
 }
 
-/// The estimate covers everything except the entries for deadlines.
 #[test]
 fn a_command_needs_no_more_memory_than_estimated() {
     let mut generator = Generator::new(1);
     let mut fsm = Fsm::new(Limits::default());
     for index in 1..=20_000 {
-        let (mut proposal, mut deadlines) = (generator.proposal(), 0);
-        if let Action::Run { batch, session } = &mut proposal.action {
-            deadlines = batch.commands.iter().map(|command| command.parts() as u64).sum();
+        let mut proposal = generator.proposal();
+        if let Action::Run { session, .. } = &mut proposal.action {
             *session = None;
         }
-        let growth = fsm.growth(&proposal.action, 0).max_bytes;
-        let bound = fsm.memory_bytes() + growth + deadlines * DEADLINE_BYTES;
+        let bound = fsm.memory_bytes() + fsm.growth(&proposal.action).max_bytes;
         fsm.apply(index, &proposal);
         assert!(fsm.memory_bytes() <= bound, "{index}: {proposal:?}");
     }
@@ -83,16 +79,16 @@ fn the_estimate_for_a_copy_includes_its_value() {
     let then = || vec![copy.clone(), copy.clone()];
     let when = Command::When { tests: Vec::new(), then: then() };
     let chain = Command::Chain { tests: Vec::new(), then: then() };
-    let twice = 3 * 1074 - 74;
+    let twice = 2 * 1074;
     for (command, growth) in
         [(copy, 72 + 2 + 1000), (absent, 72 + 2), (when, twice), (chain, twice)]
     {
         let action = Action::Run { batch: Batch::of(command), session: None };
-        assert_eq!(node.fsm.growth(&action, 0).max_bytes, growth);
+        assert_eq!(node.fsm.growth(&action).likely_bytes, growth);
     }
 }
 
-/// The estimate for a copy includes a value that the same batch, or an earlier write, stores first.
+/// The estimate for a copy includes a value that the same batch stores first.
 #[test]
 fn the_estimate_for_a_copy_includes_earlier_writes() {
     let node = Node::new();
@@ -100,11 +96,8 @@ fn the_estimate_for_a_copy_includes_earlier_writes() {
     let large = set("a", &"v".repeat(1 << 20), Expiry::Never);
     let commands = vec![large, copy("b"), copy("c")];
     let action = Action::Run { batch: Batch::all(commands), session: None };
-    let growth = node.fsm.growth(&action, 0).max_bytes;
+    let growth = node.fsm.growth(&action).max_bytes;
     assert!((3 << 20..5 << 20).contains(&growth), "{growth}");
-    let one = Action::Run { batch: Batch::of(copy("b")), session: None };
-    assert_eq!(node.fsm.growth(&one, 1 << 20).max_bytes, (1 << 20) + 73, "a pending write counts");
-    assert!(node.fsm.growth(&one, 1 << 40).max_bytes < 17 << 20, "values have a maximum length");
 }
 
 /// Without this limit, a small batch that appends to a large value ten thousand times would take
@@ -206,7 +199,7 @@ fn the_estimate_covers_copies_of_copies() {
     };
     let batch = |count| Batch::all((0..count).map(copy).collect());
     let action = Action::Run { batch: batch(20), session: None };
-    assert!(node.fsm.growth(&action, 0).max_bytes > 20 << 20);
+    assert!(node.fsm.growth(&action).max_bytes > 20 << 20);
     assert!(node.fsm.check(&batch(20)).is_err(), "the batch changes too many bytes");
     let rename = Command::Rename { from: key("0"), to: key("a"), replace: true };
     let append = || Command::Append { key: key("a"), value: "w".into() };

@@ -5,6 +5,7 @@
 mod calls;
 mod conditions;
 mod edit;
+mod forecast;
 mod formats;
 mod import;
 mod large;

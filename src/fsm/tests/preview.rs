@@ -7,7 +7,7 @@ use super::*;
 use crate::fsm::preview::{Delay, Preview};
 
 /// Applies a part of the next entry.
-fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {
+pub fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {
     let proposal = Proposal::decode(log[fsm.applied() as usize - 1].encode()).unwrap();
     fsm.apply_part(fsm.applied() + 1, &proposal, rng.random_range(1..20_000));
     if let Some(mut job) = fsm.take_job() {

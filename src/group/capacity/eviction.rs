@@ -1,8 +1,9 @@
 //! Eviction: which keys are deleted when the data set has reached its memory limit.
 //!
 //! The leader chooses the victims and proposes an entry that deletes them. A key that was written
-//! since it was chosen stays. Because the log decides, all replicas keep the same keys, although
-//! each has seen other clients.
+//! since it was chosen is *spared*, but only once while memory is lacking. Otherwise a busy key
+//! could never be evicted. Because the log decides, all replicas keep the same keys,
+//! although each has seen other clients.
 //!
 //! As in Redis, a victim is the worst of a few keys drawn at random. The next best candidates stay
 //! in a pool and compete again. So a few draws per victim come close to an exact order of all keys.
@@ -20,11 +21,13 @@ use rand::{RngExt, SeedableRng};
 
 use super::key_usage::Usage;
 use crate::fsm::Fsm;
-use crate::fsm::item::Item;
+use crate::fsm::item::{Item, NEVER};
+use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::shards::slot_of;
 use crate::request::{
-    Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Key, Reply, Test,
+    Answer, Batch, Command, Condition, EvictionOrder, EvictionPolicy, Expiry, Key, Only, Reply,
+    Test,
 };
 
 /// The number of keys that are drawn for each victim. Redis draws five.
@@ -47,6 +50,9 @@ const MAX_NAMES_BYTES_PER_ENTRY: usize = 256 << 10;
 /// The largest number of entries with victims that are proposed and not applied yet.
 const MAX_ENTRIES_IN_FLIGHT: usize = 64;
 
+/// The largest number of spared keys that are remembered.
+const MAX_SPARED: usize = 1 << 16;
+
 /// The shortest time between two messages in which a follower names the keys that were read.
 const READS_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -62,6 +68,7 @@ struct Candidate {
     memory_bytes: u64,
     /// The key with the highest score is evicted first.
     score: u64,
+    has_deadline: bool,
 }
 
 /// The victims of an entry that is not applied yet.
@@ -95,7 +102,9 @@ pub struct Evictions {
     in_flight: VecDeque<ProposedVictims>,
     /// The hashes of all victims that are not deleted yet.
     victim_hashes: BTreeSet<u64>,
-    /// The memory that these victims take.
+    /// The hashes of the keys that were spared since memory last sufficed.
+    spared: BTreeSet<u64>,
+    /// The memory that the victims take.
     pub victim_bytes: u64,
     /// Number of keys that were deleted because this node chose them.
     pub evicted: u64,
@@ -122,6 +131,7 @@ impl Evictions {
             no_victims_at: None,
             in_flight: VecDeque::new(),
             victim_hashes: BTreeSet::new(),
+            spared: BTreeSet::new(),
             victim_bytes: 0,
             evicted: 0,
         }
@@ -145,6 +155,18 @@ impl Evictions {
     /// Whether the chosen victims fill an entry.
     pub fn is_full(&self) -> bool {
         self.chosen.len() >= MAX_VICTIMS_PER_ENTRY || self.names_bytes >= MAX_NAMES_BYTES_PER_ENTRY
+    }
+
+    /// Whether there are victims that are not proposed yet.
+    pub(in crate::group) fn has_chosen(&self) -> bool {
+        !self.chosen.is_empty()
+    }
+
+    /// Notes that no memory is lacking, so that each key may be spared again.
+    pub(in crate::group) fn forget_spared(&mut self) {
+        if !self.spared.is_empty() {
+            self.spared.clear();
+        }
     }
 
     /// Whether another entry with victims may be proposed.
@@ -255,7 +277,9 @@ impl Evictions {
         }
         let key = Key { db, name: Bytes::copy_from_slice(item.name()) };
         let (version, memory_bytes) = (item.version(), item.memory_bytes());
-        self.pool.insert(place, Candidate { key, hash, version, memory_bytes, score });
+        let has_deadline = item.deadline_ms() != NEVER;
+        let candidate = Candidate { key, hash, version, memory_bytes, score, has_deadline };
+        self.pool.insert(place, candidate);
     }
 
     fn score(&self, hash: u64, item: Item, now: Time) -> u64 {
@@ -284,14 +308,30 @@ impl Evictions {
 
     /// The batch that deletes the chosen victims, if there are any.
     pub fn batch(&self) -> Option<Batch> {
-        let delete = |victim: &Candidate| {
-            let (key, condition) = (victim.key.clone(), Condition::IfVersion(victim.version));
-            let then = vec![Command::Delete(key.clone())];
-            // Unlike a `When`, which a client would send, this notifies `evicted`.
-            Command::Chain { tests: vec![Test { key, condition }], then }
-        };
-        let commands: Vec<Command> = self.chosen.iter().map(delete).collect();
+        let commands: Vec<Command> = self.chosen.iter().map(|it| self.eviction_of(it)).collect();
         (!commands.is_empty()).then_some(Batch::all(commands))
+    }
+
+    /// The command that evicts a victim. The state machine knows an eviction by its shape.
+    fn eviction_of(&self, victim: &Candidate) -> Command {
+        let key = victim.key.clone();
+        let is_volatile = self.policy.is_volatile();
+        let was_spared = self.spared.contains(&victim.hash);
+        let was_spared = if mutants::on(Mutant::BusyKeyNeverEvicted) { false } else { was_spared };
+        let (condition, removal) = if was_spared && !is_volatile {
+            (Condition::Always, Command::Delete(key.clone()))
+        } else if was_spared && victim.has_deadline {
+            // A pending write may take the deadline away, and the key then has to stay.
+            let only = Only::IfAny;
+            let only =
+                if mutants::on(Mutant::PersistedKeyEvicted) { Only::IfEarlier } else { only };
+            let removal =
+                Command::ExpireOnly { key: key.clone(), expiry: Expiry::AfterMs(0), only };
+            (Condition::Always, removal)
+        } else {
+            (Condition::IfVersion(victim.version), Command::Delete(key.clone()))
+        };
+        Command::Chain { tests: vec![Test { key, condition }], then: vec![removal] }
     }
 
     /// Notes that the chosen victims are in this entry, or that it could not be proposed.
@@ -308,11 +348,21 @@ impl Evictions {
 
     /// Notes that an entry is applied, with this reply.
     pub fn on_applied(&mut self, entry: EntryId, reply: &Reply) {
-        if self.in_flight.front().is_some_and(|proposed| proposed.entry == entry)
+        if let Some(proposed) = self.in_flight.front().filter(|proposed| proposed.entry == entry)
             && let Reply::Answers(answers) = reply
         {
-            let is_gone = |answer: &&Answer| matches!(answer, Answer::Nested(Some(_)));
-            self.evicted += answers.iter().filter(is_gone).count() as u64;
+            if self.spared.len() >= MAX_SPARED {
+                self.spared.clear();
+            }
+            for (&hash, answer) in proposed.hashes.iter().zip(answers) {
+                if matches!(answer, Answer::Nested(Some(steps)) if steps[..] == [Answer::Integer(1)])
+                {
+                    self.evicted += 1;
+                    self.spared.remove(&hash);
+                } else {
+                    self.spared.insert(hash);
+                }
+            }
         }
         self.on_skipped(entry);
     }
@@ -341,7 +391,6 @@ impl Evictions {
 mod tests {
     use super::*;
     use crate::fsm::{Action, Limits, Proposal};
-    use crate::request::Expiry;
 
     /// A cache as applications use it: a missing key is computed and stored.
     struct Cache {

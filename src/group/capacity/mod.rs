@@ -1,9 +1,20 @@
-//! Whether there is room for a write: the memory limit, full disks, and eviction.
+//! Whether there is room for a write: memory, the leader's backlog, full disks, and eviction.
 //!
-//! This folder reads the data set, and may refuse a write. It deletes keys and changes settings
-//! only through the log, so that all nodes do the same.
+//! This folder reads the data set, and may delay or refuse a write. It deletes keys and changes
+//! settings only through the log, so that all nodes do the same.
+//!
+//! | file | content |
+//! |---|---|
+//! | `admission` | the verdict on a write: admit it, let it wait, try it on the preview, or refuse it |
+//! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
+//! | `ceiling` | how far each kind of write may take the data set beyond its limit |
+//! | `victims`, [`eviction`], [`key_usage`] | when keys are evicted; which ones; how much each is used |
+//! | `settings` | the limit and the policy of the cluster |
 
 pub(super) mod admission;
+pub(super) mod backlog;
+pub(super) mod ceiling;
 pub mod eviction;
 pub mod key_usage;
 pub(super) mod settings;
+pub(super) mod victims;

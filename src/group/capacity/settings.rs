@@ -177,7 +177,7 @@ pub fn explain_too_small(core: &Core, name: &str, machine_bytes: u64) -> Option<
 
 /// The size of the data set once the pending writes are applied.
 fn held_bytes(core: &Core) -> u64 {
-    core.fsm.memory_bytes().saturating_add(core.writes.growth().likely_bytes)
+    core.fsm.memory_bytes().saturating_add(core.backlog.growth().likely_bytes)
 }
 
 /// Whether a machine's limit would evict or refuse at once. A limit that is in force stays so,

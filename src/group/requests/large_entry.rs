@@ -81,14 +81,15 @@ impl Draft {
     }
 
     /// Drops the draft if its request has stopped waiting, for example because it was refused.
-    /// Returns whether a request may wait for the next turn.
+    /// Returns whether a request may wait for the next turn. One whose copy is complete waits for
+    /// something else.
     pub fn end_turn(&mut self) -> bool {
         let has_grown = std::mem::take(&mut self.has_grown);
         let is_abandoned = !has_grown && !self.list.is_empty();
         if is_abandoned {
             *self = Self::default();
         }
-        has_grown || is_abandoned
+        (has_grown && !self.has_all_of(&self.list)) || is_abandoned
     }
 }
 
@@ -134,7 +135,8 @@ mod tests {
         for is_last in [false, false, true] {
             assert_eq!(draft.prepare(first.list()), !is_last);
             assert!(draft.prepare(second.list()));
-            assert!(draft.finish(None, &proposal(&second, None)).is_none() && draft.end_turn());
+            assert!(draft.finish(None, &proposal(&second, None)).is_none());
+            assert_eq!(draft.end_turn(), !is_last);
         }
         let turns = (1..9).find(|_| !(draft.prepare(second.list()) && draft.end_turn()));
         assert_eq!(turns, Some(4));

@@ -1,4 +1,4 @@
-//! The way of a request through the group: from `submit`, through its stream, to `apply`.
+//! The way of a request through the group: from `prepare` and `submit`, through its stream, to `apply`.
 //!
 //! This folder proposes the writes of clients, serves their reads, and applies committed entries to
 //! the state machine. It hands outcomes to the router, and knows no connection.
@@ -10,6 +10,7 @@ pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(super) mod long_calls;
 pub(crate) mod pending;
+pub(super) mod prepare;
 pub(super) mod reads;
 pub(super) mod scripts;
 pub(super) mod streams;

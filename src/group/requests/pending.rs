@@ -1,6 +1,7 @@
 //! Requests without a reply: their tickets, their deadlines, and where they go next.
 
 use crate::acl::Claim;
+use crate::fsm::forecast::Cost;
 use crate::raft::Time;
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
@@ -73,12 +74,22 @@ pub struct PendingRequest {
     /// When the request reached this node. A busy leader refuses it some time before its deadline,
     /// unless this time is not before the deadline.
     pub(crate) arrived_at: Time,
+    /// The cost for which the leader last made this write wait, if it has.
+    pub(crate) cost: Option<Cost>,
 }
 
 impl PendingRequest {
     /// A request that can be dispatched at once.
     pub fn new(ticket: Ticket, request: Request, claim: Claim, deadline: Time) -> Self {
-        Self { ticket, request, claim, deadline, not_before: Time::ZERO, arrived_at: deadline }
+        Self {
+            ticket,
+            request,
+            claim,
+            deadline,
+            not_before: Time::ZERO,
+            arrived_at: deadline,
+            cost: None,
+        }
     }
 }
 

@@ -6,16 +6,24 @@
 //!
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
+//!
+//! A batch without scripts gets the end of the log in the same way for a [trial](trial).
+
+mod trial;
 
 use std::time::Duration;
+
+use trial::Trial;
+pub use trial::Tried;
 
 use super::long_calls::Work;
 use super::pending::{PendingRequest, Ticket};
 use crate::acl::Calls;
 use crate::fsm::command::growth_bytes;
+use crate::fsm::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::preview::{Delay, Preview};
-use crate::fsm::{Action, Growth, Job, Proposal, to_wall_ms};
-use crate::group::capacity::admission::{eviction_lags, reserve_space};
+use crate::fsm::{Action, Job, Proposal, to_wall_ms};
+use crate::group::capacity::admission::check_log;
 use crate::group::core::Core;
 use crate::group::time::log_clock::Now;
 use crate::lua::Stop;
@@ -28,11 +36,7 @@ use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Reques
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
 const NANOS_PER_BYTE: u64 = 8;
 
-/// A script that has begun may take the data set this far beyond its limit.
-const MAX_EXCESS_BYTES: u64 = 64 << 20;
-
-/// The proposal of a batch with its growth, or the reply to a batch that had no effect.
-pub type Finished = Result<(Proposal, Growth), Reply>;
+const OUT_OF_MEMORY: &str = "OOM the script's writes exceed 'maxmemory', not applied";
 
 /// The batch that has the end of the log.
 struct Running {
@@ -47,18 +51,38 @@ struct Running {
     stamp_ms: u64,
     /// `None` unless the batch is on the stack.
     need: Option<Need>,
+    /// `None` if the batch has scripts.
+    trial: Option<Trial>,
+}
+
+impl Running {
+    fn new(ticket: Ticket) -> Self {
+        Self {
+            ticket,
+            is_full: false,
+            place: None,
+            ran_at: None,
+            spent: Duration::ZERO,
+            stamp_ms: 0,
+            need: None,
+            trial: None,
+        }
+    }
 }
 
 /// The scripts of a leader.
 #[derive(Default)]
 pub struct Scripts {
+    /// Whether a batch has ever run here. Until then, a turn has nothing to do for the preview.
+    is_in_use: bool,
     stack: Option<Stack>,
     preview: Preview,
     /// The term whose entries the preview has.
     term: Term,
     running: Option<Running>,
-    /// The result of the batch that is about to be submitted.
-    pub finished: Option<Finished>,
+    /// The work of trials in this turn, and whether it is all that they may do.
+    tried_bytes: usize,
+    has_tried_enough: bool,
     /// The job that waits for the worker, and whether the worker has one, perhaps of an ended batch.
     job: Option<Box<Job>>,
     is_worker_busy: bool,
@@ -77,9 +101,15 @@ impl Scripts {
         self.running.as_ref().is_some_and(|running| running.ticket != ticket)
     }
 
-    /// Whether scripts have used up their time in this turn.
+    /// Whether a batch has the end of the log.
+    pub fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Whether scripts or trials have used up their time in this turn.
     pub fn is_turn_full(&self) -> bool {
-        self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
+        self.has_tried_enough
+            || self.stack.as_ref().is_some_and(|stack| stack.slice.left.get().is_zero())
     }
 
     /// Notes that the node has proposed its own entries, unless a batch is running.
@@ -89,41 +119,23 @@ impl Scripts {
         }
     }
 
-    /// Begins or continues a batch. Returns whether it is `finished`.
-    pub fn advance(
-        &mut self,
-        core: &mut Core,
-        now: Now,
-        pending: &PendingRequest,
-        batch: &Batch,
-    ) -> bool {
-        self.follow_term(core);
-        if self.running.is_none() && (self.is_held || self.is_turn_full()) {
-            self.wants_turn = true;
-            return false;
-        } else if self.running.is_none() && eviction_lags(core) {
-            return false;
-        }
-        let admitted =
-            if self.running.is_some() { Ok(()) } else { self.admit(core, now, pending, batch) };
-        self.was_continued = true;
-        self.finished = match admitted {
-            Err(refusal) => Some(Err(refusal)),
-            Ok(()) => {
-                self.run(core, now, pending, batch).map_err(|it| refusal(batch, it)).transpose()
-            }
-        };
-        self.finished.is_some()
+    /// Whether a batch may get the end of the log now. If not, the next turn follows at once.
+    pub fn may_begin(&mut self) -> bool {
+        let has_to_wait = self.is_held || self.is_turn_full();
+        self.wants_turn |= has_to_wait;
+        !has_to_wait
     }
 
-    fn admit(
+    /// Gives a batch with scripts the end of the log. [`Self::may_begin`] has to allow that.
+    /// `is_full` says that there is no memory for writes that add data.
+    pub fn begin_scripts(
         &mut self,
         core: &mut Core,
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
+        is_full: bool,
     ) -> Result<(), Reply> {
-        pending.claim.check(core.users(), &pending.request)?;
         let invalid = |reason: &str| Err(Reply::Error(ErrorKind::Invalid, reason.to_owned()));
         if matches!(pending.request, Request::Run { session: Some(_), .. }) {
             return invalid("a script can't be a write of a session");
@@ -133,13 +145,8 @@ impl Scripts {
         } else if batch.work() > MAX_PARTS {
             return invalid("too many keys for a transaction with a script");
         }
-        let bytes = growth_bytes(batch);
-        let growth = Growth { likely_bytes: bytes.max(1), max_bytes: bytes.max(1) };
-        let is_full = match reserve_space(core, now, growth) {
-            Ok(()) => false,
-            Err((ErrorKind::OutOfMemory, _)) if bytes == 0 => true,
-            Err((kind, reason)) => return Err(Reply::Error(kind, reason.to_owned())),
-        };
+        check_log(core, now, growth_bytes(batch))
+            .map_err(|(kind, reason)| Reply::Error(kind, reason.to_owned()))?;
         if self.stack.is_none() {
             let Some(interpreter) = core.config.interpreter else {
                 return invalid("this node runs no scripts");
@@ -147,18 +154,34 @@ impl Scripts {
             let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
             self.stack.insert(stack).slice.left.set(slice_of(core));
         }
-        let (ticket, ran_at, spent) = (pending.ticket, None, Duration::ZERO);
-        self.running =
-            Some(Running { ticket, is_full, place: None, ran_at, spent, stamp_ms: 0, need: None });
-        core.is_script_running = true;
+        self.begin(core, Running { is_full, ..Running::new(pending.ticket) });
+        Ok(())
+    }
 
+    /// Takes the end of the log, and brings the preview up to there.
+    fn begin(&mut self, core: &mut Core, running: Running) {
+        self.is_in_use = true;
+        self.running = Some(running);
+        core.is_script_running = true;
         self.preview.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
         for entry in core.raft.entries_after(Index(self.preview.seen())) {
             let command = if let Payload::Command(it) = &entry.payload { Some(it) } else { None };
             self.preview.follow(&core.fsm, command, &mut budget_bytes);
         }
-        Ok(())
+    }
+
+    /// Continues the batch with scripts. Returns `None` if it needs another turn, and otherwise its
+    /// proposal with the cost, or the reply if it has had no effect.
+    pub fn continue_scripts(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        pending: &PendingRequest,
+        batch: &Batch,
+    ) -> Option<Result<(Proposal, Cost), Reply>> {
+        self.was_continued = true;
+        self.run(core, now, pending, batch).map_err(|stop| refusal(batch, stop)).transpose()
     }
 
     /// Serves the needs of the stack, until the batch has its proposal or has to wait.
@@ -168,11 +191,11 @@ impl Scripts {
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-    ) -> Result<Option<(Proposal, Growth)>, Stop> {
+    ) -> Result<Option<(Proposal, Cost)>, Stop> {
         let Self { running: Some(running), stack: Some(stack), preview, .. } = self else {
             unreachable!("the batch is admitted")
         };
-        let limit = core.config.request_timeout / 2;
+        let limit = time_limit(core);
         if let Some(at) = running.ran_at.take() {
             running.spent += now.time.since(at);
         }
@@ -233,7 +256,7 @@ impl Scripts {
                 }
                 Some(Need::Batch(result)) => {
                     let answers = std::mem::replace(result, Ok(Vec::new()))?;
-                    return proposal_of(preview, batch, running.stamp_ms, answers).map(Some);
+                    return proposal_of(core, preview, batch, running.stamp_ms, answers).map(Some);
                 }
             };
             running.need = Some(stack.resume(with));
@@ -241,16 +264,20 @@ impl Scripts {
     }
 
     /// Ends the running batch, with its entry if it has one, and frees the end of the log.
-    pub fn end(&mut self, core: &mut Core, entry: Option<EntryId>, has_guards: bool) {
-        let Some((running, stack)) = self.running.take().zip(self.stack.as_mut()) else { return };
-        if matches!(running.need, Some(Need::Turn | Need::Reply(_))) {
+    /// `is_certain` says that the entry will have the effect that the batch had on the preview.
+    pub fn end(&mut self, core: &mut Core, entry: Option<EntryId>, is_certain: bool) {
+        let Some(running) = self.running.take() else { return };
+        if let Some(stack) = &mut self.stack
+            && matches!(running.need, Some(Need::Turn | Need::Reply(_)))
+        {
             stack.stop();
         }
-        self.preview.end(entry.map(|entry| entry.index.0), !has_guards);
+        self.preview.end(entry.map(|entry| entry.index.0), is_certain);
         (self.job, core.is_script_running) = (None, false);
     }
 
-    fn follow_term(&mut self, core: &mut Core) {
+    /// Forgets the batch and the predictions of an earlier term.
+    pub fn follow_term(&mut self, core: &mut Core) {
         if std::mem::replace(&mut self.term, core.raft.term()) != self.term {
             self.end(core, None, false);
             self.preview.reset();
@@ -267,8 +294,15 @@ impl Scripts {
 
     /// Ends a turn, and returns whether the next one has to follow at once.
     pub fn end_turn(&mut self, core: &mut Core, reclaimed_keys: usize) -> bool {
-        let Some(stack) = &self.stack else { return false };
-        self.wants_turn |= stack.slice.left.replace(slice_of(core)).is_zero();
+        if !self.is_in_use {
+            return false;
+        }
+        self.wants_turn |= self.is_turn_full();
+        if let Some(stack) = &self.stack {
+            stack.slice.left.set(slice_of(core));
+        }
+        self.tried_bytes = 0;
+        self.has_tried_enough = false;
         self.follow_term(core);
         if !std::mem::take(&mut self.was_continued) && self.running.is_some() {
             self.end(core, None, false);
@@ -282,6 +316,11 @@ impl Scripts {
         self.preview.release(&core.fsm);
         self.preview.reclaim(reclaimed_keys) | std::mem::take(&mut self.wants_turn)
     }
+}
+
+/// The longest time for which a batch may keep the other writes from the log.
+fn time_limit(core: &Core) -> Duration {
+    core.config.request_timeout / 2
 }
 
 fn slice_of(core: &Core) -> Duration {
@@ -300,29 +339,33 @@ fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<()
     core.fsm.check(batch).map_err(|reason| Stop(format!("ERR {reason}, script not applied")))
 }
 
-fn check_changes(core: &Core, Preview { changes, .. }: &Preview) -> Result<(), Stop> {
-    let excess_bytes = (changes.growth_bytes.max(0) as u64).saturating_sub(MAX_EXCESS_BYTES);
+/// Whether the running batch has added more than memory can be found for. It then has to stop,
+/// because the preview itself takes that memory on the leader.
+fn is_too_large(core: &Core, preview: &Preview) -> bool {
+    let used_bytes = core.fsm.memory_bytes() + core.backlog.growth().likely_bytes;
+    preview.changes.peak_bytes > core.ceiling.room_for_preview(&core.config, used_bytes)
+}
+
+fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
+    let changes = &preview.changes;
     if changes.parts.max(changes.keys.len()) > MAX_PARTS {
         Err(Stop(format!("ERR the script has more than {MAX_PARTS} writes, not applied")))
     } else if changes.bytes > MAX_ENTRY_BYTES {
         Err(too_large())
-    } else if !core.fsm.fits(
-        excess_bytes,
-        core.writes.growth().likely_bytes,
-        core.config.memory.bytes,
-    ) {
-        Err(Stop("OOM the script's writes exceed 'maxmemory', not applied".into()))
+    } else if is_too_large(core, preview) {
+        Err(Stop(OUT_OF_MEMORY.to_owned()))
     } else {
         Ok(())
     }
 }
 
 fn proposal_of(
+    core: &mut Core,
     Preview { changes, .. }: &mut Preview,
     original: &Batch,
     stamp_ms: u64,
     answers: Vec<Answer>,
-) -> Result<(Proposal, Growth), Stop> {
+) -> Result<(Proposal, Cost), Stop> {
     let mut reply = Vec::new();
     encode_reply(&mut reply, &Reply::Answers(answers));
     let commands = std::mem::take(&mut changes.commands);
@@ -330,9 +373,17 @@ fn proposal_of(
     if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
         return Err(too_large());
     }
-    let bytes = changes.growth_bytes.max(0) as u64;
+    // The growth is known, but later estimates need to know which keys have it.
+    let estimate = core.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
+    let reserve =
+        if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
     let action = Action::Scripted { batch, reply: reply.into() };
-    Ok((Proposal { stamp_ms, action }, Growth { likely_bytes: bytes, max_bytes: bytes }))
+    Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
+}
+
+/// The reply to a batch whose scripts have added more than there is memory for.
+pub fn out_of_memory(batch: &Batch) -> Reply {
+    refusal(batch, Stop(OUT_OF_MEMORY.to_owned()))
 }
 
 /// The reply to a batch that was stopped. A transaction fails as a whole.

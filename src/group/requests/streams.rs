@@ -12,7 +12,6 @@ use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
-use crate::fsm::Growth;
 use crate::group::core::Core;
 use crate::group::effects::Outcome;
 use crate::group::time::log_clock::Now;
@@ -135,8 +134,7 @@ impl Streams {
         let PendingRequest { ticket, deadline, .. } = write;
         let stream = self.open(ticket);
         stream.last_write = stream.last_write.max(entry);
-        let growth = Growth::default();
-        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes: 0 });
+        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes: 0 });
     }
 
     /// Serves reads that need not wait any more, up to the limits of a turn. Returns whether there

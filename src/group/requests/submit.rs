@@ -1,14 +1,17 @@
 //! What the router can do with a request: have it checked, ask for its route, and submit it.
 
 use super::pending::{PendingRequest, Route, Ticket, is_one_entry, is_retryable, reads_of};
+use super::prepare::{Prepared, prepare};
 use super::reads::Read;
 use super::streams::Streams;
 use super::writes::PendingWrite;
 use crate::acl::{Calls, Users};
 use crate::format::Format;
-use crate::fsm::{Action, Origin};
+use crate::fsm::forecast::Cost;
+use crate::fsm::{Action, Origin, Proposal, preview};
 use crate::group::auth::key_rotation;
-use crate::group::capacity::admission::{explain, reserve_space};
+use crate::group::capacity::admission::{check_log, explain};
+use crate::group::capacity::victims;
 use crate::group::effects::Output;
 use crate::group::group::Group;
 use crate::group::members::upgrade;
@@ -21,6 +24,15 @@ use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
     max_answer_bytes,
 };
+
+/// A write that is admitted.
+struct Write {
+    ticket: Ticket,
+    deadline: Time,
+    /// The node that has forwarded it, if any.
+    origin: Option<Origin>,
+    cost: Cost,
+}
 
 impl Group {
     /// Checks a new request. Returns an error if it is invalid, or if this node can't handle it at
@@ -171,15 +183,27 @@ impl Group {
         }
     }
 
-    /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether that takes
-    /// more turns, in each of which this has to be called.
-    pub(crate) fn prepare_entry(&mut self, now: Now, pending: &PendingRequest) -> bool {
-        let is_blocked = self.scripts.blocks(pending.ticket) && is_one_entry(&pending.request);
-        let Request::Run { batch, .. } = &pending.request else { return is_blocked };
-        if batch.has_script() {
-            return is_blocked || !self.scripts.advance(&mut self.core, now, pending, batch);
+    /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether the request
+    /// has to wait, and this has to be called again in each turn. Otherwise it is submitted next.
+    pub(crate) fn prepare_entry(&mut self, now: Now, pending: &mut PendingRequest) -> bool {
+        if !is_one_entry(&pending.request) {
+            return false;
         }
-        batch.many().is_some_and(|many| self.core.draft.prepare(many.list())) || is_blocked
+        if let Request::Run { batch, .. } = &pending.request
+            && batch.many().is_some_and(|many| self.core.draft.prepare(many.list()))
+        {
+            return true;
+        }
+        if self.scripts.blocks(pending.ticket) {
+            return true;
+        }
+        self.prepared = prepare(&mut self.core, &mut self.scripts, now, pending);
+        self.prepared.is_none()
+    }
+
+    /// Notes that the router is about to try all queued requests again, in their order.
+    pub(crate) fn begin_retries(&mut self) {
+        self.core.backlog.wanted_bytes = None;
     }
 
     /// Whether the queued requests have to wait for the next turn, because scripts took this one.
@@ -190,17 +214,53 @@ impl Group {
     /// Starts to execute a request whose route is [`Route::Local`]. It ends with an [`Output`].
     /// The entry of a write names its `origin`.
     pub(crate) fn submit(&mut self, now: Now, pending: PendingRequest, origin: Option<Origin>) {
-        if self.scripts.finished.is_some() {
-            return self.submit_script(now, &pending, origin);
+        match self.prepared.take() {
+            None => _ = self.start(now, pending, origin, Cost::NOTHING, None),
+            Some(Prepared::Admitted(cost)) => _ = self.start(now, pending, origin, cost, None),
+            Some(Prepared::Tried { cost, stamp_ms }) => {
+                // The write of a session may be a retry, which has no effect.
+                let is_certain = matches!(&pending.request, Request::Run { batch, session: None, .. }
+                    if preview::runs_as_tried(&self.core.fsm, batch));
+                let entry = self.start(now, pending, origin, cost, Some(stamp_ms));
+                self.scripts.end(&mut self.core, entry, is_certain);
+            }
+            Some(Prepared::Scripted { cost, proposal }) => {
+                self.submit_script(now, &pending, origin, cost, *proposal);
+            }
+            Some(Prepared::Refused(reply)) => self.core.reply(pending.ticket, reply),
         }
+    }
+
+    /// Starts a request without scripts. A write has this cost, and gets `stamp_ms` if it was tried.
+    /// Returns the entry, if the request has one now.
+    fn start(
+        &mut self,
+        now: Now,
+        pending: PendingRequest,
+        origin: Option<Origin>,
+        cost: Cost,
+        stamp_ms: Option<u64>,
+    ) -> Option<EntryId> {
+        let write = Write { ticket: pending.ticket, deadline: pending.deadline, origin, cost };
+        let action = self.start_unless_write(now, pending)?;
+        if let Err((kind, reason)) = check_log(&self.core, now, action.growth_bytes()) {
+            self.core.refuse(write.ticket, kind, reason);
+            return None;
+        }
+        victims::choose_for_write(&mut self.core, now, cost.growth.likely_bytes);
+        let stamp_ms = stamp_ms.unwrap_or_else(|| self.core.log_time_ms(now));
+        self.append_write(now, write, Proposal { stamp_ms, action })
+    }
+
+    /// Checks a request. Returns its action if it needs an entry, and otherwise starts or ends it.
+    fn start_unless_write(&mut self, now: Now, pending: PendingRequest) -> Option<Action> {
         let PendingRequest { ticket, deadline, .. } = pending;
-        let propose =
-            |group: &mut Self, action| group.propose_write(now, ticket, origin, action, deadline);
         let user = pending.claim.login.user;
         // A read is judged when it is served.
         let is_read = reads_of(&pending.request).is_some();
         if !is_read && let Err(denial) = pending.claim.check(self.core.users(), &pending.request) {
-            return self.core.reply(ticket, denial.into());
+            self.core.reply(ticket, denial.into());
+            return None;
         }
         match pending.request {
             Request::Run { batch, consistency, .. } if is_read => {
@@ -230,10 +290,11 @@ impl Group {
                     && let Err(error) =
                         self.core.fsm.check_answers(&batch, max_answer_bytes(Format::V1))
                 {
-                    return self.core.reply(ticket, error);
+                    self.core.reply(ticket, error);
+                    return None;
                 }
                 match self.wall_clocks.check_deadlines(&self.core, now, &batch, session) {
-                    Ok(()) => propose(self, Action::Run { batch, session }),
+                    Ok(()) => return Some(Action::Run { batch, session }),
                     Err(reason) => self.core.refuse(ticket, ErrorKind::Refused, &reason),
                 }
             }
@@ -244,77 +305,75 @@ impl Group {
             Request::Backup(step) => {
                 self.snapshots.backups.submit(&mut self.core, now, step, pending)
             }
-            Request::OpenSession => propose(self, Action::OpenSession(user)),
+            Request::OpenSession => return Some(Action::OpenSession(user)),
             Request::Secure(change) => {
                 let user = self.core.users().get(user);
                 let by = user
                     .filter(|_| pending.claim.calls != Calls::Exempt)
                     .map(|user| user.name.clone());
-                propose(self, Action::Secure { change, by });
+                return Some(Action::Secure { change, by });
             }
             Request::Configure(change) if self.core.fsm.memory_settings().is_none() => {
                 self.memory.change_own(&mut self.core, change.memory);
                 self.core.reply(ticket, Reply::Done);
             }
-            Request::Configure(change) => propose(self, Action::Configure(change)),
+            Request::Configure(change) => return Some(Action::Configure(change)),
             Request::Shards(order) => match *order {
-                Order::Change(change) => propose(self, Action::Shard(Box::new(change))),
+                Order::Change(change) => return Some(Action::Shard(Box::new(change))),
                 _ => self.core.refuse(ticket, ErrorKind::Invalid, "every node answers that itself"),
             },
             _ => self.tasks.start(&self.core, now.time, pending),
         }
+        None
     }
 
     /// Appends the entry of the batch with scripts that has just finished. No key is evicted for
     /// it now, because a script may have read that key.
-    fn submit_script(&mut self, now: Now, pending: &PendingRequest, origin: Option<Origin>) {
-        let Self { core, scripts, streams, wall_clocks, .. } = self;
-        let (&PendingRequest { ticket, deadline, .. }, mut has_guards) = (pending, false);
-        let finished = scripts.finished.take().expect("the caller has checked it");
-        let proposed = finished.and_then(|(proposal, growth)| {
-            if let Action::Scripted { batch, .. } = &proposal.action {
-                has_guards = !batch.guards.is_empty();
-                let checked = wall_clocks.check_deadlines(core, now, batch, None);
-                checked.map_err(|reason| Reply::Error(ErrorKind::Refused, reason))?;
-            }
-            // The growth is known, but later writes need to know which keys have it.
-            core.writes.estimate(&core.fsm, &proposal.action);
-            let appended = core.append(origin, proposal).map_err(explain);
-            let (entry, entry_bytes) =
-                appended.map_err(|(kind, why)| Reply::Error(kind, why.into()))?;
-            streams.open(ticket).last_write = entry;
-            core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
-            Ok(entry)
-        });
-        let entry = proposed.map_err(|reply| core.reply(ticket, reply)).ok();
-        scripts.end(core, entry, has_guards);
-    }
-
-    /// Appends a write to the log. The client gets its reply when the entry is applied.
-    fn propose_write(
+    fn submit_script(
         &mut self,
         now: Now,
-        ticket: Ticket,
+        &PendingRequest { ticket, deadline, .. }: &PendingRequest,
         origin: Option<Origin>,
-        action: Action,
-        deadline: Time,
+        cost: Cost,
+        proposal: Proposal,
     ) {
-        let Self { core, streams, .. } = self;
-        let growth = core.writes.estimate(&core.fsm, &action);
-        let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&action);
-        let reserved = reserve_space(core, now, growth);
-        let proposed =
-            reserved.and_then(|()| core.propose_from(now, origin, action).map_err(explain));
-        let (entry, entry_bytes) = match proposed {
-            Ok(proposed) => proposed,
-            Err((kind, reason)) => return core.refuse(ticket, kind, reason),
+        let Action::Scripted { batch, .. } = &proposal.action else {
+            unreachable!("scripts propose nothing else")
         };
+        let is_certain = batch.guards.is_empty();
+        let entry = match self.wall_clocks.check_deadlines(&self.core, now, batch, None) {
+            Ok(()) => self.append_write(now, Write { ticket, deadline, origin, cost }, proposal),
+            Err(reason) => {
+                self.core.refuse(ticket, ErrorKind::Refused, &reason);
+                None
+            }
+        };
+        self.scripts.end(&mut self.core, entry, is_certain);
+    }
+
+    /// Appends a write to the log. The client gets its reply when the entry is applied, or now if
+    /// no entry is returned.
+    fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
+        let Self { core, streams, .. } = self;
+        let Write { ticket, deadline, origin, cost } = write;
+        let replies_early =
+            mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&proposal.action);
+        let (entry, entry_bytes) = match core.append(origin, proposal).map_err(explain) {
+            Ok(appended) => appended,
+            Err((kind, reason)) => {
+                core.refuse(ticket, kind, reason);
+                return None;
+            }
+        };
+        core.backlog.add(entry.index, now.time, cost);
         streams.open(ticket).last_write = entry;
         if replies_early {
             let answer = Answer::Stored { version: entry.index.0 };
-            return core.reply(ticket, Reply::Answers(vec![answer]));
+            core.reply(ticket, Reply::Answers(vec![answer]));
+            return Some(entry);
         }
-        core.writes.insert(entry, PendingWrite { ticket, deadline, growth, entry_bytes });
+        core.writes.insert(entry, PendingWrite { ticket, deadline, entry_bytes });
+        Some(entry)
     }
 
     /// Ends the requests whose deadline has passed.

@@ -6,8 +6,6 @@
 use std::collections::VecDeque;
 
 use super::pending::{EarliestDeadline, Ticket};
-use crate::fsm::forecast::Forecast;
-use crate::fsm::{Action, Fsm, Growth};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Term, Time};
 
@@ -18,38 +16,26 @@ pub struct PendingWrite {
     pub ticket: Ticket,
     /// When the client is told that the outcome is unknown, unless the entry is committed by then.
     pub deadline: Time,
-    /// How much the write may add to the data set.
-    pub growth: Growth,
     /// The size of its command in the log.
     pub entry_bytes: usize,
 }
 
 /// The pending writes of this node, by their entries.
 ///
-/// Invariants: the writes are ordered by index, then by term; `growth` and `entry_bytes` are the
-/// sums over all of them.
+/// Invariants: the writes are ordered by index, then by term; `entry_bytes` is the sum over all
+/// of them.
 #[derive(Debug, Clone, Default)]
 pub struct Writes {
     by_entry: VecDeque<(EntryId, PendingWrite)>,
-    growth: Growth,
-    pub(in crate::group) forecast: Forecast,
     entry_bytes: usize,
     applied_term: Term,
     due: EarliestDeadline,
 }
 
 impl Writes {
-    /// Estimates the growth of the next write, which follows the pending ones.
-    pub fn estimate(&mut self, fsm: &Fsm, action: &Action) -> Growth {
-        self.forecast.growth(fsm, action, self.entry_bytes as u64)
-    }
-
     /// Adds the write that this entry carries.
     pub fn insert(&mut self, entry: EntryId, write: PendingWrite) {
-        self.growth.likely_bytes += write.growth.likely_bytes;
-        self.growth.max_bytes += write.growth.max_bytes;
         self.entry_bytes += write.entry_bytes;
-        self.forecast.on_proposed(entry.index.0);
         self.due.note(write.deadline);
         // The new entry is the last one, unless this node has led before and a later leader has
         // replaced entries that it had proposed then.
@@ -87,7 +73,7 @@ impl Writes {
         }
         let is_taken = |(other, _): &mut (EntryId, PendingWrite)| other.index <= entry.index;
         while let Some((other, write)) = self.by_entry.pop_front_if(is_taken) {
-            self.deduct(&write);
+            self.entry_bytes -= write.entry_bytes;
             if mutants::on(Mutant::OutcomeByIndexAlone) && other.index == entry.index {
                 settled.done = Some(write.ticket);
                 continue;
@@ -138,19 +124,8 @@ impl Writes {
         let (taken, rest): (VecDeque<_>, VecDeque<_>) =
             self.by_entry.drain(..).partition(|(entry, write)| matches(*entry, write));
         self.by_entry = rest;
-        taken.iter().for_each(|(_, write)| self.deduct(write));
+        self.entry_bytes -= taken.iter().map(|(_, write)| write.entry_bytes).sum::<usize>();
         taken.into_iter().map(|(entry, write)| (entry, write.ticket)).collect()
-    }
-
-    fn deduct(&mut self, write: &PendingWrite) {
-        self.growth.likely_bytes -= write.growth.likely_bytes;
-        self.growth.max_bytes -= write.growth.max_bytes;
-        self.entry_bytes -= write.entry_bytes;
-    }
-
-    /// How much all pending writes together may add to the data set.
-    pub fn growth(&self) -> Growth {
-        self.growth
     }
 
     /// The size of all pending commands in the log.
@@ -194,7 +169,7 @@ mod tests {
 
     fn write(number: u64) -> PendingWrite {
         let (ticket, deadline) = (Ticket { connection: 1, number }, Time::from_millis(number));
-        PendingWrite { ticket, deadline, growth: Growth::default(), entry_bytes: 1 }
+        PendingWrite { ticket, deadline, entry_bytes: 1 }
     }
 
     fn numbers(tickets: &[Ticket]) -> Vec<u64> {

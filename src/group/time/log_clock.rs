@@ -19,7 +19,7 @@
 use std::collections::BTreeMap;
 
 use crate::mutants::{self, Mutant};
-use crate::raft::{NodeId, Term, Time};
+use crate::raft::{Index, NodeId, Term, Time};
 
 /// Two clocks agree if they differ by no more milliseconds than this.
 pub const AGREEMENT_MS: u64 = 10_000;
@@ -79,8 +79,8 @@ pub struct LogClock {
     pub last_stamp_ms: u64,
     /// When this leader last proposed a tick. [`Time::ZERO`] if it never has.
     pub ticked_at: Time,
-    /// The number of ticks that it proposed then.
-    pub tick_count: usize,
+    /// The index of the last of these ticks.
+    pub last_tick: Index,
 }
 
 /// At the local time `at`, log time was `log_us` microseconds.

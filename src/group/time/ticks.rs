@@ -2,20 +2,23 @@
 //!
 //! Keys expire by the stamps of applied entries (see [`log_clock`](super::log_clock)). If a key is
 //! due and no command carries a later stamp, the leader proposes a *tick*: an entry that only
-//! carries a stamp.
+//! carries a stamp. An entry removes only a few expired keys, but one write can give thousands of
+//! keys a deadline. So while the applied entries leave expired keys behind, the leader proposes
+//! *rounds* of ticks, also between the writes of clients.
 
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
 use crate::format::Format;
-use crate::fsm::Action;
-use crate::group::capacity::admission::{is_any_due, is_short_of_memory};
+use crate::fsm::call::ROW_COST_BYTES;
+use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
+use crate::group::capacity::victims::{is_any_due, is_short_of_memory};
 use crate::group::core::Core;
 use crate::group::messages::PeerMessage;
 use crate::group::requests::reads::Reads;
 use crate::mutants::{self, Mutant};
 use crate::raft::message::VoteResponse;
-use crate::raft::{Envelope, Message, NodeId, Time};
+use crate::raft::{Envelope, Index, Message, NodeId, Time};
 
 /// The shortest time between two rounds of ticks that only delete expired keys.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
@@ -24,9 +27,16 @@ const TICK_INTERVAL: Duration = Duration::from_millis(10);
 /// the log's own entries.
 const TICK_INTERVAL_IF_FULL: Duration = Duration::from_secs(1);
 
-/// The largest number of ticks at a time. Each removes 64 keys, so a million keys take 2.5 seconds.
-/// There are no ticks while clients' writes are under way, because each of those removes keys, too.
-const MAX_TICKS_AT_ONCE: usize = 64;
+/// The number of ticks that a round may have in any case. Each removes 64 keys, so a million keys
+/// take 2.5 seconds, and no write waits long behind them.
+const USUAL_TICKS: usize = 64;
+
+/// The largest number of ticks in a round.
+const MAX_TICKS: usize = 2048;
+
+/// A round may have one more tick for this much work of writes since the last one. Setting a
+/// deadline takes at least the work of a row, so expiry is at least twice as fast as any writer.
+const WORK_PER_TICK_BYTES: u64 = (MAX_EXPIRED_PER_ENTRY * ROW_COST_BYTES / 2) as u64;
 
 /// How long a new leader waits for a third guess of log time.
 const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,6 +45,7 @@ const THIRD_GUESS_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn start_leading(core: &mut Core, now: Now) {
     core.clock.undecided_until = Some(now.time + THIRD_GUESS_TIMEOUT);
     core.clock.last_stamp_ms = 0;
+    core.clock.last_tick = Index(0);
 }
 
 /// Continues or corrects log time. The leader calls this in every turn.
@@ -94,10 +105,9 @@ pub fn send(core: &mut Core, now: Now, envelope: Envelope) {
     core.send(envelope.to, PeerMessage::Raft { envelope, clock });
 }
 
-/// Proposes a tick if a key is due, or a read waits for log time, and no entry in the log has a
-/// stamp that is late enough.
+/// Proposes ticks if keys are due, or if a read waits for a log time that no entry in the log has.
 pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
-    if !core.leads || core.clock.undecided_until.is_some() {
+    if !core.leads || core.clock.undecided_until.is_some() || core.is_script_running {
         return;
     }
     let log_time = core.log_time_ms(now);
@@ -105,17 +115,24 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     let awaited = reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
+    let has_room = core.raft.majority_has_room(now.time);
     // Writes may wait for the memory of the expired keys.
-    let can_expire =
-        has_waited || (is_short_of_memory(core) && core.raft.majority_has_room(now.time));
-    if awaited.is_some() || (is_key_due && can_expire) {
-        // While the applied entries leave expired keys behind, the number of ticks doubles.
-        let has_backlog = is_key_due && is_any_due(core) && core.raft.majority_has_room(now.time);
-        let count = if has_backlog { 2 * core.clock.tick_count } else { 1 };
-        (core.clock.ticked_at, core.clock.tick_count) =
-            (now.time, count.clamp(1, MAX_TICKS_AT_ONCE));
-        for _ in 0..core.clock.tick_count {
-            core.propose(now, Action::Tick).ok();
+    let is_urgent = is_key_due && has_room && is_short_of_memory(core);
+    let expires = is_urgent || (is_key_due && has_waited);
+    if awaited.is_none() && !expires {
+        return;
+    }
+    let mut count = 1;
+    if expires && has_room {
+        let work_bytes = std::mem::take(&mut core.backlog.work_since_ticks_bytes);
+        let for_writes = (work_bytes / WORK_PER_TICK_BYTES).min(MAX_TICKS as u64) as usize;
+        let most = if is_urgent { MAX_TICKS } else { (USUAL_TICKS + for_writes).min(MAX_TICKS) };
+        count = core.fsm.entries_to_expire(log_time).clamp(1, most);
+    }
+    core.clock.ticked_at = now.time;
+    for _ in 0..count {
+        if let Ok((entry, _)) = core.propose(now, Action::Tick) {
+            core.clock.last_tick = entry.index;
         }
     }
 }
@@ -130,15 +147,20 @@ fn unapplied_stamp_ms(core: &Core) -> u64 {
     if has_unapplied { core.clock.last_stamp_ms } else { 0 }
 }
 
-/// The log time at which the next key expires; `None` if an entry in the log already has a
-/// stamp that late, or no key has a deadline.
+/// The log time at which the next key expires; `None` if the entries in the log will remove it, or
+/// no key has a deadline.
 fn next_tick_ms(core: &Core) -> Option<u64> {
-    let newest_stamp = unapplied_stamp_ms(core);
-    core.fsm.next_deadline_ms().filter(|&due| due > newest_stamp)
+    let due_ms = core.fsm.next_deadline_ms()?;
+    let needs_round = is_any_due(core) && core.clock.last_tick <= core.applied.index;
+    let needs_round = if mutants::on(Mutant::NoTicksBetweenWrites) { false } else { needs_round };
+    (needs_round || due_ms > unapplied_stamp_ms(core)).then_some(due_ms)
 }
 
 /// The time at which this leader has to propose the next tick.
 pub fn next_tick_at(core: &Core, now: Now) -> Option<Time> {
-    let due_at = core.clock.time_of(now, next_tick_ms(core).filter(|_| core.leads)?)?;
+    if !core.leads || core.is_script_running {
+        return None;
+    }
+    let due_at = core.clock.time_of(now, next_tick_ms(core)?)?;
     Some(due_at.max(core.clock.ticked_at + tick_interval(core, now)))
 }

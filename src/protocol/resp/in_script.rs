@@ -94,6 +94,11 @@ fn is_allowed(spec: &Spec) -> bool {
         || matches!(name, "wait" | "waitaof")
 }
 
+/// Whether a command works in a full cache although it needs memory, as LMOVE does.
+fn uses_reserve(words: &calls::Words) -> bool {
+    calls::Call::new(0, true, words.clone()).is_ok_and(|call| call.definition().uses_reserve)
+}
+
 impl Script {
     fn plan(&self, spec: &Spec, words: &calls::Words) -> Plan {
         let (words, session) = (&Words::of(words), &mut *self.session.borrow_mut());
@@ -162,7 +167,7 @@ impl Host for Script {
         let lacks_memory = self.is_full() && mode.oom == Oom::Refuse && !self.has_written.get();
         if !mode.may_write && (writes || spec.name.ends_with("publish")) {
             return error(READ_ONLY);
-        } else if lacks_memory && spec.flags == flags::GROWS {
+        } else if lacks_memory && spec.flags == flags::GROWS && !uses_reserve(&words) {
             return error(OUT_OF_MEMORY);
         }
         self.has_written.update(|has| has || writes);

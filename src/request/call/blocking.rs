@@ -18,7 +18,7 @@ commands! {
     group "list"
     /// Waits for an element, and moves it from an end of one list to an end of another.
     "blmove" 6 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| run_plain(words, data, 1..5)), blocking: ON_SOURCE;
+        Change(|words, data| run_plain(words, data, 1..5)), blocking: ON_SOURCE, uses_reserve: true;
     /// Waits until one of several lists has elements, and removes and returns some.
     "blmpop" -5 PLAIN [Write List Blocking] [TAKE.counted(2, 1)] =>
         Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_LISTS;
@@ -30,7 +30,7 @@ commands! {
         Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
     /// Waits for an element, and moves it from the back of one list to the front of another.
     "brpoplpush" 4 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| run_plain(words, data, 1..3)), blocking: ON_SOURCE;
+        Change(|words, data| run_plain(words, data, 1..3)), blocking: ON_SOURCE, uses_reserve: true;
     group "sorted-set"
     /// Waits until one of several sorted sets has members, and removes and returns some.
     "bzmpop" -5 PLAIN [Write SortedSet Blocking] [TAKE.counted(2, 1)] =>

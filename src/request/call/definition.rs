@@ -32,6 +32,9 @@ macro_rules! commands {
 }
 pub(super) use commands;
 
+/// Says that a call may visit all rows of its keys.
+pub const ALL_ROWS: fn(&Words) -> usize = |_| usize::MAX;
+
 /// The function of a command.
 #[derive(Debug, Clone, Copy)]
 pub enum Code {
@@ -76,8 +79,14 @@ pub struct Definition {
     pub blocking: Option<Blocking>,
     /// The keys of the hidden database on which it works. It then has no other keys.
     pub hidden: &'static [&'static str],
-    /// The bytes that the first key may have afterwards, if that can be more than the words have.
+    /// The most that a key can hold afterwards, in bytes, if the words name that size.
     pub size: fn(&Words) -> u64,
+    /// Whether a write adds a little while it helps to empty a full cache. It may then use the
+    /// reserve above the memory limit.
+    pub uses_reserve: bool,
+    /// The most rows that a call visits besides its words, or [`ALL_ROWS`]. Rows that it removes
+    /// don't count, because each of them was added by a write that has paid for it.
+    pub visits: fn(&Words) -> usize,
     /// Whether a call uses [`Data::other`].
     pub reads_other_keys: fn(&Words) -> bool,
     /// Whether a write uses [`Data::random`], whose seed then depends on the data of its keys.
@@ -88,6 +97,7 @@ pub struct Definition {
 
 impl Definition {
     pub const fn new(declaration: Declaration, memory: Memory, code: Code) -> Self {
+        let visits_all = matches!(memory, Memory::STORES) || matches!(code, Code::Query(_));
         Self {
             declaration,
             group: "",
@@ -96,6 +106,8 @@ impl Definition {
             blocking: None,
             hidden: &[],
             size: |_| 0,
+            uses_reserve: false,
+            visits: if visits_all { ALL_ROWS } else { |_| 0 },
             reads_other_keys: |_| false,
             draws: false,
             has_absolute_deadline: |_| false,

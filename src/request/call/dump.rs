@@ -37,7 +37,7 @@ commands! {
     "dump" 2 PLAIN [Keyspace Read] [READ.at(1)] => Query(dump);
     /// Sets a key to the value in a payload of DUMP.
     "restore" -4 GROWS [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
-        size: |words| estimate(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline;
+        size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline;
 }
 
 /// The codes for the types of values, with their encodings.
@@ -176,10 +176,20 @@ fn memory_limit(payload: &[u8]) -> usize {
     (payload.len() * MAX_EXPANSION).min(MAX_MEMORY_BYTES)
 }
 
+/// The memory beyond which a payload with this estimate fails, because its beginning was misleading.
+fn room_for(payload: &[u8], estimated_bytes: usize) -> usize {
+    memory_limit(payload).min(2 * estimated_bytes + 4 * MAX_STRING_BYTES)
+}
+
+/// The most memory that a payload can need.
+fn most_restored(payload: &[u8]) -> usize {
+    let Estimate { memory_bytes, is_exact } = estimate(payload);
+    if is_exact { memory_bytes } else { room_for(payload, memory_bytes) }
+}
+
 /// Checks the checksum, the syntax and the size of a payload, and spends for both passes.
 fn check(data: &Data, payload: &[u8]) -> Outcome<()> {
-    // Only the estimate was reserved, so a payload with a misleading beginning has to fail.
-    let room_bytes = memory_limit(payload).min(2 * estimate(payload) + 4 * MAX_STRING_BYTES);
+    let room_bytes = room_for(payload, estimate(payload).memory_bytes);
     let mut decoder = open_intact(payload, Meter { data, room_bytes })?;
     decoder.typed_value()?;
     ensure(decoder.source.is_empty())
@@ -228,14 +238,24 @@ impl Sink for Sample {
     }
 }
 
-/// The memory that a payload needs, if it goes on as it begins. It is 0 if RESTORE will surely
-/// fail, so that no key is evicted for it.
-fn estimate(payload: &[u8]) -> usize {
-    let Some(mut decoder) = open(payload, Sample::default()) else { return 0 };
+/// The memory that a payload needs, if it goes on as it begins.
+#[derive(Default)]
+struct Estimate {
+    /// It is 0 if RESTORE will surely fail.
+    memory_bytes: usize,
+    /// Whether the whole payload was measured.
+    is_exact: bool,
+}
+
+fn estimate(payload: &[u8]) -> Estimate {
+    let Some(mut decoder) = open(payload, Sample::default()) else { return Estimate::default() };
     let is_whole = decoder.typed_value().is_ok();
     let Sample { memory_bytes, unread_bytes, .. } = decoder.sink;
     let rest = unread_bytes.or(is_whole.then_some(0)).and_then(|it| decoder.source.get(it..));
     let limit = memory_limit(payload);
-    let Some(rest) = rest.filter(|_| memory_bytes <= limit) else { return 0 };
-    (memory_bytes * payload.len() / (payload.len() - rest.len())).min(limit)
+    let Some(rest) = rest.filter(|_| memory_bytes <= limit) else { return Estimate::default() };
+    // A string that wasn't read may be a packed list, unless it is the value itself.
+    let is_exact = is_whole || payload.starts_with(&[code::STRING]);
+    let memory_bytes = (memory_bytes * payload.len() / (payload.len() - rest.len())).min(limit);
+    Estimate { memory_bytes, is_exact }
 }

@@ -43,11 +43,11 @@ commands! {
         Query(|words, data| Ok(count(named_value(words, data)?.is_some())));
     /// Gives fields a TTL in seconds.
     "hexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, EX));
+        Change(|words, data| hexpire(words, data, EX)), uses_reserve: true;
     /// Gives fields a deadline in seconds since 1970.
     "hexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, EXAT)),
-        has_absolute_deadline: |words| words.at_least(2, 1).is_some();
+        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in seconds since 1970.
     "hexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
         Query(|words, data| httl(words, data, EXAT));
@@ -61,7 +61,7 @@ commands! {
     "hgetdel" -5 PLAIN [Write Hash Fast] [TAKE.at(1)] => Change(expiry::hgetdel);
     /// Returns the values of fields, and can change their TTL.
     "hgetex" -5 PLAIN [Write Hash Fast] [MODIFY.at(1)] =>
-        Change(expiry::hgetex), has_absolute_deadline: has_absolute_option;
+        Change(expiry::hgetex), has_absolute_deadline: has_absolute_option, uses_reserve: true;
     /// Adds an integer to the value of a field.
     "hincrby" 4 GROWS [Write Hash Fast] [MODIFY.at(1)] => Change(hincrby);
     /// Adds a decimal number to the value of a field.
@@ -81,11 +81,11 @@ commands! {
     "hpersist" -5 PLAIN [Write Hash Fast] [UPDATE.at(1)] => Change(expiry::hpersist);
     /// Gives fields a TTL in milliseconds.
     "hpexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hexpire(words, data, PX));
+        Change(|words, data| hexpire(words, data, PX)), uses_reserve: true;
     /// Gives fields a deadline in milliseconds since 1970.
     "hpexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, PXAT)),
-        has_absolute_deadline: |words| words.at_least(2, 1).is_some();
+        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in milliseconds since 1970.
     "hpexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
         Query(|words, data| httl(words, data, PXAT));

@@ -13,7 +13,7 @@
 use std::borrow::Cow;
 
 use super::data::{Content, Data, Outcome};
-use super::definition::commands;
+use super::definition::{ALL_ROWS, commands};
 use super::reply::{count, ok};
 use super::words::Words;
 use crate::collection::{Kind, joined_len};
@@ -30,7 +30,7 @@ commands! {
     "pfcount" -2 PLAIN [Read HyperLogLog] [READ.rest(1, 1)] => Query(pfcount);
     /// Adds the elements of other HyperLogLogs to the first.
     "pfmerge" -2 GROWS [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
-        Change(pfmerge), size: |_| DENSE_BYTES as u64;
+        Change(pfmerge), size: |_| DENSE_BYTES as u64, visits: ALL_ROWS;
 }
 
 impl Access {

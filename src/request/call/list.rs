@@ -10,7 +10,7 @@
 use std::ops::Range;
 
 use super::data::{Data, Outcome};
-use super::definition::commands;
+use super::definition::{ALL_ROWS, commands};
 use super::members::signed_count;
 use super::reply::{count, ok};
 use super::words::{Words, positions};
@@ -25,13 +25,14 @@ commands! {
     /// Returns the element at an index.
     "lindex" 3 PLAIN [Read List] [READ.at(1)] => Query(lindex);
     /// Adds an element beside another.
-    "linsert" 5 GROWS [Write List] [EXTEND.at(1)] => Change(linsert);
+    "linsert" 5 GROWS [Write List] [EXTEND.at(1)] => Change(linsert), visits: ALL_ROWS;
     /// Counts the elements of a list.
     "llen" 2 PLAIN [Read List Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(data.get(&words[1], List)?.len())));
     /// Moves an element from an end of one list to an end of another.
     "lmove" 5 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?));
+        Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?)),
+        uses_reserve: true;
     /// Removes and returns elements of the first list that has any.
     "lmpop" -4 PLAIN [Write List] [TAKE.counted(1, 1)] => Change(lmpop);
     /// Removes and returns the first elements.
@@ -47,7 +48,7 @@ commands! {
     /// Returns the elements between two indexes.
     "lrange" 4 PLAIN [Read List] [READ.at(1)] => Query(lrange);
     /// Removes the elements that equal a value.
-    "lrem" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(lrem);
+    "lrem" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
     /// Replaces the element at an index.
     "lset" 4 GROWS [Write List] [UPDATE.at(1)] => Change(lset);
     /// Keeps only the elements between two indexes.
@@ -56,7 +57,7 @@ commands! {
     "rpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right));
     /// Moves the last element of a list to the front of another.
     "rpoplpush" 3 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
-        Change(|words, data| lmove(words, data, Right, Left));
+        Change(|words, data| lmove(words, data, Right, Left)), uses_reserve: true;
     /// Adds elements at the back of a list.
     "rpush" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
         Change(|words, data| push(words, data, Right));

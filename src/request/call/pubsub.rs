@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::Call;
 use super::data::{Content, Data, Object, Outcome};
-use super::definition::commands;
+use super::definition::{ALL_ROWS, commands};
 use super::reply::{count, ok};
 use super::shards::{OUTBOX, post};
 use super::words::Words;
@@ -33,7 +33,8 @@ commands! {
     group "pubsub"
     /// Sends a message to the subscribers of a channel, on all nodes.
     "publish" 3 PLAIN [PubSub Fast] [] =>
-        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX];
+        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
+        visits: ALL_ROWS;
     /// Lists the channels that have subscribers.
     "pubsub|channels" -2 PLAIN [PubSub] [] =>
         Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
@@ -51,7 +52,8 @@ commands! {
         Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
     "spublish" 3 PLAIN [PubSub Fast] [] =>
-        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX];
+        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
+        visits: ALL_ROWS;
     /// Adds and removes subscriptions of a connection.
     "_subscriptions" -2 PLAIN [] [] => Change(change), hidden: KEYS;
     /// Removes all subscriptions of a run.

@@ -44,7 +44,8 @@ commands! {
     /// Says which of several members a set has.
     "smismember" -3 PLAIN [Read Set Fast] [READ.at(1)] => Query(smismember);
     /// Moves a member to another set.
-    "smove" 4 PLAIN [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove);
+    "smove" 4 PLAIN [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove),
+        uses_reserve: true;
     /// Removes and returns random members.
     "spop" -2 PLAIN [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true;
     /// Returns random members.

@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
-use super::data::{Content, Data, Outcome};
+use super::data::{Budget, Content, Data, Outcome};
 use super::definition::commands;
 use super::reply::count;
 use super::sorted_set::{self, Order, parse_score};
@@ -17,7 +17,7 @@ commands! {
     group "generic"
     /// Returns or stores the elements of a list, a set or a sorted set in order.
     "sort" -2 STORES [Write Set SortedSet List Dangerous] [READ.at(1), REPLACE.after("STORE", 2)] =>
-        Change(sort), reads_other_keys: reads_other_keys;
+        Change(sort), reads_other_keys: reads_other_keys, size: most_stored_by_get;
     /// Returns the elements of a list, a set or a sorted set in order.
     "sort_ro" -2 PLAIN [Read Set SortedSet List Dangerous] [READ.at(1)] =>
         Query(|words, data| Sort::parse(words, false)?.reply(data)), reads_other_keys: reads_other_keys;
@@ -184,6 +184,16 @@ fn reads_other_keys(words: &Words) -> bool {
     Sort::parse(words, true).is_ok_and(|sort| is_key(&sort.by) || sort.gets.iter().any(is_key))
 }
 
+/// The most that a result takes which GET has made of other things than the elements. Only the
+/// budget limits it: the texts may be as large as a reply, and each row takes 14 bytes besides.
+fn most_stored_by_get(words: &Words) -> u64 {
+    let has_gets = |sort: Sort| sort.target.is_some() && sort.gets != [Pattern::Element];
+    if !Sort::parse(words, true).is_ok_and(has_gets) {
+        return 0;
+    }
+    (Budget::ENTRY.reply_bytes * 9 / 8 + Budget::ENTRY.rows * 14) as u64
+}
+
 fn sort(words: &Words, data: &mut Data) -> Outcome {
     let sort = Sort::parse(words, true)?;
     let Some(target) = sort.target else { return sort.reply(data) };
@@ -191,7 +201,7 @@ fn sort(words: &Words, data: &mut Data) -> Outcome {
     for text in sort.texts(data)? {
         let text = text?.unwrap_or_default();
         data.spend_row(text.len())?;
-        // Memory is reserved only for a copy of the source, so GET may not store more than a reply.
+        // The size of the source doesn't limit these texts, so they are limited like a reply.
         if sort.gets != [Pattern::Element] {
             bytes += text.len();
             data.check_reply(bytes)?;

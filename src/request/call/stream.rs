@@ -41,9 +41,11 @@ commands! {
     /// Adds an entry at the end of a stream.
     "xadd" -5 GROWS [Write Stream Fast] [UPDATE.at(1)] => Change(xadd);
     /// Finds idle pending entries, and gives them to a consumer.
-    "xautoclaim" -6 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim);
+    "xautoclaim" -6 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim),
+        uses_reserve: true, visits: delivery::most_visited_to_claim;
     /// Gives pending entries to a consumer.
-    "xclaim" -6 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim);
+    "xclaim" -6 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim),
+        uses_reserve: true, visits: Words::len;
     /// Removes entries by their ids.
     "xdel" -3 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
     /// Adds a consumer group to a stream.
@@ -55,7 +57,8 @@ commands! {
     /// Removes a group with its consumers.
     "xgroup|destroy" 4 PLAIN [Write Stream] [DELETE_IF.at(2)] => Change(groups::destroy);
     /// Sets the id after which a group goes on reading.
-    "xgroup|setid" -5 PLAIN [Write Stream] [UPDATE.at(2)] => Change(groups::setid);
+    "xgroup|setid" -5 PLAIN [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
+        uses_reserve: true;
     /// Describes the consumers of a group.
     "xinfo|consumers" 4 PLAIN [Read Stream] [READ.at(2)] => Query(info::consumers);
     /// Describes the groups of a stream.
@@ -74,7 +77,8 @@ commands! {
         Query(delivery::xread), blocking: delivery::BLOCKING;
     /// Delivers new entries to a consumer, or its pending ones again.
     "xreadgroup" -7 PLAIN [Write Stream Blocking] [MODIFY.streams(4)] =>
-        Change(delivery::xreadgroup), blocking: delivery::BLOCKING;
+        Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
+        visits: delivery::most_read;
     /// Returns the last id of each stream.
     "_xlast" -2 PLAIN [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
     /// Counts the blocked readers of an id or of a group that a stream can serve.

@@ -65,7 +65,9 @@ impl Router {
             PeerMessage::ForwardReply { id, answer } => {
                 forwarding.on_reply(group, clients, now.time, (from, id), answer);
             }
-            PeerMessage::Inquiry(inquiry) => { clients.answer_inquiry(group, now.time, from, relay, &inquiry); }
+            PeerMessage::Inquiry(inquiry) => {
+                clients.answer_inquiry(group, now.time, from, relay, &inquiry);
+            }
             _ => unreachable!("the decoder lets a relay pass on nothing else"),
         }
     }

@@ -180,7 +180,8 @@ fn random_values_survive_a_round_trip_and_their_memory_is_estimated() {
         (0..=chance.below(400) >> chance.below(6)).for_each(|_| chance.write(keys, commands));
         assert_round_trip(keys);
         if let Some(Object { content: Content::Rows(_, rows), .. }) = keys.find(b"k") {
-            let ratio = estimate(&dump(keys).unwrap()) as f64 / rows.totals().memory_bytes as f64;
+            let ratio = estimate(&dump(keys).unwrap()).memory_bytes as f64
+                / rows.totals().memory_bytes as f64;
             assert!((0.7..2.0).contains(&ratio), "{ratio}");
         }
     }

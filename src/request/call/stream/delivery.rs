@@ -8,6 +8,12 @@ use super::*;
 use crate::request::call::blocking::check_timeout;
 use crate::request::call::definition::Blocking;
 
+/// The number of entries that XAUTOCLAIM claims without COUNT.
+const DEFAULT_CLAIMS: usize = 100;
+
+/// XAUTOCLAIM visits this many pending entries for each that it may claim.
+const VISITS_PER_CLAIM: usize = 10;
+
 /// The arguments of XREAD and XREADGROUP.
 struct Read {
     limit: usize,
@@ -64,6 +70,17 @@ impl Read {
 
 pub const BLOCKING: Option<Blocking> =
     Some(Blocking { timeout_ms: |words| Read::parse(words, 0).ok()?.timeout_ms, queries });
+
+/// The most entries that XREADGROUP delivers.
+pub fn most_read(words: &Words) -> usize {
+    Read::parse(words, 0).map_or(0, |read| read.limit.saturating_mul(read.keys.len()))
+}
+
+/// The most pending entries that XAUTOCLAIM visits, whichever of its words is the count.
+pub fn most_visited_to_claim(words: &Words) -> usize {
+    let counts = (7..words.len()).filter_map(|i| words.at_least(i, 1));
+    counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)
+}
 
 /// Makes `_XREADY key id [group]` for each stream.
 fn queries(words: &Words, keys: &[&[u8]]) -> Vec<Words> {
@@ -300,7 +317,7 @@ pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
     let min_idle_ms =
         words.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
     let start = Id::parse_start(&words[5])?;
-    let (mut limit, mut only_ids, mut positions) = (100, false, 6..words.len());
+    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..words.len());
     while let Some(i) = positions.next() {
         match &words.keyword(i)[..] {
             b"justid" => only_ids = true,
@@ -315,7 +332,7 @@ pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
     let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
     let mut cursor = Id::ZERO;
     for (visited, pending) in group.pending(stream, start..).enumerate() {
-        if visited == 10 * limit || claimed.len() + delivery.gone.len() == limit {
+        if visited == VISITS_PER_CLAIM * limit || claimed.len() + delivery.gone.len() == limit {
             cursor = pending.id;
             break;
         }

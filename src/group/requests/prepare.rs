@@ -1,0 +1,218 @@
+//! Takes a write through the steps before its entry: estimate, admission, and the preview.
+//!
+//! A write that can't enter the log yet stays in the router's queue, where it has had no effect. The
+//! router then asks again in each turn, until the write is prepared or has waited too long.
+
+use super::pending::PendingRequest;
+use super::scripts::{Scripts, Tried};
+use crate::acl::Calls;
+use crate::fsm::command::growth_bytes;
+use crate::fsm::execute::COMMAND_COST_BYTES;
+use crate::fsm::forecast::{Basis, Cost, Measuring, Reserve};
+use crate::fsm::sessions::SESSION_BYTES;
+use crate::fsm::{Proposal, preview};
+use crate::group::capacity::admission::{OUT_OF_MEMORY, Verdict, check_disks, judge, judge_memory};
+use crate::group::core::Core;
+use crate::group::time::log_clock::Now;
+use crate::request::shards::{Change, Order};
+use crate::request::{Batch, ErrorKind, Reply, Request};
+
+const TOO_LONG_TO_TRY: &str = "the result may not fit into memory, and measuring it takes too long, \
+    not applied: raise --max-memory-bytes or --request-timeout-ms";
+
+/// A write that waits no longer.
+pub enum Prepared {
+    /// It is admitted at this cost.
+    Admitted(Cost),
+    /// It is admitted after its trial, and still has the end of the log.
+    Tried { cost: Cost, stamp_ms: u64 },
+    /// Its scripts have made this proposal, which is admitted. It still has the end of the log.
+    Scripted { cost: Cost, proposal: Box<Proposal> },
+    /// It has had no effect, and gets this reply.
+    Refused(Reply),
+}
+
+/// Takes the next steps for a write, while no other one has the end of the log. Returns `None` if
+/// it has to wait.
+pub fn prepare(
+    core: &mut Core,
+    scripts: &mut Scripts,
+    now: Now,
+    pending: &mut PendingRequest,
+) -> Option<Prepared> {
+    scripts.follow_term(core);
+    if scripts.is_running() {
+        return continue_on_preview(core, scripts, now, pending);
+    }
+    // The last cost spares a new estimate or trial in each turn of the wait.
+    if let Some(cost) = pending.cost
+        && must_wait(core, judge(core, now, cost), cost)
+    {
+        return None;
+    }
+    let script_batch = batch_of(&pending.request).filter(|batch| batch.has_script());
+    let mut cost = match script_batch {
+        Some(batch) => cost_before_scripts(batch),
+        None => estimate(core, pending),
+    };
+    let mut verdict = judge(core, now, cost);
+    if verdict == Verdict::Admit && script_batch.is_none() {
+        return Some(Prepared::Admitted(cost));
+    }
+
+    // A write that will be refused anyway must neither wait nor make the leader evict keys.
+    if let Err(denial) = pending.claim.check(core.users(), &pending.request) {
+        return Some(Prepared::Refused(denial.into()));
+    }
+    if let Err((kind, reason)) = check_disks(core, now) {
+        return Some(Prepared::Refused(Reply::Error(kind, reason.to_owned())));
+    }
+    if verdict == Verdict::Try {
+        if let Some(batch) = batch_of(&pending.request).filter(|batch| preview::can_try(batch)) {
+            if !scripts.may_begin() {
+                return None;
+            }
+            scripts.begin_trial(core, pending.ticket, batch, cost);
+            return continue_on_preview(core, scripts, now, pending);
+        }
+        cost.basis = Basis::Final;
+        verdict = judge_memory(core, cost);
+    }
+    // In a full cache, a script may still read and remove. Its own commands are refused one by one.
+    let is_full = verdict == Verdict::Refuse;
+    if let Some(batch) = script_batch
+        && (verdict == Verdict::Admit || (is_full && growth_bytes(batch) == 0))
+    {
+        if !scripts.may_begin() {
+            return None;
+        }
+        if let Err(refusal) = scripts.begin_scripts(core, now, pending, batch, is_full) {
+            return Some(Prepared::Refused(refusal));
+        }
+        return continue_on_preview(core, scripts, now, pending);
+    }
+    conclude(core, pending, verdict, cost)
+}
+
+/// Continues the batch that has the end of the log, and judges it when it has finished.
+fn continue_on_preview(
+    core: &mut Core,
+    scripts: &mut Scripts,
+    now: Now,
+    pending: &mut PendingRequest,
+) -> Option<Prepared> {
+    let batch = batch_of(&pending.request).expect("only a batch gets the end of the log");
+    let (verdict, cost) = if scripts.is_trying() {
+        let tried = scripts.continue_trial(core, now)?;
+        // Later estimates need to know which keys the batch enlarges.
+        core.backlog.forecast.cost(&core.fsm, batch, Measuring::NEVER);
+        match tried {
+            Tried::Measured { cost, stamp_ms } => match judge_memory(core, cost) {
+                Verdict::Admit => return Some(Prepared::Tried { cost, stamp_ms }),
+                verdict => (verdict, cost),
+            },
+            Tried::GivenUp(cost) => match judge_memory(core, cost) {
+                Verdict::Refuse => {
+                    scripts.end(core, None, false);
+                    let error = Reply::Error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY.to_owned());
+                    return Some(Prepared::Refused(error));
+                }
+                verdict => (verdict, cost),
+            },
+            Tried::TooLarge => (Verdict::Refuse, Cost::NOTHING),
+        }
+    } else {
+        let (proposal, cost) = match scripts.continue_scripts(core, now, pending, batch)? {
+            Ok(finished) => finished,
+            Err(refusal) => {
+                scripts.end(core, None, false);
+                return Some(Prepared::Refused(refusal));
+            }
+        };
+        match judge_after_scripts(core, cost) {
+            Verdict::Admit => {
+                return Some(Prepared::Scripted { cost, proposal: Box::new(proposal) });
+            }
+            Verdict::Refuse => {
+                scripts.end(core, None, false);
+                return Some(Prepared::Refused(super::scripts::out_of_memory(batch)));
+            }
+            // The scripts have had no effect, so they can run again.
+            verdict => (verdict, cost),
+        }
+    };
+    scripts.end(core, None, false);
+    conclude(core, pending, verdict, cost)
+}
+
+/// Judges a batch whose scripts have run. It began as a short write, and may have become a long one.
+fn judge_after_scripts(core: &Core, cost: Cost) -> Verdict {
+    if core.backlog.is_long(cost.work_bytes) && core.backlog.is_full_for(cost.work_bytes) {
+        return Verdict::WaitForWork;
+    }
+    judge_memory(core, cost)
+}
+
+/// Carries out the last verdict on a write that doesn't have the end of the log.
+fn conclude(
+    core: &mut Core,
+    pending: &mut PendingRequest,
+    verdict: Verdict,
+    cost: Cost,
+) -> Option<Prepared> {
+    if must_wait(core, verdict, cost) {
+        pending.cost = Some(cost);
+        return None;
+    }
+    if verdict == Verdict::Admit {
+        return Some(Prepared::Admitted(cost));
+    }
+    Some(Prepared::Refused(Reply::Error(ErrorKind::OutOfMemory, OUT_OF_MEMORY.to_owned())))
+}
+
+/// Whether a verdict makes its write wait. Keys are evicted for the first that waits for memory.
+fn must_wait(core: &mut Core, verdict: Verdict, cost: Cost) -> bool {
+    if verdict == Verdict::WaitForMemory {
+        core.backlog.wanted_bytes.get_or_insert(cost.growth.likely_bytes);
+    }
+    matches!(verdict, Verdict::WaitForMemory | Verdict::WaitForWork)
+}
+
+fn batch_of(request: &Request) -> Option<&Batch> {
+    match request {
+        Request::Run { batch, .. } => Some(batch),
+        _ => None,
+    }
+}
+
+/// Estimates the cost of a write without scripts. Only the batches of clients count as work, so that
+/// the cluster can be changed and repaired under any load.
+fn estimate(core: &mut Core, pending: &PendingRequest) -> Cost {
+    match &pending.request {
+        Request::Run { batch, .. } => {
+            let measuring = core.backlog.measuring(&core.config);
+            let cost = core.backlog.forecast.cost(&core.fsm, batch, measuring);
+            if matches!(pending.claim.calls, Calls::Exempt) {
+                return Cost { work_bytes: 0, ..cost };
+            }
+            cost
+        }
+        Request::OpenSession => Cost::of_bytes(SESSION_BYTES),
+        Request::Shards(order) => match **order {
+            Order::Change(Change::Piece { growth_bytes, .. }) => Cost::of_bytes(growth_bytes),
+            _ => Cost::NOTHING,
+        },
+        _ => Cost::NOTHING,
+    }
+}
+
+/// The cost by which a batch is judged before its scripts run: a short write that adds a little.
+fn cost_before_scripts(batch: &Batch) -> Cost {
+    let bytes = Cost::of_bytes(growth_bytes(batch).max(1));
+    Cost {
+        basis: Basis::Final,
+        reserve: Reserve::None,
+        work_bytes: COMMAND_COST_BYTES as u64,
+        ..bytes
+    }
+}
