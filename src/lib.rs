@@ -63,8 +63,9 @@
 //! | `protocol/resp.rs`, `resp/parse.rs`, `resp/strings.rs` | The bytes become words, and the words a command. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
 //! | `router/router.rs` | The request gets its deadline and its route. |
-//! | `group/requests/submit.rs` | It is admitted, and takes its place in its stream. |
-//! | `group/core.rs` | It gets its log time, and is proposed to Raft. |
+//! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
+//! | `group/requests/submit.rs` | It gets its log time, and takes its place in its stream. |
+//! | `group/core.rs` | It is proposed to Raft. |
 //!
 //! # Where does it happen?
 //!
@@ -84,12 +85,15 @@
 //! | How does a message reach its subscribers? | `request/call/pubsub.rs`, `router/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
-//! | Which keys are evicted when memory is full? | `group/capacity/eviction.rs`, `request/eviction.rs` |
+//! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/forecast.rs` or from `group/requests/scripts/trial.rs` |
+//! | Which keys are evicted when memory is full? | `group/capacity/victims.rs`, `group/capacity/eviction.rs`, `request/eviction.rs` |
 //! | Where does the memory limit come from? | `group/capacity/settings.rs`, `fsm/memory.rs` |
 //! | How is a write forwarded to the leader? | `router/forward.rs`; `router/path.rs` finds a relay if the link is lost |
 //! | What happens when the leader's process ends? | `raft/failover.rs`, then `router/forward.rs` |
 //! | How does a follower serve reads? | `group/requests/reads.rs`, `raft/reads.rs` |
 //! | How does a node catch up that was away? | `raft/replication.rs` sends entries; if they are no longer in the journal, `group/snapshots/transfer.rs` sends a snapshot |
+//! | What happens to a node that applies entries too slowly? | `group/members/lag.rs`; `raft/follower.rs` bounds its memory, `group/snapshots/transfer.rs` lets it skip entries |
+//! | When is a snapshot due? | `group/snapshots/take.rs`, `group/snapshots/replay.rs` |
 //! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/commands/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/coordinator.rs`, `fsm/shard.rs`, `fsm/moves.rs` |
@@ -109,7 +113,9 @@
 //!
 //! | term | meaning |
 //! |---|---|
+//! | backlog | The entries that a node hasn't applied yet. The leader bounds its own by their estimated work. |
 //! | call | A command that travels as its words and runs as one function, as all do on collections. |
+//! | ceiling, reserve | The ceiling is the size beyond which no write takes the data set: the memory limit plus the reserve. |
 //! | cluster format | A number in the replicated state that says what nodes may store and send. `cachecli upgrade` raises it. A node *marks its identity* with it, which stops older programs. |
 //! | data directory, incarnation | The incarnation is a random number that a data directory gets when it is created. With it, a node that lost its disk can't pass for the old one. |
 //! | evidence | The last entry that each member has acknowledged. Every node keeps it, to notice a disk that has lost entries. |
@@ -118,7 +124,7 @@
 //! | log time | The clock by which keys expire. The leader writes it into the log, so all nodes agree on it. Its *offset* is the wall clock minus log time. |
 //! | mutant | A rule that is broken on purpose, to prove that a test notices. `mutants::on(…)` in the code marks the place. In a normal build it is the constant `false`. |
 //! | node key, ring | The secret that members prove to each other. A node's ring holds it, and during a change also the next one. |
-//! | preview | The keys as they will be once the leader's whole log is applied. Scripts run on it. |
+//! | preview, trial | The preview has the keys as they will be once the leader's whole log is applied. Scripts run on it. So does the trial of a write, which shows how much memory that needs. |
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
