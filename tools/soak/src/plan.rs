@@ -1,0 +1,145 @@
+//! The plan of a run: what the seed and the environment variables choose, and the limits that follow.
+
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::{Duration, SystemTime};
+
+use fastrand::Rng;
+
+use crate::Result;
+
+pub const MIB: u64 = 1 << 20;
+pub const NODES_PER_SHARD: usize = 3;
+/// The election timeout is long, because all nodes and all clients share one machine.
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+/// The largest value that one command of a workload stores: the result of a long ZUNIONSTORE.
+const LARGEST_VALUE: u64 = 8 * MIB;
+
+pub struct Plan {
+    pub seed: u64,
+    pub minutes: f64,
+    pub shards: usize,
+    /// Whether the cluster requires TLS and a password, and the application has a restricted user.
+    pub is_secure: bool,
+    /// Whether the cluster is kept at its memory limit, and evicts keys that have a TTL.
+    pub is_full: bool,
+    /// The names of the selected workloads. An empty list selects all of them.
+    pub only: Vec<String>,
+    pub cached: PathBuf,
+    pub cachecli: PathBuf,
+    /// The folder for the data, the logs and the histories of this run.
+    pub folder: PathBuf,
+}
+
+impl Plan {
+    /// Makes the plan from the variables that `lookup` returns. An empty one counts as not set.
+    pub fn new(lookup: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        let text = |name: &str| lookup(name).filter(|value| !value.is_empty());
+        let choice = |name: &str, no: &str, yes: &str, drawn: bool| match text(name) {
+            None => Ok(drawn),
+            Some(value) if value == no || value == yes => Ok(value == yes),
+            Some(value) => Err(format!("{name}={value}: use {no} or {yes}")),
+        };
+        let path = |name: &str, default: &str| PathBuf::from(text(name).unwrap_or(default.into()));
+
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let seed = number("SEED", text("SEED"), now)?;
+        let minutes = number("MINUTES", text("MINUTES"), 20.0)?;
+        if !(0.0..=1440.0).contains(&minutes) {
+            return Err(format!("MINUTES={minutes}: use 0 to 1440"));
+        }
+        // Every choice is drawn even if it is forced, so that forcing one leaves the others alone.
+        let mut rng = Rng::with_seed(seed);
+        let has_two_shards = choice("SHARDS", "1", "2", rng.bool())?;
+        let only = text("ONLY").unwrap_or_default().replace(',', " ");
+        Ok(Self {
+            seed,
+            minutes,
+            shards: if has_two_shards { 2 } else { 1 },
+            is_secure: choice("TLS", "0", "1", rng.bool())?,
+            is_full: choice("FULL", "0", "1", rng.bool())?,
+            only: only.split_whitespace().map(str::to_owned).collect(),
+            cached: path("CACHED", "target/release/cached"),
+            cachecli: path("CACHECLI", "target/release/cachecli"),
+            folder: path("RESULTS", "target/soak").join(format!("{seed}-{}", std::process::id())),
+        })
+    }
+
+    /// Returns the command that repeats this run.
+    pub fn command(&self) -> String {
+        let Self { seed, minutes, shards, .. } = self;
+        let (tls, full) = (u8::from(self.is_secure), u8::from(self.is_full));
+        let mut command = format!(
+            "make soak SEED={seed} MINUTES={minutes} SHARDS={shards} TLS={tls} FULL={full}"
+        );
+        if !self.only.is_empty() {
+            command += &format!(" ONLY={}", self.only.join(","));
+        }
+        command
+    }
+
+    /// Returns a generator of its own for each purpose and number, such as a workload's third client.
+    pub fn rng(&self, purpose: &str, number: usize) -> Rng {
+        let mix = |seed: u64, part: u64| Rng::with_seed(seed ^ part).u64(..);
+        let parts = purpose.bytes().map(u64::from).chain([number as u64]);
+        Rng::with_seed(parts.fold(self.seed, mix))
+    }
+
+    /// Returns `maxmemory` of each shard.
+    pub fn memory_limit(&self) -> u64 {
+        if self.is_full { 32 * MIB } else { 64 * MIB }
+    }
+
+    /// Returns the size that the data set of a node must never exceed.
+    pub fn ceiling(&self) -> u64 {
+        let limit = self.memory_limit();
+        limit + (limit / 8).max(64 * MIB) + LARGEST_VALUE
+    }
+
+    /// Returns how many bytes a workload tries to store in order to break through the ceiling.
+    pub fn excess(&self) -> u64 {
+        self.ceiling() * 3 / 2
+    }
+}
+
+fn number<T: FromStr>(name: &str, text: Option<String>, default: T) -> Result<T> {
+    let Some(text) = text else { return Ok(default) };
+    text.parse().map_err(|_| format!("{name}={text}: use a number"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn plan(words: &str) -> Result<Plan> {
+        Plan::new(|name| {
+            let value = words.split(' ').find_map(|word| word.strip_prefix(&format!("{name}=")));
+            value.map(str::to_owned)
+        })
+    }
+
+    #[test]
+    fn seeds_draw_every_kind_of_cluster() {
+        let plans = (0..100).map(|seed| plan(&format!("SEED={seed}")).unwrap());
+        let kinds: BTreeSet<_> =
+            plans.map(|plan| (plan.shards, plan.is_secure, plan.is_full)).collect();
+        assert_eq!(kinds.len(), 8);
+    }
+
+    #[test]
+    fn the_printed_command_makes_the_same_plan() {
+        let command = plan("SEED=7 SHARDS=2 TLS= ONLY=locks,cache").unwrap().command();
+        assert!(command.contains("SHARDS=2") && command.ends_with("ONLY=locks,cache"), "{command}");
+        assert_eq!(plan(&command).unwrap().command(), command);
+    }
+
+    #[test]
+    fn wrong_values_are_refused() {
+        for words in ["SHARDS=3", "TLS=yes", "MINUTES=-1", "MINUTES=NaN", "SEED=x"] {
+            assert!(plan(words).is_err_and(|error| error.starts_with(words)), "{words}");
+        }
+    }
+}

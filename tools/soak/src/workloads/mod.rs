@@ -1,0 +1,114 @@
+//! The application. Each workload is one file with a function `perform`, and one row in a table here.
+//!
+//! A *steady* workload runs at a low rate from the first phase to the last, and then checks what it
+//! has seen. A *surge* loads the cluster for some seconds, and removes its keys afterwards. Only one
+//! surge runs at a time.
+//!
+//! All keys and channels begin with `app:`, to which the restricted user is confined. Keys that one
+//! command uses together share a hash tag. A key whose history is checked has no TTL, so that a full
+//! cache doesn't evict it.
+
+mod history;
+mod queue;
+
+mod bursts;
+mod busy_stream;
+mod cache;
+mod counters;
+mod expiry;
+mod fan_out;
+mod groups;
+mod growing_scripts;
+mod large_reads;
+mod locks;
+mod logins;
+mod messages;
+mod moves;
+mod pops;
+mod registers;
+mod short_ttls;
+mod small_results;
+mod stores;
+mod transfers;
+
+use fastrand::Rng;
+
+use crate::Result;
+use crate::report::Check;
+use crate::run::Run;
+
+const STEADY: [Workload; 10] = [
+    Workload { name: registers::NAME, perform: registers::perform },
+    Workload { name: counters::NAME, perform: counters::perform },
+    Workload { name: locks::NAME, perform: locks::perform },
+    Workload { name: transfers::NAME, perform: transfers::perform },
+    Workload { name: cache::NAME, perform: cache::perform },
+    Workload { name: expiry::NAME, perform: expiry::perform },
+    Workload { name: pops::NAME, perform: pops::perform },
+    Workload { name: moves::NAME, perform: moves::perform },
+    Workload { name: groups::NAME, perform: groups::perform },
+    Workload { name: messages::NAME, perform: messages::perform },
+];
+
+const SURGES: [Workload; 9] = [
+    Workload { name: bursts::NAME, perform: bursts::perform },
+    Workload { name: stores::NAME, perform: stores::perform },
+    Workload { name: growing_scripts::NAME, perform: growing_scripts::perform },
+    Workload { name: busy_stream::NAME, perform: busy_stream::perform },
+    Workload { name: short_ttls::NAME, perform: short_ttls::perform },
+    Workload { name: small_results::NAME, perform: small_results::perform },
+    Workload { name: large_reads::NAME, perform: large_reads::perform },
+    Workload { name: fan_out::NAME, perform: fan_out::perform },
+    Workload { name: logins::NAME, perform: logins::perform },
+];
+
+#[derive(Clone, Copy)]
+pub struct Workload {
+    pub name: &'static str,
+    /// It returns an error if it can't go on, and reports broken promises by itself.
+    perform: fn(&Run, &mut Rng) -> Result<()>,
+}
+
+impl Workload {
+    pub fn perform(self, run: &Run, rng: &mut Rng) {
+        if let Err(error) = (self.perform)(run, rng) {
+            run.report.fail(Check::Progress, format!("{}: {error}", self.name));
+        }
+    }
+}
+
+pub struct Selection {
+    pub steady: Vec<Workload>,
+    pub surges: Vec<Workload>,
+}
+
+/// Returns the workloads with these names, or all for an empty list. `steady` and `surges` each
+/// stand for a whole table.
+pub fn select(only: &[String]) -> Result<Selection> {
+    let workloads = STEADY.iter().chain(&SURGES).map(|workload| workload.name);
+    let names: Vec<&str> = ["steady", "surges"].into_iter().chain(workloads).collect();
+    if let Some(unknown) = only.iter().find(|name| !names.contains(&name.as_str())) {
+        return Err(format!("ONLY={unknown}: use some of {}", names.join(", ")));
+    }
+    let is_named = |wanted: &str| only.is_empty() || only.iter().any(|name| name == wanted);
+    let chosen = |group: &str, table: &[Workload]| {
+        table
+            .iter()
+            .copied()
+            .filter(|workload| is_named(group) || is_named(workload.name))
+            .collect()
+    };
+    Ok(Selection { steady: chosen("steady", &STEADY), surges: chosen("surges", &SURGES) })
+}
+
+/// Returns random bytes, which take their full size in a snapshot too.
+fn noise(rng: &mut Rng, length: u64) -> Vec<u8> {
+    let mut bytes = vec![0; length as usize];
+    rng.fill(&mut bytes);
+    bytes
+}
+
+/// Returns the number of a random node.
+fn any_node(run: &Run, rng: &mut Rng) -> usize {
+    rng.usize(..run.cluster.nodes.len())
+}
