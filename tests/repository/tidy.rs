@@ -109,7 +109,8 @@ fn root() -> PathBuf {
 
 /// Returns all Rust files of the project.
 fn all_sources() -> impl Iterator<Item = PathBuf> {
-    ["src", "tools/cachecli", "tools/bench/src", "tests"].into_iter().flat_map(sources)
+    let folders = ["src", "tools/cachecli", "tools/bench/src", "tools/soak/src", "tests"];
+    folders.into_iter().flat_map(sources)
 }
 
 /// Returns every Rust file at or below a path of the project.

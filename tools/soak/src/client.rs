@@ -82,7 +82,7 @@ impl<'a> Client<'a> {
         Self { login, connection: None, ..self }
     }
 
-    pub fn as_admin(self) -> Self {
+    pub fn with_admin_login(self) -> Self {
         let login = self.run.cluster.admin.clone();
         self.with_login(login)
     }
@@ -113,17 +113,23 @@ impl<'a> Client<'a> {
 
     pub fn pipeline(&mut self, kind: Kind, commands: &[Cmd]) -> Vec<Answer> {
         let mut answers = Vec::new();
-        self.stream(kind, commands, |answer| answers.push(answer));
+        self.stream(|_| kind, commands, |answer| answers.push(answer));
         answers
     }
 
-    /// Sends all commands at once, and hands each answer to `take` when it arrives.
-    pub fn stream(&mut self, kind: Kind, commands: &[Cmd], mut take: impl FnMut(Answer)) {
+    /// Sends all commands at once, and hands each answer to `take` when it arrives. `kind` tells
+    /// the kind of the command at each place.
+    pub fn stream(
+        &mut self,
+        kind: impl Fn(usize) -> Kind,
+        commands: &[Cmd],
+        mut take: impl FnMut(Answer),
+    ) {
         let timeline = &self.run.timeline;
         let start = timeline.now();
         if let Err(text) = self.connect() {
             self.judge(
-                kind,
+                Kind::Other,
                 "connecting",
                 timeline.since(start),
                 Some(&Trouble::Unreachable(text.clone())),
@@ -140,9 +146,9 @@ impl<'a> Client<'a> {
             _ = connection.send_packed_command(&bytes.concat());
         }
         let mut done = 0;
-        for command in commands {
+        for (place, command) in commands.iter().enumerate() {
             let outcome = match self.connection {
-                Some(_) => self.receive(kind, &name(command)),
+                Some(_) => self.receive(kind(place), &name(command)),
                 None => Outcome::Unknown,
             };
             done += usize::from(matches!(outcome, Outcome::Done(_)));

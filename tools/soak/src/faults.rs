@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::cluster::address;
 use crate::operator::{self, Operator};
-use crate::plan::ELECTION_TIMEOUT;
+use crate::plan::{ELECTION_TIMEOUT, REQUEST_TIMEOUT};
 use crate::report::Check;
 use crate::run::{Run, in_parallel};
 use crate::timeline::Period;
@@ -52,8 +52,12 @@ impl Fault {
             Self::KillShard => members,
             _ => vec![followers[rng.usize(..followers.len())]],
         };
-        // Some faults end before an election can begin, and others after it.
-        let length = ELECTION_TIMEOUT.mul_f64(0.2 + 3.8 * rng.f64());
+        let length = match self {
+            // This is long enough for the follower to miss several reads in a row.
+            Self::SlowFollower => 6 * REQUEST_TIMEOUT,
+            // Some faults end before an election can begin, and others after it.
+            _ => ELECTION_TIMEOUT.mul_f64(0.2 + 3.8 * rng.f64()),
+        };
         let names: Vec<&str> = victims.iter().map(|&node| &*run.cluster.nodes[node].name).collect();
         run.tell(&format!("{self:?}: {} for {length:.1?}", names.join(", ")));
         run.report.count(&format!("faults: {self:?}"), 1);

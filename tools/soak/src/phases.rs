@@ -15,15 +15,16 @@ use crate::{Result, operator};
 /// The shortest calm phase and the shortest phase with faults, unless the run ends before.
 const CALM: Duration = Duration::from_secs(45);
 const FAULTS: Duration = Duration::from_secs(30);
-/// The time before each surge or fault in which only the steady workloads run.
+/// The time before each surge in which only the steady workloads run.
 const REST: Duration = Duration::from_secs(3);
 
-const CALM_PHASES: &str = "calm phases";
-const SPOILED_PHASES: &str = "calm phases with an election, which count as phases with faults";
+const CALM_ROUNDS: &str = "calm rounds";
+const SPOILED_ROUNDS: &str = "calm rounds with an election, which count as rounds with faults";
 
 /// Deals items in random order, and each of them once before any comes again.
 struct Deck<T> {
     all: Vec<T>,
+    /// The last of these is dealt next.
     left: Vec<T>,
     rng: Rng,
 }
@@ -33,10 +34,14 @@ impl<T: Copy> Deck<T> {
         Self { all: all.to_vec(), left: Vec::new(), rng }
     }
 
+    fn shuffle(&mut self) {
+        self.left = self.all.clone();
+        self.rng.shuffle(&mut self.left);
+    }
+
     fn deal(&mut self) -> Option<T> {
         if self.left.is_empty() {
-            self.left = self.all.clone();
-            self.rng.shuffle(&mut self.left);
+            self.shuffle();
         }
         self.left.pop()
     }
@@ -45,6 +50,8 @@ impl<T: Copy> Deck<T> {
 struct Phases<'a> {
     run: &'a Run,
     end: Duration,
+    /// The term of each shard since the last fault or election.
+    terms: Vec<u64>,
     surges: Deck<Workload>,
     faults: Deck<Fault>,
     surge_rng: Rng,
@@ -58,12 +65,15 @@ pub fn conduct(run: &Run, surges: &[Workload]) -> Result<()> {
     let mut phases = Phases {
         run,
         end: run.timeline.now() + length,
+        terms: operator::terms(run)?,
         surges: Deck::new(surges, plan.rng("order of surges", 0)),
         faults: Deck::new(&Fault::ALL, plan.rng("order of faults", 0)),
         surge_rng: plan.rng("surges", 0),
         fault_rng: plan.rng("faults", 0),
     };
-    // The first fault is a kill, so that every run measures a start after all surges.
+    // Every run measures a start right after long work, before other surges cause a snapshot.
+    phases.surges.shuffle();
+    phases.surges.left.sort_by_key(|surge| !surge.makes_a_backlog());
     phases.faults.left.push(Fault::KillFollower);
     phases.calm(CALM.min(length / 3), surges.len())?;
     loop {
@@ -77,9 +87,11 @@ pub fn conduct(run: &Run, surges: &[Workload]) -> Result<()> {
         }
     }
 
-    let calm = run.report.counted(CALM_PHASES);
-    if calm >= 3 && run.report.counted(SPOILED_PHASES) == calm {
-        let text = format!("all {calm} calm phases had an election, so none of them was checked");
+    let calm = run.report.counted(CALM_ROUNDS);
+    let spoiled = run.report.counted(SPOILED_ROUNDS);
+    if spoiled > 2 && 2 * spoiled > calm {
+        let text =
+            format!("{spoiled} of {calm} calm rounds had an election, so little was checked");
         run.report.fail(Check::Progress, text);
     }
     Ok(())
@@ -89,28 +101,43 @@ impl Phases<'_> {
     fn calm(&mut self, length: Duration, least_surges: usize) -> Result<()> {
         let run = self.run;
         run.tell("a calm phase begins");
-        let start = run.timeline.now();
-        let end = self.end.min(start + length);
-        let terms = operator::terms(run)?;
+        let end = self.end.min(run.timeline.now() + length);
         let mut surges = 0;
         while run.timeline.now() < end || surges < least_surges {
-            sleep(REST);
-            if let Some(workload) = self.surges.deal() {
-                surge(run, workload, &mut self.surge_rng)?;
-            }
+            self.calm_round()?;
             surges += 1;
         }
+        Ok(())
+    }
 
-        // If a leader has just stepped down, this waits for the election, which raises the term.
-        operator::settle(run)?;
-        let later_terms = operator::terms(run)?;
-        run.report.count(CALM_PHASES, 1);
-        if later_terms != terms {
-            run.tell(&format!("an unplanned election: terms {terms:?} became {later_terms:?}"));
-            run.report.count(SPOILED_PHASES, 1);
+    /// Runs a rest and a surge. An election excuses the errors of its round, but of no other.
+    fn calm_round(&mut self) -> Result<()> {
+        let run = self.run;
+        let start = run.timeline.now();
+        sleep(REST);
+        // Both ways end with a write at every node. If a leader has just stepped down, that waits
+        // for the election, which raises the term.
+        match self.surges.deal() {
+            Some(workload) => surge(run, workload, &mut self.surge_rng)?,
+            None => operator::settle(run)?,
+        }
+        run.report.count(CALM_ROUNDS, 1);
+        let terms = operator::terms(run)?;
+        if terms != self.terms {
+            run.tell(&format!("an unplanned election: terms {:?} became {terms:?}", self.terms));
+            run.report.count(SPOILED_ROUNDS, 1);
             run.timeline.add(Period::Faults, run.timeline.since(start));
+            run.timeline.during(Period::Faults, || self.recover())?;
         }
         run.report.judge_suspicions(&run.timeline);
+        Ok(())
+    }
+
+    /// Gives the clients time to notice the connections that they have lost, and notes the terms.
+    fn recover(&mut self) -> Result<()> {
+        sleep(REST);
+        operator::settle(self.run)?;
+        self.terms = operator::terms(self.run)?;
         Ok(())
     }
 
@@ -122,7 +149,13 @@ impl Phases<'_> {
         while is_first || run.timeline.now() < end {
             let fault = self.faults.deal().expect("there are faults");
             let is_in_surge = !is_first && self.fault_rng.bool();
-            let workload = if is_in_surge { self.surges.deal() } else { None };
+            let workload = match fault {
+                Fault::SlowFollower => {
+                    self.surges.all.iter().copied().find(|surge| surge.makes_a_backlog())
+                }
+                _ if is_in_surge => self.surges.deal(),
+                _ => None,
+            };
             let (surged, injected) = both(
                 || workload.map_or(Ok(()), |workload| surge(run, workload, &mut self.surge_rng)),
                 || {
@@ -134,9 +167,7 @@ impl Phases<'_> {
             operator::settle(run)?;
             is_first = false;
         }
-        // The clients get time to notice the connections that they have lost.
-        sleep(REST);
-        Ok(())
+        self.recover()
     }
 }
 

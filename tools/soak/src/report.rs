@@ -1,7 +1,7 @@
 //! What a run has found: failures, which decide its result, and figures, which are only printed.
 //!
-//! Some promises hold only while all nodes are healthy. Whether they were is known at the end of a
-//! calm phase, when the terms are compared. Until then, a broken promise of that kind is a suspicion.
+//! Some promises hold only while all nodes are healthy. Whether they were is known only when the
+//! terms are compared. Until then, a broken promise of that kind is a suspicion.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -12,7 +12,7 @@ use crate::Locked;
 use crate::timeline::{Period, Span, Timeline};
 
 /// The number of failures of each check whose text is kept. Further ones are only counted.
-const EXAMPLES: usize = 4;
+const EXAMPLES: usize = 8;
 
 /// The promises that a run checks. `testing.md` explains each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +30,7 @@ pub enum Check {
     Resident,
     Disk,
     Start,
+    Ready,
     Nodes,
     Progress,
 }
@@ -63,7 +64,8 @@ impl Report {
         }
         let failures = failures.entry(check).or_default();
         failures.count += 1;
-        if failures.examples.len() < EXAMPLES {
+        let is_new = failures.examples.iter().all(|example| gist(example) != gist(&text));
+        if is_new && failures.examples.len() < EXAMPLES {
             crate::say(&format!("FAILED {check:?}: {text}"));
             failures.examples.push(text);
         }
@@ -117,13 +119,18 @@ impl Report {
             _ = writeln!(text, "{peak:>10.1}  {figure}");
         }
         for (check, failures) in self.failures.locked().iter() {
-            _ = writeln!(text, "\n{check:?} has failed {} times:", failures.count);
+            _ = writeln!(text, "\nFailures of {check:?}: {}", failures.count);
             for example in &failures.examples {
                 _ = writeln!(text, "  {example}");
             }
         }
         text
     }
+}
+
+/// Returns what failures of one kind have in common: their first letters, without any numbers.
+fn gist(text: &str) -> String {
+    text.chars().filter(char::is_ascii_alphabetic).take(40).collect()
 }
 
 #[cfg(test)]

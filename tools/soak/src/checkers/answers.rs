@@ -15,8 +15,8 @@ pub enum Kind {
     Write,
     /// A blocking command with a timeout of a second.
     Blocking,
-    /// The wait of a subscriber for its next message.
-    Message,
+    /// Anything else that a client waits for: a login, a subscription, or the next message.
+    Other,
 }
 
 /// What a client got in place of a result.
@@ -120,7 +120,7 @@ fn judge_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict 
         Trouble::Silent => return Verdict::Wrong(Check::InTime),
         // A follower that lags may refuse a login, and may close its subscribers to catch up.
         Trouble::Unreachable(_) if is_overloaded => return Verdict::Allowed,
-        Trouble::Closed(_) if is_overloaded && kind == Kind::Message => return Verdict::Allowed,
+        Trouble::Closed(_) if is_overloaded && kind == Kind::Other => return Verdict::Allowed,
         Trouble::Unreachable(_) | Trouble::Closed(_) => return needs_fault,
         Trouble::Error(error) => error,
     };
@@ -131,7 +131,7 @@ fn judge_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict 
         "BUSY" | "EXECABORT" => Verdict::Allowed,
         "OOM" | "TRYAGAIN" if is_overloaded => Verdict::Allowed,
         "OOM" => Verdict::WrongIfHealthy(Check::Room),
-        "CLUSTERDOWN" | "LOADING" if may_lag => Verdict::Allowed,
+        "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" if may_lag => Verdict::Allowed,
         "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "TRYAGAIN" | "UNKNOWN" => needs_fault,
         _ if is_script_timeout(error) => needs_fault,
         _ => Verdict::Wrong(Check::Errors),

@@ -22,7 +22,7 @@ const SOURCES: [&str; 2] = ["app:{burst}:a", "app:{burst}:b"];
 const RESULT: &str = "app:{burst}:result";
 const MEMBERS: usize = 15_000;
 /// The work of one burst.
-const WORK: Duration = REQUEST_TIMEOUT.saturating_mul(3);
+const WORK: Duration = REQUEST_TIMEOUT.saturating_mul(4);
 /// A union names its sources more often until it takes this long, so that few connections suffice.
 const LONG: Duration = Duration::from_millis(100);
 const MOST_REPEATS: usize = 16;

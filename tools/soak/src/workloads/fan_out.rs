@@ -16,9 +16,9 @@ const PATTERNS: usize = 256;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     // The restricted user may subscribe only to the pattern that its rule names.
-    let mut subscriber = Client::new(run, NAME, any_node(run, rng)).as_admin();
+    let mut subscriber = Client::new(run, NAME, any_node(run, rng)).with_admin_login();
     let subscribe = |number| command!["PSUBSCRIBE", format!("app:vide[o{number}]")];
-    subscriber.pipeline(Kind::Message, &(0..PATTERNS).map(subscribe).collect::<Vec<_>>());
+    subscriber.pipeline(Kind::Other, &(0..PATTERNS).map(subscribe).collect::<Vec<_>>());
 
     let mut publisher = Client::new(run, NAME, any_node(run, rng));
     publisher.write(command!["PUBLISH", "app:video", noise(rng, 2 * MIB)]);

@@ -32,7 +32,8 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     pipeline.extend(vec![command!["HGET", KEY, "file"]; READS]);
     let expected = Value::BulkString(file);
     let mut is_read = false;
-    client.stream(Kind::Write, &pipeline, |answer| {
+    let kind = |place| if place == 0 { Kind::Write } else { Kind::Read };
+    client.stream(kind, &pipeline, |answer| {
         if is_read && matches!(&answer.outcome, Outcome::Done(value) if *value != expected) {
             run.report.fail(Check::Values, format!("{KEY} has wrong bytes ({})", answer.span));
         }

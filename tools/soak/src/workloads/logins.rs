@@ -24,7 +24,7 @@ const OBSERVATION: Duration = Duration::from_secs(2);
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     let node = any_node(run, rng);
-    let mut admin = Client::new(run, NAME, node).as_admin();
+    let mut admin = Client::new(run, NAME, node).with_admin_login();
     let login = Login { user: USER.to_owned(), password: format!("{:032x}", fastrand::u128(..)) };
     let rules = ["reset", "on", &format!(">{}", login.password), "~*", "&*", "+@all"];
     admin.insist::<()>(Kind::Write, command!["ACL", "SETUSER", USER, &rules])?;
@@ -40,7 +40,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     let mut listeners = Vec::new();
     for (way, commands) in ways {
         let mut client = Client::new(run, NAME, node).with_login(Some(login.clone()));
-        if client.pipeline(Kind::Message, &commands).iter().all(Answer::is_done) {
+        if client.pipeline(Kind::Other, &commands).iter().all(Answer::is_done) {
             listeners.extend(client.into_connection().map(|connection| (way, connection)));
         }
     }

@@ -70,13 +70,13 @@ fn listen(run: &Run, node: usize) -> Vec<Subscription> {
     let mut subscriptions = Vec::new();
     while run.goes_on_after(100) {
         let mut client = Client::new(run, NAME, node);
-        let answer = client.request(Kind::Message, command!["SUBSCRIBE", CHANNEL]);
+        let answer = client.request(Kind::Other, command!["SUBSCRIBE", CHANNEL]);
         if !answer.is_done() {
             continue;
         }
         let mut numbers = Vec::new();
         while run.goes_on_after(0) {
-            let Outcome::Done(value) = client.receive(Kind::Message, "a subscriber") else { break };
+            let Outcome::Done(value) = client.receive(Kind::Other, "a subscriber") else { break };
             let message = redis::Msg::from_value(&value);
             numbers
                 .push(message.and_then(|message| message.get_payload().ok()).unwrap_or(usize::MAX));

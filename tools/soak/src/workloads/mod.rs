@@ -25,6 +25,7 @@ mod logins;
 mod messages;
 mod moves;
 mod pops;
+mod readiness;
 mod registers;
 mod short_ttls;
 mod small_results;
@@ -37,7 +38,7 @@ use crate::Result;
 use crate::report::Check;
 use crate::run::Run;
 
-const STEADY: [Workload; 10] = [
+const STEADY: [Workload; 11] = [
     Workload { name: registers::NAME, perform: registers::perform },
     Workload { name: counters::NAME, perform: counters::perform },
     Workload { name: locks::NAME, perform: locks::perform },
@@ -48,6 +49,7 @@ const STEADY: [Workload; 10] = [
     Workload { name: moves::NAME, perform: moves::perform },
     Workload { name: groups::NAME, perform: groups::perform },
     Workload { name: messages::NAME, perform: messages::perform },
+    Workload { name: readiness::NAME, perform: readiness::perform },
 ];
 
 const SURGES: [Workload; 9] = [
@@ -70,6 +72,11 @@ pub struct Workload {
 }
 
 impl Workload {
+    /// Whether it gives the nodes much to apply, so that a slow one falls behind.
+    pub fn makes_a_backlog(self) -> bool {
+        self.name == bursts::NAME
+    }
+
     pub fn perform(self, run: &Run, rng: &mut Rng) {
         if let Err(error) = (self.perform)(run, rng) {
             run.report.fail(Check::Progress, format!("{}: {error}", self.name));

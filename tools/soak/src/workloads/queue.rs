@@ -28,8 +28,10 @@ pub struct Queue {
 
 pub fn perform(run: &Run, queue: &Queue) -> Result<()> {
     let ledger = Mutex::new(Ledger::default());
-    let (pushes, unknown_takes) =
-        both(|| produce(run, queue), || run.at_each_node(|node| work(run, queue, node, &ledger)));
+    let (pushes, unknown_takes) = both(
+        || produce(run, queue, &ledger),
+        || run.at_each_node(|node| work(run, queue, node, &ledger)),
+    );
 
     let mut ledger = ledger.locked();
     ledger.pushes = pushes;
@@ -56,16 +58,21 @@ pub fn perform(run: &Run, queue: &Queue) -> Result<()> {
     Ok(())
 }
 
-fn produce(run: &Run, queue: &Queue) -> Vec<Answer> {
+/// Pushes single jobs, for which workers wait, and now and then a batch, which waits for workers.
+fn produce(run: &Run, queue: &Queue, ledger: &Mutex<Ledger>) -> Vec<Answer> {
     let mut rng = run.plan.rng(queue.name, usize::MAX);
     let mut client = Client::new(run, queue.name, 0);
     let mut pushes = Vec::new();
-    while run.goes_on_after(rng.u64(..100)) {
-        let answer = client.write((queue.push)(pushes.len()));
-        if !answer.is_done() || rng.u8(..100) == 0 {
+    while run.goes_on_after(rng.u64(..250)) {
+        let next = pushes.len();
+        let is_drained = ledger.locked().deliveries.last().is_some_and(|last| last.job + 1 == next);
+        let count = if is_drained && rng.u8(..20) == 0 { rng.usize(100..500) } else { 1 };
+        let batch: Vec<Cmd> = (next..next + count).map(queue.push).collect();
+        let answers = client.pipeline(Kind::Write, &batch);
+        if !answers.iter().all(Answer::is_done) || rng.u8(..40) == 0 {
             client.move_on();
         }
-        pushes.push(answer);
+        pushes.extend(answers);
     }
     pushes
 }
@@ -75,7 +82,6 @@ fn work(run: &Run, queue: &Queue, node: usize, ledger: &Mutex<Ledger>) -> Vec<Sp
     let mut rng = run.plan.rng(queue.name, node);
     let mut client = Client::new(run, queue.name, node);
     let mut unknown = Vec::new();
-    // The workers are a little faster than the producer, so at times jobs wait, and at times workers.
     while run.goes_on_after(rng.u64(..70 * run.cluster.nodes.len() as u64)) {
         let answer = client.request(Kind::Blocking, (queue.take)(node));
         match answer.outcome {

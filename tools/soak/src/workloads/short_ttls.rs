@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
+use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::operator::Operator;
 use crate::report::Check;
@@ -15,13 +16,13 @@ use crate::{Result, command};
 
 pub const NAME: &str = "short_ttls";
 
-const WRITERS: usize = 4;
-const BATCH: u64 = 4000;
+const WRITERS: usize = 6;
+const BATCH: u64 = 2000;
 const LENGTH: Duration = Duration::from_secs(10);
 /// The time that the cluster gets to remove a key.
 const GRACE: Duration = Duration::from_secs(2);
-/// So many keys may still be overdue: twice the batches that can be under way.
-const MOST_OVERDUE: u64 = 2 * WRITERS as u64 * BATCH;
+/// The number of keys that may still be there after that time.
+const MOST_OVERDUE: u64 = 5 * BATCH;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     let start = run.timeline.now();
@@ -32,12 +33,23 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
 
     let write = |writer: usize| {
         let mut client = Client::new(run, NAME, writer);
-        for batch in (0..).take_while(|_| goes_on()) {
-            let prefix = format!("app:{{tokens}}:{surge}:{writer}:{batch}");
-            let set = |number| command!["SET", format!("{prefix}:{number}"), "token", "PX", 20];
-            if client.transaction((0..BATCH).map(set)).is_done() {
-                written.fetch_add(BATCH, Ordering::Relaxed);
-            }
+        for round in (0..).take_while(|_| goes_on()) {
+            let keys = |batch: u64| {
+                let prefix = format!("app:{{tokens}}:{surge}:{writer}:{round}:{batch}");
+                (0..BATCH).map(move |number| format!("{prefix}:{number}"))
+            };
+            let answers = if writer == 0 {
+                vec![client.transaction(keys(0).map(|key| command!["SET", key, 1, "PX", 20]))]
+            } else {
+                // With a pipeline, the leader always has a write under way.
+                let set_all = |batch| {
+                    let pairs: Vec<_> = keys(batch).map(|key| (key, 1)).collect();
+                    command!["MSETEX", BATCH, pairs, "PX", 20]
+                };
+                client.pipeline(Kind::Write, &(0..3).map(set_all).collect::<Vec<_>>())
+            };
+            let done = answers.iter().filter(|answer| answer.is_done()).count();
+            written.fetch_add(done as u64 * BATCH, Ordering::Relaxed);
         }
     };
     let observe = || {
@@ -53,6 +65,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     };
     let (_, most_overdue) = both(|| in_parallel(WRITERS, write), observe);
 
+    run.report.count("keys with short TTLs", written.into_inner() as usize);
     if most_overdue > MOST_OVERDUE {
         let text = format!("{most_overdue} keys still took memory {GRACE:?} after their deadline");
         run.report.suspect(Check::Expiry, run.timeline.since(start), text);

@@ -16,6 +16,7 @@ pub const NAME: &str = "small_results";
 
 const SOURCES: [&str; 2] = ["app:{tags}:red", "app:{tags}:round"];
 const RESULT: &str = "app:{tags}:both";
+/// Each source is larger than the eighth by which evicting lets the data exceed the limit.
 const MEMBERS: usize = 25_000;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
@@ -23,7 +24,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     for source in SOURCES {
         for first in (0..MEMBERS).step_by(1000) {
             let members: Vec<String> =
-                (first..first + 1000).map(|number| format!("{source}:{number:020}")).collect();
+                (first..first + 1000).map(|number| format!("{source}:{number:0200}")).collect();
             client.insist::<()>(Kind::Write, command!["SADD", source, "in both", members])?;
         }
     }
