@@ -64,9 +64,10 @@ impl Fault {
 
         match self {
             Self::KillLeader | Self::KillFollower | Self::KillShard => {
+                let killed_at = run.timeline.now();
                 victims.iter().for_each(|&node| run.cluster.nodes[node].kill());
                 sleep(length);
-                in_parallel(victims.len(), |place| restart(run, victims[place]))
+                in_parallel(victims.len(), |place| restart(run, victims[place], killed_at))
                     .into_iter()
                     .collect()
             }
@@ -116,7 +117,7 @@ impl Start {
 }
 
 /// Starts a node, waits until it serves, and judges how long that took.
-fn restart(run: &Run, number: usize) -> Result<()> {
+fn restart(run: &Run, number: usize, killed_at: Duration) -> Result<()> {
     let node = &run.cluster.nodes[number];
     let begun = run.timeline.now();
     node.start()?;
@@ -126,9 +127,9 @@ fn restart(run: &Run, number: usize) -> Result<()> {
     }
     let loading = run.timeline.since(begun).length();
     Operator::new(run, number).insist::<()>(&command!["PING"])?;
-    let span = run.timeline.since(begun);
+    let total = run.timeline.since(begun).length();
     let processor_time = node.processor_time().unwrap_or_default();
-    let start = Start { loading, total: span.length(), processor_time };
+    let start = Start { loading, total, processor_time };
 
     let text = format!(
         "{} serves after {:.1?}, with {loading:.1?} of loading and {processor_time:.1?} of \
@@ -138,8 +139,8 @@ fn restart(run: &Run, number: usize) -> Result<()> {
         start.goal()
     );
     run.tell(&text);
-    // During a surge, the node also has to catch up with new work, which has no such goal.
-    if run.timeline.touches(Period::Overload, span) {
+    // The node also has to catch up with a surge that it has missed, which has no such goal.
+    if run.timeline.touches(Period::Overload, run.timeline.since(killed_at)) {
         run.report.peak("s, the longest start during a surge", start.total.as_secs_f64());
         return Ok(());
     }

@@ -175,11 +175,9 @@ fn surge(run: &Run, workload: Workload, rng: &mut Rng) -> Result<()> {
     run.tell(&format!("a surge of {}", workload.name));
     run.timeline.during(Period::Overload, || {
         workload.perform(run, rng);
-        // A node that is down at this moment is awaited after its fault.
-        let has_faults =
-            run.timeline.touches(Period::Faults, run.timeline.since(run.timeline.now()));
         match operator::settle(run) {
-            Err(_) if has_faults => Ok(()),
+            // A node that is down at this moment is awaited after its fault.
+            Err(_) if run.timeline.is_in(Period::Faults) => Ok(()),
             result => result,
         }
     })

@@ -89,6 +89,11 @@ impl Timeline {
         !self.overlapping(period, span).is_empty()
     }
 
+    /// Whether a period of this kind is under way.
+    pub fn is_in(&self, period: Period) -> bool {
+        self.touches(period, self.since(self.now()))
+    }
+
     /// Returns the length of a span without the pauses in it.
     pub fn running_time(&self, span: Span) -> Duration {
         let pauses = self.overlapping(Period::Pause, span).into_iter();

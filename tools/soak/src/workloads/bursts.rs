@@ -9,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use redis::Cmd;
 
-use super::any_node;
+use super::{any_node, clean_up};
 use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::plan::REQUEST_TIMEOUT;
@@ -63,7 +63,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     } else {
         run.report.count("bursts left out, because their command failed", 1);
     }
-    client.insist(Kind::Write, command!["DEL", &SOURCES, RESULT])
+    clean_up(run, &mut client, command!["DEL", &SOURCES, RESULT])
 }
 
 fn union(repeats: usize) -> Cmd {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 
-use super::{any_node, noise};
+use super::{any_node, clean_up, noise};
 use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::run::{Run, in_parallel};
@@ -37,5 +37,5 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
             client.pipeline(Kind::Write, &pipeline);
         }
     });
-    Client::new(run, NAME, any_node(run, rng)).insist(Kind::Write, command!["DEL", STREAM])
+    clean_up(run, &mut Client::new(run, NAME, any_node(run, rng)), command!["DEL", STREAM])
 }

@@ -3,8 +3,7 @@
 
 use fastrand::Rng;
 
-use super::any_node;
-use crate::checkers::answers::Kind;
+use super::{any_node, clean_up};
 use crate::client::Client;
 use crate::plan::MIB;
 use crate::run::Run;
@@ -32,5 +31,5 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
             break;
         }
     }
-    client.insist(Kind::Write, command!["DEL", keys])
+    clean_up(run, &mut client, command!["DEL", keys])
 }

@@ -4,7 +4,7 @@
 use fastrand::Rng;
 use redis::Value;
 
-use super::{any_node, noise};
+use super::{any_node, clean_up, noise};
 use crate::checkers::answers::Kind;
 use crate::client::{Client, Outcome};
 use crate::plan::MIB;
@@ -39,5 +39,5 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
         }
         is_read = true;
     });
-    client.insist(Kind::Write, command!["DEL", KEY])
+    clean_up(run, &mut client, command!["DEL", KEY])
 }

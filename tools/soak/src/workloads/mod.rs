@@ -32,11 +32,18 @@ mod small_results;
 mod stores;
 mod transfers;
 
+use std::thread;
+
 use fastrand::Rng;
+use redis::Cmd;
 
 use crate::Result;
+use crate::checkers::answers::Kind;
+use crate::client::Client;
+use crate::plan::REQUEST_TIMEOUT;
 use crate::report::Check;
 use crate::run::Run;
+use crate::timeline::Period;
 
 const STEADY: [Workload; 11] = [
     Workload { name: registers::NAME, perform: registers::perform },
@@ -106,6 +113,17 @@ pub fn select(only: &[String]) -> Result<Selection> {
             .collect()
     };
     Ok(Selection { steady: chosen("steady", &STEADY), surges: chosen("surges", &SURGES) })
+}
+
+/// Deletes the keys of a surge. If they stayed, they could keep the cluster full in a calm phase.
+fn clean_up(run: &Run, client: &mut Client, delete: Cmd) -> Result<()> {
+    client.insist::<()>(Kind::Write, delete.clone())?;
+    // A write whose client has lost its connection can still arrive after the deletion.
+    if run.timeline.is_in(Period::Faults) {
+        thread::sleep(REQUEST_TIMEOUT);
+        client.insist::<()>(Kind::Write, delete)?;
+    }
+    Ok(())
 }
 
 /// Returns random bytes, which take their full size in a snapshot too.

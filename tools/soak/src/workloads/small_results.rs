@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 
-use super::any_node;
+use super::{any_node, clean_up};
 use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::report::Check;
@@ -40,5 +40,5 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
             run.report.fail(Check::Values, format!("{NAME}: SINTERSTORE found {count} members"));
         }
     }
-    client.insist(Kind::Write, command!["DEL", &SOURCES, RESULT])
+    clean_up(run, &mut client, command!["DEL", &SOURCES, RESULT])
 }

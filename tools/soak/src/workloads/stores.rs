@@ -4,7 +4,7 @@
 use fastrand::Rng;
 use redis::Cmd;
 
-use super::{any_node, noise};
+use super::{any_node, clean_up, noise};
 use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::plan::MIB;
@@ -54,7 +54,6 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     // The source of these copies is still empty when the transaction arrives.
     let copies = for_each_result(&|result| command!["COPY", MOVED, result]);
     client.transaction([command!["LMOVE", LIST, MOVED, "LEFT", "LEFT"]].into_iter().chain(copies));
-    clear(&mut client)?;
 
-    client.insist(Kind::Write, command!["DEL", parts, LIST, SET, MOVED, NUMBERS])
+    clean_up(run, &mut client, command!["DEL", &results, parts, LIST, SET, MOVED, NUMBERS])
 }
