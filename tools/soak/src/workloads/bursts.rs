@@ -26,6 +26,7 @@ const WORK: Duration = REQUEST_TIMEOUT.saturating_mul(4);
 /// A union names its sources more often until it takes this long, so that few connections suffice.
 const LONG: Duration = Duration::from_millis(100);
 const MOST_REPEATS: usize = 16;
+const FEWEST_COMMANDS: usize = 12;
 const MOST_COMMANDS: usize = 400;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
@@ -45,7 +46,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
         cost = measure(&mut client, repeats);
     }
     if let Some(cost) = cost {
-        let count = (WORK.div_duration_f64(cost) as usize).clamp(4, MOST_COMMANDS);
+        let count = (WORK.div_duration_f64(cost) as usize).clamp(FEWEST_COMMANDS, MOST_COMMANDS);
         run.tell(&format!("{count} unions of {cost:.0?} each"));
         let mut commands = vec![union(repeats); count];
         let sort = command!["SORT", SOURCES[0], "DESC", "STORE", RESULT];

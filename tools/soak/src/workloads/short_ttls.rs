@@ -17,12 +17,14 @@ use crate::{Result, command};
 pub const NAME: &str = "short_ttls";
 
 const WRITERS: usize = 6;
-const BATCH: u64 = 2000;
+const BATCH: u64 = 1000;
+const PIPELINE: u64 = 3;
 const LENGTH: Duration = Duration::from_secs(10);
 /// The time that the cluster gets to remove a key.
 const GRACE: Duration = Duration::from_secs(2);
-/// The number of keys that may still be there after that time.
-const MOST_OVERDUE: u64 = 5 * BATCH;
+/// On a slow machine, a removal waits behind all batches that are under way. So twice that many keys
+/// may remain after the grace.
+const MOST_OVERDUE: u64 = 2 * WRITERS as u64 * PIPELINE * BATCH;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
     let start = run.timeline.now();
@@ -46,7 +48,7 @@ pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
                     let pairs: Vec<_> = keys(batch).map(|key| (key, 1)).collect();
                     command!["MSETEX", BATCH, pairs, "PX", 20]
                 };
-                client.pipeline(Kind::Write, &(0..3).map(set_all).collect::<Vec<_>>())
+                client.pipeline(Kind::Write, &(0..PIPELINE).map(set_all).collect::<Vec<_>>())
             };
             let done = answers.iter().filter(|answer| answer.is_done()).count();
             written.fetch_add(done as u64 * BATCH, Ordering::Relaxed);
