@@ -60,14 +60,14 @@ fn fill(run: &Run, shard: usize) {
     let mut rng = run.plan.rng("filler", shard);
     let mut client = Client::new(run, NAME, node);
     let mut operator = Operator::new(run, node);
-    let filler = noise(&mut rng, FILLER_BYTES);
     let mut has_room = true;
     while run.goes_on_after(if has_room { 20 } else { 1000 }) {
         let used = operator.info().map_or(u64::MAX, |info| info.number("used_memory"));
         has_room = used < run.plan.memory_limit() - 8 * FILLER_BYTES;
         for _ in 0..if has_room { 4 } else { 1 } {
             let key = format!("app:filler:{}", rng.u64(..));
-            has_room &= client.write(command!["SET", key, &filler, "EX", 3600]).is_done();
+            let filler = noise(&mut rng, FILLER_BYTES);
+            has_room &= client.write(command!["SET", key, filler, "EX", 3600]).is_done();
         }
     }
 }
