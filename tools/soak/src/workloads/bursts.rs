@@ -9,12 +9,12 @@ use std::time::Duration;
 use fastrand::Rng;
 use redis::Cmd;
 
-use super::{any_node, clean_up};
+use super::clean_up;
 use crate::checkers::answers::Kind;
 use crate::client::Client;
 use crate::plan::REQUEST_TIMEOUT;
 use crate::run::{Run, in_parallel};
-use crate::{Result, command};
+use crate::{Result, command, operator};
 
 pub const NAME: &str = "bursts";
 
@@ -30,7 +30,8 @@ const FEWEST_COMMANDS: usize = 12;
 const MOST_COMMANDS: usize = 400;
 
 pub fn perform(run: &Run, rng: &mut Rng) -> Result<()> {
-    let mut client = Client::new(run, NAME, any_node(run, rng));
+    // A follower may be slowed down on purpose, which would spoil the measurement.
+    let mut client = Client::new(run, NAME, operator::leader(run, 0).unwrap_or_default());
     for (place, source) in SOURCES.into_iter().enumerate() {
         for first in (0..MEMBERS).step_by(1000) {
             let member = |number| (rng.u32(..1000), place * MEMBERS + number);
