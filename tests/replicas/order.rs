@@ -185,7 +185,7 @@ fn a_read_does_not_wait_for_one_that_timed_out() {
     let first = cluster.send(leader, 2, get("brief"));
     cluster.run_ms(2000);
     let second = cluster.send(leader, 2, get("k"));
-    assert_eq!(error(&cluster.wait_for(first)).0, ErrorKind::NoLeader);
+    assert_eq!(error(&cluster.wait_for(first)).0, ErrorKind::Busy);
     assert_eq!(value(&cluster.wait_for(second)).as_deref(), Some("v"));
 }
 
