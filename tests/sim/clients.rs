@@ -5,7 +5,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raftcache::group::{Input, Ticket};
+use raftcache::fsm::{self, Origin, Proposal};
+use raftcache::group::{Input, PeerMessage, Ticket};
+use raftcache::raft::{Entry, Payload};
 use raftcache::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, Reply, Request,
     SessionStamp,
@@ -77,6 +79,20 @@ struct Waiting {
     delivered_us: Option<u64>,
     /// Whether it was sent before, without a known outcome.
     is_retry: bool,
+    delay: Delay,
+}
+
+/// What the simulator has seen of a write that may wait beyond its deadline.
+#[derive(Debug, Clone, Copy, Default)]
+struct Delay {
+    /// The id with which its node has last forwarded it.
+    forward_id: Option<u64>,
+    /// When its node last heard from the leader that it is committed.
+    noticed_us: Option<u64>,
+    /// Whether it was known to be committed when the client's timeout had passed.
+    was_extended: bool,
+    /// Whether the reply is on its way to the client, after the write has waited for it.
+    is_answered: bool,
 }
 
 /// The replies to all clients, for the checkers.
@@ -269,12 +285,90 @@ impl World {
         }
     }
 
-    /// Gives up a request that has got no reply in time.
+    /// Gives up a request that has got no reply in time, unless it is a write that its node knows
+    /// to be committed.
     pub fn client_times_out(&mut self, client: usize, ticket: Ticket) {
         let waiting = self.clients[client].waiting.as_ref();
-        if waiting.is_some_and(|waiting| waiting.ticket == ticket) {
+        if waiting.is_none_or(|waiting| waiting.ticket != ticket) {
+            return;
+        }
+        let is_committed = self.is_known_as_committed(client);
+        let delay = &mut self.clients[client].waiting.as_mut().unwrap().delay;
+        if is_committed {
+            delay.was_extended = true;
+            self.trace.count("waits for committed writes");
+            return self.after(200 * MS, Event::ClientTimeout { client, ticket });
+        }
+        if !delay.is_answered {
             self.check_silence(client);
-            self.client_disconnected(client, ticket);
+        }
+        self.client_disconnected(client, ticket);
+    }
+
+    /// Whether the node of a client has that client's write among its committed entries that are not
+    /// applied yet, or has heard within a timeout that the leader has.
+    fn is_known_as_committed(&self, client: usize) -> bool {
+        let it = &self.clients[client];
+        let (Some(waiting), Some(at)) = (&it.waiting, it.at) else { return false };
+        if !self.runs(it.shard, at) {
+            return false;
+        }
+        if waiting.delay.noticed_us.is_some_and(|noticed_us| self.now < noticed_us + TIMEOUT_US) {
+            return true;
+        }
+        let process = self.machines_of(it.shard)[at.0].process.as_ref().unwrap();
+        let request = it.request(&waiting.act, &self.plan);
+        let is_its = |entry: &Entry| {
+            let Payload::Command(command) = &entry.payload else { return false };
+            if let Some(origin) = Origin::of(command) {
+                return origin.run == process.run.0
+                    && Some(origin.number) == waiting.delay.forward_id;
+            }
+            match (Proposal::decode(command.clone()).unwrap().action, &request) {
+                (
+                    fsm::Action::Run { batch, session },
+                    Request::Run { batch: own, session: stamp, .. },
+                ) => batch == *own && session == *stamp,
+                (fsm::Action::OpenSession(_), Request::OpenSession) => true,
+                _ => false,
+            }
+        };
+        process.router.counts().serves && process.raft().peek_committed().any(is_its)
+    }
+
+    /// Notes the id of a client's request, if a node forwards one with this message.
+    pub fn note_forward(&mut self, message: &PeerMessage) {
+        if let PeerMessage::Forward(forward) = message.content()
+            && let Some(client) =
+                self.client_of(Ticket { connection: forward.connection, number: 0 })
+            && let Some(waiting) = &mut self.clients[client].waiting
+            && waiting.ticket.connection == forward.connection
+        {
+            waiting.delay.forward_id = Some(forward.id);
+        }
+    }
+
+    /// Notes that a node hears that a write is committed, if this message says so.
+    pub fn note_commit_notice(&mut self, message: &PeerMessage) {
+        let PeerMessage::ForwardReply { id, answer } = message.content() else { return };
+        if answer.reply != Reply::Pong {
+            return;
+        }
+        self.trace.count("notices of commits");
+        for waiting in self.clients.iter_mut().filter_map(|client| client.waiting.as_mut()) {
+            if waiting.delay.forward_id == Some(*id) {
+                waiting.delay.noticed_us = Some(self.now);
+            }
+        }
+    }
+
+    /// Notes that a node has sent a reply to a client.
+    pub fn note_reply(&mut self, client: usize, ticket: Ticket, reply: &Reply) {
+        let Some(waiting) = &mut self.clients[client].waiting else { return };
+        let is_write = waiting.act.is_write() || waiting.act == Act::OpenSession;
+        let is_result = is_write && !matches!(reply, Reply::Error(..));
+        if waiting.ticket == ticket && (is_result || waiting.delay.was_extended) {
+            waiting.delay.is_answered = true;
         }
     }
 
@@ -307,6 +401,7 @@ impl World {
             called_us: first.1,
             delivered_us: None,
             is_retry: again.is_some(),
+            delay: Delay::default(),
         });
         let delay = self.within(self.plan.delay_us);
         self.after(delay, Event::Request { machine, epoch, ticket, request });
@@ -320,12 +415,13 @@ impl World {
         let (Some(waiting), Some((machine, epoch))) = (&it.waiting, it.at) else { return };
         let Some(delivered) = waiting.delivered_us else { return };
         let waiting = waiting.clone();
+        let since = waiting.delay.noticed_us.unwrap_or(delivered);
         let now = self.now;
         let was_paused = self.invariants.was_paused(machine, delivered);
         let slack = self.plan.delay_us.1 + self.plan.drift_ppm as u64 * 4;
         if self.process(machine, epoch).is_some() && !was_paused {
             assert!(
-                now - delivered <= (ANSWERED_WITHIN_US + slack) * self.plan.timeouts(),
+                now - since <= (ANSWERED_WITHIN_US + slack) * self.plan.timeouts(),
                 "n{} did not reply in time to {waiting:?}",
                 machine + 1
             );
@@ -653,7 +749,9 @@ impl World {
         let (ticket, request) =
             (Ticket { connection: it.connection, number }, it.request(&act, &self.plan));
         let (delivered_us, is_retry) = (Some(called_us), false);
-        it.waiting = Some(Waiting { ticket, act, called_at, called_us, delivered_us, is_retry });
+        let delay = Delay::default();
+        it.waiting =
+            Some(Waiting { ticket, act, called_at, called_us, delivered_us, is_retry, delay });
         self.input(machine, Input::Request { ticket, request, claim: Default::default() });
         let until = self.now + 4 * SECOND * self.plan.timeouts();
         let is_told = self.run_until(until, |world| world.clients[client].waiting.is_none());

@@ -775,6 +775,7 @@ impl World {
             } else if matches!(message, PeerMessage::Inquiry(_)) {
                 self.trace.count("inquiries");
             }
+            self.note_forward(&message);
             self.check_copy(number, &message);
             self.invariants.check_vote(&message);
             self.send(number, epoch, to, &message);
@@ -1036,6 +1037,7 @@ impl World {
             Ok(Some(message)) => {
                 process.note_connection(sender, epoch, reads, is_live);
                 process.heard_addresses.insert(sender, address);
+                self.note_commit_notice(&message);
                 self.input(to, Input::Peer { from: sender, message });
             }
             // A damaged message ends the connection.
@@ -1131,6 +1133,7 @@ impl World {
 
     fn reply(&mut self, ticket: Ticket, reply: Reply) {
         if let Some(client) = self.client_of(ticket) {
+            self.note_reply(client, ticket, &reply);
             let delay = self.within(self.plan.delay_us);
             self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
         } else {
