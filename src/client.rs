@@ -39,6 +39,16 @@ use crate::request::security::Password;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
 
+/// The default time for a connection and for each reply.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// By default, a write that can't be sent again gets up to this many further timeouts. The limit is
+/// for a connection that has broken without a sign, while its node still answers others.
+const DEFAULT_EXTENSIONS: u32 = 11;
+
+/// The time in which a node has to answer a ping for such a write to wait longer.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Why a request has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -71,6 +81,8 @@ pub struct Client {
     address_index: usize,
     connection: Option<Connection>,
     timeout: Duration,
+    /// The number of further timeouts for a write that can't be sent again.
+    extensions: u32,
     limits: Limits,
     stamps_writes: bool,
     session: Option<Session>,
@@ -89,7 +101,8 @@ impl Client {
             addresses: addresses.into_iter().map(|address| dialled(address.as_ref())).collect(),
             address_index: 0,
             connection: None,
-            timeout: Duration::from_secs(5),
+            timeout: DEFAULT_TIMEOUT,
+            extensions: DEFAULT_EXTENSIONS,
             limits: Limits::default(),
             stamps_writes: false,
             session: None,
@@ -110,8 +123,12 @@ impl Client {
     /// Sets the maximum time for a connection and for each reply. The default is 5 seconds, which
     /// is longer than a node needs to reply that it can't execute a request. The lookup of a host
     /// name has 30 seconds of its own, and a blocking command has its own timeout in addition.
+    ///
+    /// A busy node lets a committed write wait for its result. So without this setting, a write that
+    /// can't be sent again waits for up to a minute, as long as its node answers pings.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self.extensions = 0;
         self
     }
 
@@ -297,7 +314,8 @@ impl Client {
         let (mut failure, mut needs_login) = (None, false);
         for call in unsettled(calls) {
             if failure.is_none() {
-                match self.receive_from(connection, call.wait()).await {
+                let extensions = if call.is_repeatable() { 0 } else { self.extensions };
+                match self.receive_from(connection, call.wait(), extensions).await {
                     Ok(reply) => {
                         needs_login |= matches!(reply, Reply::Error(ErrorKind::NoAuth, _));
                         call.note_reply(reply);
@@ -312,18 +330,35 @@ impl Client {
         failure.is_none() && !needs_login
     }
 
+    /// Waits for a reply, for the timeout and `wait`. Then it waits for up to `extensions` further
+    /// timeouts, as long as the node answers pings.
     async fn receive_from(
         &self,
         connection: &mut Connection,
         wait: Duration,
+        mut extensions: u32,
     ) -> Result<Reply, String> {
-        let limit = self.timeout.saturating_add(wait);
-        let reason = match timeout(limit, connection.receive(&self.limits)).await {
-            Ok(Ok(reply)) => return Ok(reply),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no reply in {} ms", limit.as_millis()),
-        };
-        Err(format!("{}: {reason}", self.address()))
+        let mut limit = self.timeout.saturating_add(wait);
+        let mut waited = Duration::ZERO;
+        loop {
+            if let Ok(result) = timeout(limit, connection.receive(&self.limits)).await {
+                return result.map_err(|error| format!("{}: {error}", self.address()));
+            }
+            waited = waited.saturating_add(limit);
+            if extensions == 0 || timeout(PING_TIMEOUT, self.answers_ping()).await != Ok(true) {
+                return Err(format!("{}: no reply in {} ms", self.address(), waited.as_millis()));
+            }
+            extensions -= 1;
+            limit = self.timeout;
+        }
+    }
+
+    /// Whether the node answers on another connection. An error counts too, such as that for a
+    /// missing login.
+    async fn answers_ping(&self) -> bool {
+        let Ok(mut connection) = self.open().await else { return false };
+        connection.send(&Request::Ping, &self.limits).is_ok()
+            && connection.receive(&self.limits).await.is_ok()
     }
 
     /// Takes the connection out of the client, or opens a new one. If the caller drops a call
@@ -355,7 +390,7 @@ impl Client {
         let Some(login @ Request::Login { user, .. }) = &self.login else { return Ok(()) };
         let sent = connection.send(login, &self.limits);
         sent.map_err(|error| Error::Refused(ErrorKind::Invalid, error.to_string()))?;
-        match self.receive_from(connection, Duration::ZERO).await {
+        match self.receive_from(connection, Duration::ZERO, 0).await {
             Ok(Reply::Error(kind @ ErrorKind::WrongPassword, reason)) => {
                 Err(Error::Refused(kind, format!("cannot log in as {user:?}: {reason}")))
             }
@@ -402,7 +437,7 @@ impl Client {
             return Err(Error::Unknown("the connection was lost".to_owned()));
         };
         let reply =
-            self.receive_from(&mut connection, Duration::ZERO).await.map_err(Error::Unknown)?;
+            self.receive_from(&mut connection, Duration::ZERO, 0).await.map_err(Error::Unknown)?;
         self.connection = Some(connection);
         match reply {
             Reply::Error(ErrorKind::Unknown, reason) => Err(Error::Unknown(reason)),

@@ -91,7 +91,7 @@ impl PendingCall {
     }
 
     /// Whether it may be sent again after it was sent.
-    fn is_repeatable(&self) -> bool {
+    pub fn is_repeatable(&self) -> bool {
         !self.is_write() || self.is_stamped()
     }
 

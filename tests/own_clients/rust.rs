@@ -103,6 +103,22 @@ async fn a_long_pipeline_is_answered_in_order() {
 }
 
 #[tokio::test]
+async fn by_default_a_write_outlasts_the_timeout_only_while_its_node_answers_pings() {
+    let (busy, hung) = (cluster(1), cluster(1));
+    busy[0].set_mode(Mode::DelayBatches(Duration::from_millis(5500)));
+    hung[0].set_mode(Mode::Hang);
+    let increment = async |mut client: Client| client.increment(key("n"), 1).await;
+    let (at_busy, at_hung, with_timeout) = tokio::join!(
+        increment(Client::new([&busy[0].address])),
+        increment(Client::new([&hung[0].address])),
+        increment(client(&busy)),
+    );
+    assert!(at_busy.is_ok(), "{at_busy:?}");
+    assert!(matches!(at_hung, Err(Error::Unknown(_))), "{at_hung:?}");
+    assert!(matches!(with_timeout, Err(Error::Unknown(_))), "{with_timeout:?}");
+}
+
+#[tokio::test]
 async fn an_unreachable_address_is_skipped() {
     let fakes = cluster(1);
     let (_socket, unused) = unused_address();

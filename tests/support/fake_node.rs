@@ -32,6 +32,8 @@ pub enum Mode {
     SwallowOneReply,
     /// Executes nothing and never replies.
     Hang,
+    /// Executes a batch only after this time, and answers other connections meanwhile.
+    DelayBatches(Duration),
     /// Refuses each login.
     RefuseLogins,
     /// Serves logins, but loses the replies to batches.
@@ -131,6 +133,11 @@ impl Fake {
         loop {
             while let Some(incoming) = codec.decode(&mut input).ok()? {
                 let mode = *self.mode.lock().unwrap();
+                if let (Mode::DelayBatches(delay), Decoded::Request(Request::Run { .. })) =
+                    (mode, &incoming)
+                {
+                    tokio::time::sleep(delay).await;
+                }
                 let reply = match incoming {
                     Decoded::Reply(reply) => reply,
                     Decoded::EncodedReply(_) | Decoded::DelayedReply(..) | Decoded::NoReply => {
