@@ -292,3 +292,44 @@ impl Net {
         links.chain(self.timers.first().map(|&(at, _)| at)).min()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::request::{Command, Key};
+    use crate::shards::host::Host;
+
+    /// Sends a request through a tunnel whose host then stops serving, and never replies. Returns
+    /// whether the guest still waits after three timeouts.
+    fn still_waits(command: Command, has_leader: bool) -> bool {
+        let new_net = || Net { timeout: Duration::from_secs(3), ..Net::default() };
+        let (mut guest, mut of_host, mut host) = (new_net(), new_net(), Host::default());
+        let shard = ShardId::default();
+        guest.links.insert(shard, Link { phase: Phase::Ready, ..Link::default() });
+        host.serves = true;
+        host.on_tunnel(&mut of_host, 0, Tunnel::Open(shard, String::new()));
+        guest.send(1, shard, Request::run(command), Claim::default());
+        host.serves = false;
+        host.has_leader = has_leader;
+        for millis in (0..9000).step_by(100) {
+            guest.now = Time::from_millis(millis);
+            of_host.now = guest.now;
+            for (tunnel, event) in std::mem::take(&mut guest.tunnels) {
+                host.on_tunnel(&mut of_host, tunnel, event);
+            }
+            host.advance(&mut of_host);
+            for (tunnel, event) in std::mem::take(&mut of_host.tunnels) {
+                guest.on_tunnel(tunnel, event);
+            }
+            guest.advance();
+        }
+        guest.replies.is_empty()
+    }
+
+    #[test]
+    fn a_tunnel_that_leaves_waits_only_for_writes_at_a_host_with_a_leader() {
+        assert!(still_waits(Command::Delete(Key::new("k")), true));
+        assert!(!still_waits(Command::Delete(Key::new("k")), false));
+        assert!(!still_waits(Command::Get(Key::new("k")), true));
+    }
+}
