@@ -73,6 +73,11 @@ impl Job {
         before.rows.saturating_sub(self.budget.rows)
     }
 
+    /// The rows that are left of its budget.
+    pub(crate) fn rows_left(&self) -> usize {
+        self.budget.rows
+    }
+
     /// The reply of a query whose job has run.
     pub fn into_reply(self) -> Reply {
         Reply::Answers(self.answers)

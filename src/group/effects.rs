@@ -194,6 +194,9 @@ pub struct Effects {
     /// How long the slowest entry took from its proposal on this node until it was applied in this
     /// turn; `None` if there was none. It is for the metrics.
     pub slowest_commit: Option<Duration>,
+    /// The work of applying entries in this turn, in the unit of `Config::applied_bytes_per_turn`.
+    /// The simulator lets time pass for it.
+    pub applied_bytes: usize,
     /// Why this node doesn't serve clients, if so. It is for the operator.
     pub fault: Option<String>,
 }

@@ -218,11 +218,23 @@ impl Invariants {
             + process.snapshots.as_ref().map_or(0, |snapshots| snapshots.queue.len());
         assert!(process.inbox.len() + jobs < QUEUE_LIMIT, "{name}: too many inputs and jobs wait");
         assert!(fsm.memory_bytes() < MEMORY_LIMIT_BYTES, "{name}: the state takes too much memory");
+        if let Some(load) = plan.load
+            && let Some(ceiling_bytes) = load.ceiling_bytes()
+        {
+            let bytes = process.router.counts().peak_memory_bytes;
+            assert!(
+                bytes <= ceiling_bytes,
+                "{name}: the data set has taken {bytes} bytes, more than the ceiling of {ceiling_bytes}"
+            );
+            if load.memory.is_some_and(|limit| fsm.memory_bytes() > limit.bytes * 9 / 10) {
+                trace.count("turns with a full cache");
+            }
+        }
         let log_bytes = raft.memory_bytes();
         // Nothing slows down a leader for a node that applies entries more slowly than they arrive,
         // as one does that waits for the worker of long calls.
         // A node on an old copy applies nothing, so it keeps what it has read from its journal.
-        let is_slow = plan.applies_slowly || plan.has_collections();
+        let is_slow = plan.applies_slowly || plan.has_collections() || plan.load.is_some();
         // After a start, a node holds its whole journal, and may need several turns to apply it.
         let may_wait =
             |it: &&Entry| is_slow || machine.is_copy || it.id.index <= process.replays_until;

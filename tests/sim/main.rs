@@ -19,7 +19,8 @@
 //!  handshakes which processes are connected   subscribers publishers and their messages
 //!  queues     jobs, and workers that wait for them
 //!  shards     adds and removes shards         tunnels     the connections between shards
-//!  pipelines  the order within a slot
+//!  pipelines  the order within a slot         load        overload and full caches
+//!  costs      the time that applying takes
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -31,6 +32,7 @@ mod checkers;
 mod clients;
 mod clock;
 mod collections;
+mod costs;
 mod damage;
 mod faults;
 #[expect(dead_code, reason = "the tests of the journal use the rest")]
@@ -38,6 +40,7 @@ mod faults;
 mod faulty_disk;
 mod handshakes;
 mod invariants;
+mod load;
 mod logs;
 mod mistakes;
 #[cfg(feature = "mutants")]
@@ -69,7 +72,7 @@ use std::time::Instant;
 use checkers::{exactly_once, linearizability, stale, ttl};
 use faulty_disk::Crash;
 use node::{Machine, StateFault};
-use plan::{FAULTS_US, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS};
+use plan::{LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS};
 use raftcache::wal::Disk;
 use world::{Event, World};
 
@@ -287,19 +290,30 @@ impl World {
         });
     }
 
+    /// Begins the time of faults and of load.
+    fn begin_faults(&mut self) {
+        self.has_faults = true;
+        if self.plan.load.is_none_or(|load| load.has_faults) {
+            self.after(1, Event::Fault);
+            self.after(1, Event::Heal);
+            self.after(1, Event::RollOut);
+        }
+        self.send_load();
+    }
+
     /// Runs one seed from the start of the cluster to the last check.
     fn run(&mut self) {
         if self.plan.has_shards() {
             return self.run_shards();
         }
+        if self.plan.load.is_some_and(|load| load.memory.is_some()) {
+            return self.run_full_cache();
+        }
         self.wait_until_formed();
-        self.has_faults = true;
-        self.after(1, Event::Fault);
-        self.after(1, Event::Heal);
-        self.after(1, Event::RollOut);
+        self.begin_faults();
         self.use_channel();
         self.start_workers();
-        let end = self.now + FAULTS_US;
+        let end = self.now + self.plan.faults_us();
         self.run_until(end, |_| false);
         self.heal_all();
         // The limits on logs are so small that a new node may never catch up while clients write:
@@ -311,6 +325,7 @@ impl World {
         self.end_rollout();
         self.wait_until_healthy();
         self.finish_upgrade();
+        self.check_load();
         self.check_queues();
         self.rest_all(false);
         for _ in 0..2 * TIMEOUT_US / SECOND {
@@ -455,7 +470,9 @@ fn every_check_passes_for_all_seeds() {
     let shard_count = setting("SHARD_SEEDS").unwrap_or(count.div_ceil(10));
     let (shard_failed, shard_counts) = run_all(SHARD_SEEDS + first, shard_count);
     let (slow_failed, slow_counts) = run_all(SLOW_APPLY_SEEDS + first, count.div_ceil(10));
-    failed.extend(slow_failed.into_iter().chain(shard_failed));
+    let load_count = setting("LOAD_SEEDS").unwrap_or(count.div_ceil(10));
+    let (load_failed, load_counts) = run_all(LOAD_SEEDS + first, load_count);
+    failed.extend(slow_failed.into_iter().chain(shard_failed).chain(load_failed));
     if let Some(seed) = failed.iter().min() {
         panic!("seeds {failed:?} failed; repeat the first one:\nmake sim SEED={seed} VERBOSE=1");
     }
@@ -465,6 +482,8 @@ fn every_check_passes_for_all_seeds() {
     let mut missing: Vec<_> = EVENT_KINDS.iter().filter(never).collect();
     let never = |kind: &&&str| shard_count >= 10 && !shard_counts.contains_key(**kind);
     missing.extend(shards::EVENT_KINDS.iter().filter(never));
+    let never = |kind: &&&str| load_count >= 10 && !load_counts.contains_key(**kind);
+    missing.extend(load::EVENT_KINDS.iter().filter(never));
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
@@ -475,7 +494,7 @@ fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
 
 #[test]
 fn a_seed_always_gives_the_same_run() {
-    for seed in [4711, SHARD_SEEDS + 4] {
+    for seed in [4711, SHARD_SEEDS + 4, LOAD_SEEDS + 3] {
         println!("seed {seed}");
         let hashes = [0, 1].map(|_| run(seed, false).hash);
         assert_eq!(hashes[0], hashes[1], "two runs of one seed differ");

@@ -16,6 +16,7 @@ use raftcache::storage::{
 use raftcache::wal::{self, Identity, Wal, WalError};
 
 use super::clock::Clock;
+use super::costs::Costs;
 use super::faulty_disk::FaultyDisk;
 use super::handshakes::run_of;
 use super::plan::Plan;
@@ -162,6 +163,7 @@ pub struct Process {
     pub inbox: Vec<Input>,
     /// The time of the next turn.
     pub turn_at: u64,
+    pub costs: Costs,
     /// What the node last read from its clocks.
     pub last_reading: Option<Now>,
     /// The process is suspended: since when, and until when.
@@ -277,6 +279,10 @@ pub fn boot(
     };
     if plan.applies_slowly {
         config.applied_bytes_per_turn = 32;
+    } else if let Some(load) = plan.load {
+        // A turn has to stay well below the interval of heartbeats.
+        config.applied_bytes_per_turn = [3000, 10_000][(seed % 2) as usize];
+        load.configure(&mut config);
     } else if plan.has_collections() {
         // Nodes differ in which calls they take for long.
         config.applied_bytes_per_turn = [3000, 10_000, 1 << 20][(seed % 3) as usize];
@@ -293,6 +299,7 @@ pub fn boot(
         router,
         inbox: Vec::new(),
         turn_at: u64::MAX,
+        costs: Costs::default(),
         last_reading: None,
         paused: None,
         journal: None,

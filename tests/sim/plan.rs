@@ -7,6 +7,8 @@ use raftcache::request::shards::{SLOTS, slot_of};
 use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
+use super::load::Load;
+
 pub const MS: u64 = 1000;
 pub const SECOND: u64 = 1_000_000;
 
@@ -160,6 +162,10 @@ pub const SLOW_APPLY_SEEDS: u64 = 1_000_000_000_000_000;
 /// From this seed on, there are two to four clusters, which are added and removed as shards.
 pub const SHARD_SEEDS: u64 = 2 * SLOW_APPLY_SEEDS;
 
+/// From this seed on, up to the next kind, applying takes time, and clients overload the cluster or
+/// fill its memory.
+pub const LOAD_SEEDS: u64 = SLOW_APPLY_SEEDS / 2;
+
 /// The seeds with pipelined SETs. The others stay as they are, because the list of mutants names them.
 const BUNDLE_SEEDS: std::ops::Range<u64> = 1_000_000..SLOW_APPLY_SEEDS;
 
@@ -199,6 +205,7 @@ pub struct Plan {
     /// The shortest and the longest time of a sync.
     pub sync_us: (u64, u64),
     pub faults: Vec<Fault>,
+    pub load: Option<Load>,
     wants_collections: bool,
     wants_queues: bool,
     /// The number of SETs at the end of each pipeline.
@@ -218,6 +225,11 @@ pub struct Plan {
 impl Plan {
     pub fn has_shards(&self) -> bool {
         self.shards > 1
+    }
+
+    /// For how long faults happen. A second with load takes longer to simulate.
+    pub fn faults_us(&self) -> u64 {
+        if self.load.is_some() { FAULTS_US / 2 } else { FAULTS_US }
     }
 
     /// The prefix of a group of keys. With shards, it is a hash tag in the half that moves first.
@@ -248,7 +260,7 @@ impl Plan {
         match (self.starts_with_format_2, self.mixes_versions) {
             (true, _) => Format::V2,
             (false, true) => Format::V1,
-            (false, false) => Format::NEWEST,
+            (false, false) => self.load.map_or(Format::NEWEST, |load| load.format),
         }
     }
 
@@ -340,6 +352,7 @@ impl Plan {
             reorder: rng.random_bool(0.4),
             sync_us: if rng.random_bool(0.3) { (500, 30 * MS) } else { (80, 800) },
             faults,
+            load: None,
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
@@ -349,6 +362,9 @@ impl Plan {
             starts_with_format_2: seed.is_multiple_of(5),
             mixes_versions: has_restarts && rng.random_bool(0.35),
         };
+        if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
+            return plan.with_load(Load::draw(rng, seed));
+        }
         if seed < SHARD_SEEDS {
             return plan;
         }
@@ -366,6 +382,38 @@ impl Plan {
             wants_queues: seed.is_multiple_of(2),
             starts_with_format_2: false,
             mixes_versions: false,
+            ..plan
+        }
+    }
+
+    /// Adapts a plan to a load, whose data set and bursts are larger than those of other seeds.
+    fn with_load(self, load: Load) -> Self {
+        let plan = Self {
+            load: Some(load),
+            clients: if load.memory.is_some() { 0 } else { self.clients },
+            snapshot_log_bytes: 10 * self.snapshot_log_bytes,
+            snapshot_piece_keys: 50 * self.snapshot_piece_keys,
+            chunk_bytes: 20 * self.chunk_bytes,
+            append_bytes: self.append_bytes.max(4_000),
+            disk_lag_bytes: 5 * self.disk_lag_bytes,
+            wants_queues: true,
+            starts_with_format_2: false,
+            mixes_versions: false,
+            ..self
+        };
+        if load.has_faults {
+            return plan;
+        }
+        Self {
+            drift_ppm: plan.drift_ppm.min(1_000),
+            log_tail_bytes: 1 << 20,
+            disk_lag_bytes: 1 << 20,
+            delay_us: (50, 2 * MS),
+            drop_ppm: 0,
+            double_ppm: 0,
+            corrupt_ppm: 0,
+            reorder: false,
+            faults: Vec::new(),
             ..plan
         }
     }

@@ -85,6 +85,12 @@ pub enum Event {
         epoch: u64,
         work: Work,
     },
+    /// The time has passed that a long call takes.
+    JobDone {
+        machine: usize,
+        epoch: u64,
+        work: Work,
+    },
     Probed {
         machine: usize,
         epoch: u64,
@@ -158,6 +164,8 @@ pub enum Event {
     Reshard,
     /// A client sends requests without waiting for replies.
     Pipeline,
+    /// Clients send a burst of long or growing writes.
+    Load,
     /// The other nodes notice that this process is gone.
     KeepAliveFailed {
         node: NodeId,
@@ -451,9 +459,10 @@ impl World {
             Event::JournalDone { machine, epoch } => self.journal_done(machine, epoch),
             Event::JournalIdle { machine, epoch } => self.journal_idle(machine, epoch),
             Event::SnapshotsDone { machine, epoch } => self.snapshots_done(machine, epoch),
-            Event::Worked { machine, epoch, work } => {
+            Event::Worked { machine, epoch, work } => self.run_job(machine, epoch, work),
+            Event::JobDone { machine, epoch, work } => {
                 if self.process(machine, epoch).is_some() {
-                    self.input(machine, Input::Worked(work.run()));
+                    self.input(machine, Input::Worked(work));
                 }
             }
             Event::Probed { machine, epoch, probe } => self.probed(machine, epoch, probe),
@@ -481,6 +490,7 @@ impl World {
             Event::Tunnel(end, event) => self.leave_tunnel(end, event),
             Event::Reshard => self.reshard(),
             Event::Pipeline => self.send_pipeline(),
+            Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),
             Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
         }
@@ -655,9 +665,8 @@ impl World {
         if process.epoch != epoch || process.turn_at != now {
             return;
         }
-        if let Some((_, until)) = process.paused
-            && now < until
-        {
+        let until = process.paused.map_or(0, |(_, until)| until).max(process.costs.busy_until);
+        if now < until {
             process.turn_at = until;
             self.after(until - now, Event::Turn { machine: number, epoch });
             return;
@@ -700,6 +709,7 @@ impl World {
             took_us = self.rng.random_range(1..5 * MS);
         }
         let wake_at = effects.wake_at.map(|at| machine.clock.moment_us(at).max(now + took_us));
+        self.charge_turn(number, effects.applied_bytes as u64);
         self.dispatch(number, epoch, effects, reply_index);
         if let Some(at) = wake_at {
             self.wake(number, at);
@@ -810,6 +820,7 @@ impl World {
                 reply => reply,
             };
             self.client_is_told(ticket, &reply, applied);
+            self.check_reply_under_load(ticket, &reply);
             self.reply(ticket, reply);
         }
         if effects.removed {
@@ -1115,7 +1126,10 @@ impl World {
         }
         let machine = &mut self.machines[machine];
         let now = machine.clock.read(self.now);
-        let process = machine.process.as_mut().filter(|process| process.paused.is_none())?;
+        let process = machine
+            .process
+            .as_mut()
+            .filter(|process| process.paused.is_none() && process.costs.busy_until <= self.now)?;
         let (mut permit, connection) = (ReadPermit::default(), ticket.connection);
         let read_clock = || clock::read_by_node(&mut process.last_reading, now);
         let reply = process.router.try_serve_read(

@@ -126,6 +126,7 @@ impl Applier {
             _ => max_bytes,
         };
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
+        core.out.applied_bytes += core.fsm.last_work_bytes();
         if let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
             && matches!(reply, None | Some(Reply::Answers(_)))
         {

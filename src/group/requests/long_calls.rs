@@ -44,6 +44,11 @@ impl Work {
         !matches!(self.owner, Owner::Query(_))
     }
 
+    /// The rows that the job may still take. The simulator lets time pass for those that it takes.
+    pub fn rows_left(&self) -> usize {
+        self.job.rows_left()
+    }
+
     /// Does the work. This can take seconds.
     pub fn run(mut self) -> Self {
         self.job.run();
