@@ -144,6 +144,18 @@ mutants! {
     OlderSnapshotInstalled,
     /// A follower requests a snapshot again at once, although it didn't fit on its disk.
     SnapshotNeverRefused,
+    /// A follower accepts entries however many it has yet to apply.
+    FollowerBacklogUnbounded,
+    /// A follower refuses entries because uncommitted ones fill its memory, so none is ever committed.
+    UncommittedIsBacklog,
+    /// A slow follower takes over a snapshot although it has applied later entries meanwhile.
+    SkipToOlderSnapshot,
+    /// A slow follower takes over a snapshot whose last entry its journal lacks.
+    SkipBeyondJournal,
+    /// A slow follower applies its whole backlog, however much quicker a snapshot would be.
+    BacklogNeverSkipped,
+    /// A follower drops its keys for a snapshot although its leader is hardly ahead of it.
+    SharedBacklogSkipped,
 
     // Consensus: membership.
     /// A learner counts for the leader's majority.
@@ -216,6 +228,8 @@ mutants! {
     ReadsWaitForNothing,
 
     // Snapshots.
+    /// Only the size of the journal starts a snapshot, however long its entries take.
+    WorkStartsNoSnapshot,
     /// A snapshot lacks the deadlines of keys.
     SnapshotWithoutTtls,
     /// A snapshot lacks the members of the cluster.

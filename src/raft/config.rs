@@ -73,6 +73,11 @@ impl Config {
         }
     }
 
+    /// The number of bytes of entries in memory above which a node accepts no more commands.
+    pub(super) fn log_limit_bytes(&self) -> usize {
+        self.log_tail_bytes + self.disk_lag_bytes
+    }
+
     /// Sets the shortest election timeout, and the other times in the proportions of the defaults.
     pub fn set_election_timeout(&mut self, timeout: Duration) {
         (self.election_timeout_min, self.election_timeout_max) = (timeout, 2 * timeout);

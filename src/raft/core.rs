@@ -65,6 +65,8 @@ pub struct Core {
     pub(super) is_removed: bool,
     /// Whether the state machine can't apply entries any more.
     pub(super) suspended: bool,
+    /// Whether another voter has much less to apply, as the caller says.
+    pub(super) is_lagging: bool,
     /// Whether clients of this node wait for what other clients write.
     pub(super) watches_commits: bool,
     /// Whether the state machine is loading the keys of an installed snapshot.
@@ -105,6 +107,7 @@ impl Core {
             restore: None,
             is_removed: false,
             suspended: false,
+            is_lagging: false,
             watches_commits: false,
             is_loading: false,
             room_bytes: u64::MAX,
@@ -183,7 +186,7 @@ impl Core {
         };
         let limit = match (self.is_loading, self.suspended) {
             (true, _) => self.config.log_tail_bytes,
-            (_, true) => self.config.log_tail_bytes + self.config.disk_lag_bytes,
+            (_, true) => self.config.log_limit_bytes(),
             _ => return disk,
         };
         disk.min(limit.saturating_sub(self.log.bytes()))
@@ -206,6 +209,19 @@ impl Core {
     /// Whether the disk is so far behind that it should get no more commands.
     pub fn disk_lags(&self) -> bool {
         self.durability.in_flight_bytes() > self.config.disk_lag_bytes
+    }
+
+    /// Whether the log in memory has more than `limit_bytes`, and will shrink as entries are applied.
+    ///
+    /// Uncommitted entries alone don't count. They can't leave memory before the leader commits an
+    /// entry of its term, for which it may need this node to accept more.
+    pub(super) fn backlog_exceeds(&self, limit_bytes: usize) -> bool {
+        if mutants::on(Mutant::FollowerBacklogUnbounded) {
+            return false;
+        }
+        let can_shrink = self.applied.index < self.commit();
+        let can_shrink = if mutants::on(Mutant::UncommittedIsBacklog) { true } else { can_shrink };
+        self.log.bytes() > limit_bytes && can_shrink
     }
 
     /// Number of bytes of entries that are not yet on the disk, issued or not.
@@ -451,9 +467,9 @@ impl Core {
         self.continue_from_snapshot(meta);
     }
 
-    /// Replaces a state that can't be trusted by a snapshot's. The log stays, because it has
-    /// everything that is in the snapshot and perhaps more. It was issued to the disk at least up
-    /// to there.
+    /// Replaces a state that can't be trusted, or is far behind, by a snapshot's. The log stays,
+    /// because it has everything that is in the snapshot and perhaps more. It was issued to the disk
+    /// at least up to there.
     pub fn replace_state(&mut self, meta: SnapshotMeta) {
         log::info!("{} replaces its state by a snapshot at {}", self.own_name(), meta.last);
         self.configurations.applied(meta.last.index);

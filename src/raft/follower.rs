@@ -27,6 +27,8 @@ pub struct Follower {
     sent_matched: Index,
     /// Whether the leader needs a response to an append, even if `matched` hasn't grown.
     response_due: bool,
+    /// Whether it has dropped entries because of its backlog, and has yet to ask for them again.
+    has_dropped: bool,
     /// The time from which it asks again to watch commits.
     watch_due: Time,
     /// The last commit index that it got for that. It may have overtaken its entries.
@@ -71,7 +73,10 @@ impl Follower {
             return Ok(());
         }
         let is_probe = entries.is_empty();
-        entries.truncate(Self::count_that_fit(core, &entries));
+        let has_backlog = core.backlog_exceeds(core.config.log_limit_bytes());
+        let count = Self::count_that_fit(core, &entries, has_backlog);
+        self.has_dropped |= has_backlog && count < entries.len();
+        entries.truncate(count);
         let last = entries.last().map_or(prev.index, |entry| entry.id.index);
         if self.contradicts_itself(core, &entries) {
             log::error!(
@@ -100,10 +105,11 @@ impl Follower {
 
     /// Number of entries that fit into memory and on the disk. The leader sends the others again.
     ///
-    /// Entries stay in memory until the disk has them. Without this limit, each new leader and each
-    /// new connection could add a window full of entries while the disk hangs.
-    fn count_that_fit(core: &Core, entries: &[Entry]) -> usize {
-        let room_bytes = if core.disk_lags() { 0 } else { core.room_for_commands() };
+    /// Entries stay in memory until they are durable and applied. Without this limit, each new leader
+    /// and each new connection could add a window full of entries while the disk hangs, and a node
+    /// that applies entries more slowly than the majority would grow without end.
+    fn count_that_fit(core: &Core, entries: &[Entry], has_backlog: bool) -> usize {
+        let room_bytes = if has_backlog || core.disk_lags() { 0 } else { core.room_for_commands() };
         if room_bytes == usize::MAX {
             return entries.len();
         }
@@ -200,6 +206,19 @@ impl Follower {
         self.response_due = true;
     }
 
+    /// Makes the leader send the dropped entries again, once an eighth of the log's memory is free.
+    /// By itself, the leader would retry only after pauses that grow to many seconds, and commits may
+    /// depend on this node.
+    fn ask_for_dropped_entries(&mut self, core: &mut Core, leader: NodeId) {
+        if !self.has_dropped || core.backlog_exceeds(core.config.log_limit_bytes() / 8 * 7) {
+            return;
+        }
+        self.has_dropped = false;
+        let hint = core.log.id_at(self.verified).unwrap_or(core.log.base());
+        let response = AppendResponse::Rejected { at: hint.index.next(), hint };
+        core.send(leader, Message::AppendResponse(response));
+    }
+
     /// Tells the leader how much of the log is durable, if that has grown or a response is due.
     /// Asks it for a read index, if reads wait for one.
     pub fn send_updates(&mut self, core: &mut Core, now: Time) {
@@ -211,6 +230,7 @@ impl Follower {
             let response = AppendResponse::Accepted { matched, received: self.verified };
             core.send(leader, Message::AppendResponse(response));
         }
+        self.ask_for_dropped_entries(core, leader);
         let timeout = core.config.election_timeout_min / 3;
         if core.watches_commits && now >= self.watch_due {
             self.watch_due = now + timeout;

@@ -209,7 +209,7 @@ impl Leader {
         if bytes > core.room_for_commands() {
             return Err(ProposeError::DiskFull);
         }
-        if core.log.bytes() > core.config.log_tail_bytes + core.config.disk_lag_bytes {
+        if core.log.bytes() > core.config.log_limit_bytes() {
             return Err(ProposeError::LogFull);
         }
         Ok(())

@@ -124,11 +124,15 @@ impl Leader {
         reached_by_majority(core.voters().map(counts)) == Some(true)
     }
 
-    /// The voter that should lead next: one with room on its disk if there is any, and of these the
-    /// one that has most of the log. `None` if no other voter can lead.
+    /// The voter that should lead next: one with room on its disk if there is any, of these one that
+    /// doesn't lag in applying entries, and of these the one that has most of the log. `None` if no
+    /// other voter can lead.
     pub fn best_successor(&self, core: &Core, now: Time) -> Option<NodeId> {
         let others = core.voters().filter(|&voter| self.can_take_over(core, voter, now));
-        others.max_by_key(|voter| (self.progress[voter].has_room, self.progress[voter].matched))
+        others.max_by_key(|voter| {
+            let progress = &self.progress[voter];
+            (progress.has_room, !progress.is_lagging, progress.matched)
+        })
     }
 
     /// Whether another voter can lead now. One with a full disk can do so only if this node can't

@@ -66,6 +66,8 @@ pub struct Progress {
     pub has_room: bool,
     /// Whether its state machine works, as it last said.
     pub is_serving: bool,
+    /// Whether it has much more to apply than another voter, as the caller says.
+    pub(super) is_lagging: bool,
     /// Whether its disk has less than it had acknowledged. Such a follower doesn't count for
     /// commits, gets no entries and isn't chosen as the next leader. It has to be rebuilt with a
     /// new id.
@@ -136,6 +138,7 @@ impl Progress {
             is_fetching: false,
             has_room: true,
             is_serving: true,
+            is_lagging: false,
             rolled_back: false,
             removal: None,
         }

@@ -283,6 +283,16 @@ impl Raft {
         }
     }
 
+    /// Sets whether a node has much more to apply than another voter. If it is this node, it lets the
+    /// others campaign first. If it is a follower of this node, it is the last choice for a handover.
+    pub fn set_lagging(&mut self, node: NodeId, is_lagging: bool) {
+        if node == self.id() {
+            self.core.is_lagging = is_lagging;
+        } else if let Some(progress) = self.progress_of(node) {
+            progress.is_lagging = is_lagging;
+        }
+    }
+
     /// Notes that the messages in flight to a node are lost.
     pub fn link_lost(&mut self, node: NodeId) {
         if let Some(progress) = self.progress_of(node) {

@@ -121,6 +121,13 @@ impl Raft {
         self.core.log.bytes()
     }
 
+    /// About how many bytes of entries wait to be applied. It is zero while they fit into the tail of
+    /// the log that stays in memory anyway, or none of them is committed.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        let has_backlog = self.core.backlog_exceeds(self.core.config.log_tail_bytes);
+        if has_backlog { self.core.log.bytes() } else { 0 }
+    }
+
     /// The configuration in use: the latest one in the log, committed or not.
     pub fn membership(&self) -> &Membership {
         self.core.membership()

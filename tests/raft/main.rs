@@ -4,6 +4,7 @@
 //!   output records everything that the nodes send, write and apply. After a change, run the tests
 //!   with `UPDATE_GOLDENFILES=1` and check whether the difference is right. `STORY=election` runs
 //!   only that script.
+//! - [`backlog`] tests followers that apply entries more slowly than they arrive.
 //! - [`forged`] tests messages that hardly ever occur, such as those of an incorrect leader.
 //! - [`random_messages`] sends random messages to a node, which must not panic.
 //!
@@ -11,6 +12,7 @@
 //! simulator in `tests/sim` also tests consensus, with random schedules and faults.
 
 mod arguments;
+mod backlog;
 mod disk;
 mod forged;
 mod harness;
