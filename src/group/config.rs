@@ -36,6 +36,9 @@ pub struct Config {
     /// taken. If the last snapshot was larger, its size counts instead, up to half of what the data
     /// set can take.
     pub snapshot_log_bytes: u64,
+    /// A new snapshot is also taken once the entries since the last one would take this long to
+    /// apply again, plus the time that it takes to load the data.
+    pub snapshot_replay_time: Duration,
     /// About how many keys a piece of a snapshot contains.
     pub snapshot_piece_keys: usize,
     /// The largest number of such pieces that wait to be written.
@@ -104,6 +107,7 @@ impl Config {
             request_timeout: Duration::from_secs(3),
             lost_after: Duration::from_secs(60),
             snapshot_log_bytes: 64 << 20,
+            snapshot_replay_time: Duration::from_secs(2),
             snapshot_piece_keys: 1024,
             snapshot_pieces_under_way: 8,
             longest_snapshot_refusal: Duration::from_secs(300),

@@ -15,6 +15,7 @@ use super::messages::{PeerMessage, Probe};
 use super::requests::large_entry::Draft;
 use super::requests::pending::Ticket;
 use super::requests::writes::Writes;
+use super::snapshots::replay::ReplayTime;
 use super::time::log_clock::{ClockReading, LogClock, Now};
 use crate::acl::Users;
 use crate::encoding::Arena;
@@ -82,6 +83,7 @@ pub struct Core {
     pub fsm: Fsm,
     /// The last entry that was applied to `fsm`.
     pub applied: EntryId,
+    pub replay_time: ReplayTime,
     pub clock: LogClock,
     pub early_users: Option<EarlyUsers>,
     /// The writes of clients that are in the log, but not applied.
@@ -122,6 +124,7 @@ impl Core {
         Self {
             applied,
             early_users: EarlyUsers::at_start(&config, &raft, &fsm),
+            replay_time: ReplayTime::default(),
             clock: LogClock::default(),
             evictions: Evictions::new(config.memory.eviction, raft.seed()),
             writes: Writes::default(),

@@ -11,6 +11,7 @@ use super::effects::{CanWait, Effects, Input, Output, RunEvent};
 use super::integrity::clone_check::Runs;
 use super::integrity::rollback_check::DiskCheck;
 use super::integrity::state_check::Agreement;
+use super::members::lag::Lag;
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
@@ -51,6 +52,7 @@ pub struct Group {
     pub(super) runs: Runs,
     pub(super) memory: Memory,
     pub(super) wall_clocks: WallClocks,
+    pub(super) lag: Lag,
     agreement: Agreement,
     applier: Applier,
     stopping: Option<Stopping>,
@@ -93,6 +95,7 @@ impl Group {
             passwords: Passwords::default(),
             memory,
             wall_clocks: WallClocks::default(),
+            lag: Lag::default(),
             applier: Applier::default(),
             stopping: None,
         }
@@ -128,6 +131,7 @@ impl Group {
             Input::Run(node, RunEvent::Connected(run)) if self.runs.of(node) == Some(run) => {}
             Input::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
+                    self.lag.forget(node);
                     self.disk_check.on_connected(core, node);
                 }
                 self.runs.on_event(core, now.time, node, event);
@@ -136,6 +140,7 @@ impl Group {
                 core.raft.connection_closed(now.time, node);
                 self.runs.forget(node);
                 self.memory.forget(node);
+                self.lag.forget(node);
                 self.passwords.tags.remove(&node);
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
@@ -193,6 +198,7 @@ impl Group {
 
     fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
         let core = &mut self.core;
+        self.lag.on_message(core, now.time, from, &message);
         match message {
             PeerMessage::Raft { envelope, .. } if envelope.from != from => {
                 let (sender, claimed) = (core.raft.name_of(from), core.raft.name_of(envelope.from));
@@ -235,7 +241,7 @@ impl Group {
             PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
             PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
             PeerMessage::Removed => core.raft.note_removed(),
-            PeerMessage::KeyProofs(_) | PeerMessage::Problems(_) => {}
+            PeerMessage::KeyProofs(_) | PeerMessage::Problems(_) | PeerMessage::Applied(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
             | PeerMessage::Inquiry(_)
@@ -319,6 +325,7 @@ impl Group {
             turn.has_more_work |= self.applier.apply(core, streams, agreement, now, reclaim);
         }
         core.note_memory();
+        self.lag.advance(core, now.time);
         if let Some(timeout) = core.fsm.election_timeout() {
             core.raft.set_election_timeout(now.time, timeout.duration());
         }
@@ -328,6 +335,7 @@ impl Group {
             turn.has_more_work |= has_keys && streams.serve_ready(core, now);
             snapshots.backups.advance(core, &mut snapshots.own, streams.confirmed);
             snapshots.send_snapshots(core, now.time, &turn.ready.snapshot_to);
+            snapshots.skip_backlog(core, now.time, &self.lag);
             turn.has_more_work |= snapshots.advance(core, now);
         } else {
             turn.ready.snapshot_to.iter().for_each(|&node| core.raft.snapshot_ended(node));
@@ -425,6 +433,7 @@ impl Group {
             self.agreement.wake_at(),
             self.disk_check.wake_at(&self.core),
             self.runs.wake_at(),
+            self.lag.wake_at(),
         ];
         times.into_iter().flatten().min()
     }

@@ -28,6 +28,8 @@ pub enum PeerMessage {
     Memory(MemoryReport),
     /// The problems that the sender sees, in place of those it has sent before. This needs format 3.
     Problems(Vec<Problem>),
+    /// The last index that the sender has applied, five times a second from format 4 on.
+    Applied(Index),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.

@@ -117,6 +117,18 @@ impl Group {
         }
     }
 
+    /// Whether this node is so far behind its leader that its reads may time out.
+    pub(crate) fn is_behind_leader(&self) -> bool {
+        self.lag.is_behind_leader()
+    }
+
+    /// Whether this node follows a leader, and requests wait for entries that it hasn't applied.
+    pub(crate) fn is_lagging_follower(&self, now: Time) -> bool {
+        let raft = &self.core.raft;
+        let follows = !self.core.leads && raft.leader().is_some() && !raft.is_in_failover();
+        follows && (self.lag.is_behind_leader() || self.lag.has_backlog(now))
+    }
+
     /// Whether this node trusts its data.
     pub(crate) fn serves(&self) -> bool {
         self.core.fault.is_none()

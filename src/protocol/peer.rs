@@ -83,6 +83,7 @@
 //!        50 snapshot chunk      last id, offset u64, length u32, bytes …
 //!        51 snapshot needed     since u64
 //!        52 problems (format 3) count u32, (severity u8, node u128, peer u128, text) …
+//!        53 applied (format 4)  index u64
 //!        64 ask for state hash  index u64, 0
 //!        65 state hash          index u64, 0 | 1, hash u64
 //!        66 hash of majority    index u64, 0 | 1, hash u64
@@ -166,6 +167,7 @@ impl LinkClass {
             | PeerMessage::KeyProofs(_)
             | PeerMessage::Report(_)
             | PeerMessage::Problems(_)
+            | PeerMessage::Applied(_)
             | PeerMessage::RunQuestion(_)
             | PeerMessage::RunAnswer(_)
             | PeerMessage::RelayQuestion

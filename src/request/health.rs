@@ -18,6 +18,8 @@ pub enum Availability {
     NotServing,
     /// The node belongs to a shard that isn't added, or was restored.
     Unlisted,
+    /// The node is so far behind its leader that its reads may time out.
+    Lagging,
 }
 
 impl Availability {
@@ -29,6 +31,7 @@ impl Availability {
             Self::Unlisted => {
                 Some("LOADING this node's shard isn't a part of the cluster: see its status")
             }
+            Self::Lagging => Some("LOADING this node lags behind its leader: use another node"),
             Self::NoLeader => Some("MASTERDOWN this node has no leader: use another node"),
             Self::NotServing => Some("MASTERDOWN this node doesn't trust its data: use another"),
         }

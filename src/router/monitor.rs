@@ -112,6 +112,7 @@ impl Monitor {
             _ if !group.serves() => Availability::NotServing,
             _ if !self.is_ready(raft) => Availability::Loading,
             Some(since) if now.since(since) >= ELECTION_GRACE => Availability::NoLeader,
+            _ if group.is_behind_leader() => Availability::Lagging,
             Some(since) if now.since(since) >= raft.election_timeout() => Availability::Interrupted,
             _ if raft.leads_without_majority(now) => Availability::Interrupted,
             _ => Availability::Serving,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::group::requests::pending::NO_LEADER;
 use crate::raft::{Membership, NodeId, Raft};
 
 /// If more peer addresses than this are known, those of former members are forgotten.
@@ -10,6 +11,9 @@ const MAX_PEER_ADDRESSES: usize = 2 * Membership::LIMIT;
 /// An error names at most this many members that can't be reached.
 const MAX_NAMES_IN_ERROR: usize = 4;
 
+/// The reason why a request has had no effect on a follower that has a leader.
+const LAGGING: &str = "this node lags behind the log, not applied: use another node";
+
 /// The other nodes.
 #[derive(Debug, Default)]
 pub struct Peers {
@@ -17,6 +21,8 @@ pub struct Peers {
     unreachable: BTreeSet<NodeId>,
     /// What errors say about these nodes; empty if a majority can be reached.
     no_majority: String,
+    /// Whether this node has a leader, and its requests wait because it lags behind.
+    pub is_lagging: bool,
     addresses: BTreeMap<NodeId, String>,
     /// The members when `addresses` was last updated.
     addresses_of: Option<Membership>,
@@ -38,8 +44,11 @@ impl Peers {
     }
 
     /// The reason for an error. If too few voters can be reached for a majority, it names the
-    /// unreachable ones.
+    /// unreachable ones. A follower that only lags doesn't claim to have no leader.
     pub fn with_cause(&self, reason: &str) -> String {
+        if self.is_lagging && self.no_majority.is_empty() && reason == NO_LEADER {
+            return LAGGING.to_owned();
+        }
         [reason, &self.no_majority].concat()
     }
 

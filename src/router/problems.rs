@@ -96,6 +96,10 @@ impl Problems {
                 about(raft, node, Severity::Broken, "has a full disk: free space")
             } else if now >= since + STALLED_AFTER && raft.membership().is_voter(node) {
                 stalled(raft, node)
+            } else if node == raft.id() && group.is_behind_leader() {
+                let text =
+                    "lags behind the leader, so it isn't ready: check its processor and disk";
+                about(raft, node, Severity::Broken, text)
             } else if node == raft.id() && !self.is_ready {
                 about(raft, node, Severity::Absent, "hasn't caught up yet")
             } else {

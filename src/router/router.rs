@@ -158,6 +158,7 @@ impl Router {
         self.group.listen(self.subscribers.listens(), tracks || !waiters.is_empty(), tracks);
         self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
         self.pass_on_events(now.time);
+        self.clients.peers.is_lagging = self.group.is_lagging_follower(now.time);
         self.expire(now.time);
         let Clients { waiters, replies, .. } = &mut self.clients;
         for (ticket, attempt, claim) in waiters.advance(&self.group, replies) {

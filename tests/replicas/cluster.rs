@@ -2,6 +2,7 @@
 //! pass by the millisecond, and decides which messages are lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
 
 use crate::files::Files;
 use crate::old_program::{is_too_new, release};
@@ -29,6 +30,8 @@ pub struct Node {
     disk: Vec<DiskWrite>,
     /// The long calls that have not run yet.
     pub work: Vec<Work>,
+    /// For how long the first of them has run, if the node has a slow worker.
+    worked_ms: u64,
     pub journal: Recovered,
     pub run: Run,
     pub files: Files,
@@ -62,6 +65,8 @@ pub struct Cluster {
     /// The journal's size at which nodes take snapshots. If it is not the default, nodes also keep
     /// no applied entries in memory.
     pub snapshot_log_bytes: u64,
+    /// The time of applied entries at which nodes take snapshots; by default they never do.
+    pub snapshot_replay_time: Duration,
     pub limits: Limits,
     pub applied_bytes_per_turn: usize,
     pub max_backlog_bytes: usize,
@@ -74,6 +79,8 @@ pub struct Cluster {
     pub stuck_disks: BTreeSet<NodeId>,
     /// Whether no node completes a long call.
     pub stuck_workers: bool,
+    /// How long each long call takes on these nodes. On others it takes a millisecond.
+    pub long_call_ms: BTreeMap<NodeId, u64>,
     /// How long a write takes at most until it is durable.
     pub fsync_ms: u64,
     /// Nodes whose processes are paused. Their messages wait.
@@ -164,6 +171,7 @@ impl Cluster {
             is_memory_default: false,
             machine_limit_bytes: 1 << 30,
             snapshot_log_bytes: u64::MAX,
+            snapshot_replay_time: Duration::MAX,
             limits: Limits::default(),
             applied_bytes_per_turn: Config::new("", 0).applied_bytes_per_turn,
             max_backlog_bytes: Config::new("", 0).max_backlog_bytes,
@@ -172,6 +180,7 @@ impl Cluster {
             expects_faults: false,
             stuck_disks: BTreeSet::new(),
             stuck_workers: false,
+            long_call_ms: BTreeMap::new(),
             fsync_ms: 1,
             paused: BTreeSet::new(),
             loses_snapshot_messages: false,
@@ -219,6 +228,7 @@ impl Cluster {
             evidence: self.evidence.get(&id(number)).cloned().unwrap_or_default(),
             cluster: (!journal.entries.is_empty()).then_some(CLUSTER),
             snapshot_log_bytes: self.snapshot_log_bytes,
+            snapshot_replay_time: self.snapshot_replay_time,
             memory: self.memory,
             default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
             machine_limit_bytes: self.machine_limit_bytes,
@@ -240,6 +250,7 @@ impl Cluster {
             router,
             inbox: Vec::new(),
             work: Vec::new(),
+            worked_ms: 0,
             disk: Vec::new(),
             journal,
             run,
@@ -421,7 +432,10 @@ impl Cluster {
     fn run_one_ms(&mut self) {
         self.now_ms += 1;
         for (&id, node) in &mut self.nodes {
-            if !self.stuck_workers {
+            node.worked_ms = if node.work.is_empty() { 0 } else { node.worked_ms + 1 };
+            let is_done = self.long_call_ms.get(&id).is_none_or(|&ms| node.worked_ms >= ms);
+            if is_done && !self.stuck_workers {
+                node.worked_ms = 0;
                 node.inbox.extend(node.work.drain(..).map(|work| Input::Worked(work.run())));
             }
             if !self.stuck_disks.contains(&id) && self.now_ms.is_multiple_of(self.fsync_ms) {

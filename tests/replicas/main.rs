@@ -21,6 +21,7 @@ mod files;
 mod forwarded_writes;
 mod full_disk;
 mod health;
+mod lag;
 mod lease_reads;
 mod long_entries;
 mod members;

@@ -76,11 +76,11 @@ const FOLDERS: [(&str, &str); 7] = [
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
          requests/pending requests/long_calls snapshots/jobs messages tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
-         requests/reads requests/writes requests/large_entry auth/early_users core \
+         requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
-         members/tasks integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
+         members/tasks members/lag integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
          capacity/victims capacity/admission requests/streams time/ticks requests/apply requests/scripts requests/prepare group status \
          requests/lease_reads requests/submit",
     ),

@@ -4,6 +4,7 @@
 //! proposes those steps to Raft, and touches no key.
 
 pub(super) mod joining;
+pub(super) mod lag;
 mod lookup;
 pub(super) mod rebuild;
 pub(super) mod removal;

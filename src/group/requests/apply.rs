@@ -69,6 +69,7 @@ impl Applier {
             };
             let entry = core.raft.next_committed().expect("the entry was just applied");
             work_bytes += entry.size() + core.fsm.last_work_bytes();
+            core.replay_time.add_work(entry.size(), core.fsm.last_work_bytes());
             core.applied = entry.id;
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
             core.counts.expired += core.fsm.last_expired_count() as u64;
@@ -89,6 +90,7 @@ impl Applier {
         }
         core.out.slowest_commit = self.take_slowest_commit(core, now.time);
         core.out.work.extend(streams.long_calls.next_for_entry(&mut core.fsm));
+        core.replay_time.end_turn(now.time, core.fsm.awaits_job());
         core.raft.has_committed() && core.fault.is_none() && !core.fsm.awaits_job()
     }
 
@@ -160,6 +162,7 @@ impl Applier {
             );
         }
         if reply.is_none() {
+            core.replay_time.add_work(0, core.fsm.last_work_bytes());
             self.unfinished = Some(proposal);
         }
         reply

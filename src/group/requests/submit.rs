@@ -178,6 +178,7 @@ impl Group {
     /// the entry.
     pub(crate) fn note_seen(&mut self, ticket: Ticket, entry: EntryId) {
         if entry > self.core.applied {
+            self.lag.on_leader_reply(&self.core, entry.index);
             let stream = self.streams.open(ticket);
             stream.last_write = stream.last_write.max(entry);
         }

@@ -15,9 +15,9 @@ pub enum SnapshotMessage {
         /// The size of the file.
         size_bytes: u64,
     },
-    /// A node whose state is wrong requests a snapshot from the leader.
+    /// A node whose state is wrong, or far behind, requests a snapshot from the leader.
     RequestSnapshot {
-        /// The last index that the node has applied. An older snapshot is of no use.
+        /// The index that the snapshot has to cover. An older one is of no use.
         since: Index,
     },
     /// The follower requests the next chunk.

@@ -5,5 +5,6 @@
 
 pub(super) mod backups;
 pub(super) mod jobs;
+pub(super) mod replay;
 pub(super) mod take;
 pub(super) mod transfer;

@@ -1,13 +1,14 @@
 //! Taking snapshots of this node's own state.
 //!
-//! When the journal has grown enough, the state machine starts to hand out its keys in pieces, some
-//! per turn, while the node goes on applying entries. Only a few pieces wait for the disk at a
-//! time, so a slow disk delays the snapshot and nothing else. The file gets its final name once the
-//! journal is durable up to the snapshot's last entry.
+//! When the journal has grown enough, or its entries have taken long enough, the state machine starts
+//! to hand out its keys in pieces, some per turn, while the node goes on applying entries. Only a few
+//! pieces wait for the disk at a time, so a slow disk delays the snapshot and nothing else. The file
+//! gets its final name once the journal is durable up to the snapshot's last entry.
 
 use std::time::Duration;
 
 use super::jobs::{SnapshotInfo, SnapshotJob};
+use super::replay::loading_time;
 use crate::fsm::SnapshotProgress;
 use crate::group::core::Core;
 use crate::mutants::{self, Mutant};
@@ -22,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 struct OwnSnapshot {
     last: EntryId,
     begun: Time,
+    /// The node's replay time when the snapshot began.
+    replay_time: Duration,
     pieces_under_way: usize,
     /// Whether the state machine has handed out all pieces.
     is_complete: bool,
@@ -39,12 +42,14 @@ pub struct OwnSnapshots {
     /// The index of the newest snapshot, and about its size before compression. The work of a
     /// snapshot goes by this size.
     uncompressed: (Index, u64),
+    /// The part of the node's replay time that the newest snapshot covers.
+    pub covered_replay_time: Duration,
     current: Option<OwnSnapshot>,
     rest_until: Time,
     /// Whether the journal has yet to report its size without the entries that the last own
     /// snapshot covers. Until then, the size is too large and would start another snapshot.
     pub awaits_compaction: bool,
-    /// A follower with a wrong state needs a snapshot that is not older than this.
+    /// A follower with a wrong state or a long backlog needs a snapshot that is not older than this.
     pub needed_since: Index,
     /// A backup needs a snapshot that is not older than this.
     pub backup_since: Index,
@@ -53,25 +58,43 @@ pub struct OwnSnapshots {
 }
 
 impl OwnSnapshots {
-    /// Starts a snapshot if a backup or a follower with a wrong state needs one, or if the journal
-    /// since the last one is larger than the setting and than the last snapshot. So the work stays
-    /// in proportion to the writes.
+    /// Whether the journal since the last snapshot is larger than the setting and than that snapshot.
+    /// So the work stays in proportion to the writes.
     ///
     /// The size of the last snapshot counts only up to half of the data set's limit. When a node
     /// starts, it holds the journal in memory besides the data set. If both were as large as
     /// possible, it could run out of memory at each start.
+    fn is_journal_large(&self, core: &Core) -> bool {
+        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(self.uncompressed.1));
+        let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
+        let limit_bytes = core.config.snapshot_log_bytes.max(last_bytes.min(max_bytes));
+        // A snapshot covers only applied entries. Without the second condition, a node with a large
+        // backlog would take one after the other.
+        let applied_bytes = || self.journal_bytes.saturating_sub(core.raft.backlog_bytes() as u64);
+        self.journal_bytes > limit_bytes && applied_bytes() > limit_bytes / 2
+    }
+
+    /// Whether a start would take longer to apply the entries since the last snapshot than the
+    /// setting and the loading of the data together. Writing a snapshot takes about as long as loading
+    /// it, so here too the work stays in proportion to that of the entries.
+    fn is_replay_long(&self, core: &Core) -> bool {
+        if mutants::on(Mutant::WorkStartsNoSnapshot) {
+            return false;
+        }
+        let replay_time = core.replay_time.total() - self.covered_replay_time;
+        let excess = replay_time.checked_sub(core.config.snapshot_replay_time);
+        excess.is_some_and(|excess| excess >= loading_time(&core.fsm))
+    }
+
+    /// Starts a snapshot if one is due, or if a backup or a follower needs one.
     pub fn start(&mut self, core: &mut Core, now: Time) {
         let newest = self.newest.map_or(Index(0), |newest| newest.last.index);
         if self.uncompressed.0 != newest {
             self.uncompressed = (newest, core.fsm.snapshot_bytes());
         }
-        let last_bytes = self.newest.map_or(0, |it| it.size_bytes.max(self.uncompressed.1));
-        let max_bytes = core.config.memory.bytes.max(core.fsm.memory_bytes()) / 2;
-        let last_bytes = last_bytes.min(max_bytes);
         let is_needed = newest < self.backup_since
             || (newest < self.needed_since && self.needed_since <= core.applied.index);
-        let is_due =
-            is_needed || self.journal_bytes > core.config.snapshot_log_bytes.max(last_bytes);
+        let is_due = is_needed || self.is_journal_large(core) || self.is_replay_long(core);
         let is_incomplete = core.fsm.is_applying() || core.raft.is_loading();
         let is_busy = self.current.is_some() || self.awaits_compaction || is_incomplete;
         let last = core.raft.applied();
@@ -87,9 +110,14 @@ impl OwnSnapshots {
         let head = Box::new(core.fsm.begin_snapshot());
         log::info!("{} takes a snapshot at {last}", core.config.name);
         core.out.snapshots.push(SnapshotJob::Begin { meta, head });
-        let (pieces_under_way, is_complete, is_finishing) = (0, false, false);
-        self.current =
-            Some(OwnSnapshot { last, begun: now, pieces_under_way, is_complete, is_finishing });
+        self.current = Some(OwnSnapshot {
+            last,
+            begun: now,
+            replay_time: core.replay_time.total(),
+            pieces_under_way: 0,
+            is_complete: false,
+            is_finishing: false,
+        });
     }
 
     /// Hands out the next pieces. Returns whether there is more for the next turn.
@@ -164,6 +192,7 @@ impl OwnSnapshots {
         // A snapshot that was received in the meantime may be newer.
         if self.newest.is_none_or(|newest| newest.last.index < last.index) {
             self.newest = Some(SnapshotInfo { last, size_bytes });
+            self.covered_replay_time = own.replay_time;
             core.out.snapshot_taken = Some(last);
             self.awaits_compaction = true;
         }

@@ -12,6 +12,9 @@
 //! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
 //!   never holds both. Another thread would take them from its own pool of the allocator, whose
 //!   memory later writes couldn't reuse.
+//! - *Skipping:* a follower may have all entries, but apply them too slowly. Once one has waited for
+//!   as long as a snapshot would take, the follower requests a snapshot that covers it. Otherwise it
+//!   could fall behind by hours with a few megabytes of entries, and its next start would take as long.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
 
@@ -22,10 +25,13 @@ use bytes::Bytes;
 
 use super::backups::Backups;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
+use super::replay::loading_time;
 use super::take::OwnSnapshots;
+use crate::format::Format;
 use crate::fsm::Restore;
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
+use crate::group::members::lag::Lag;
 use crate::group::messages::PeerMessage;
 use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
@@ -44,6 +50,12 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long offers are refused after the first snapshot that didn't fit on the disk.
 const FIRST_REFUSAL: Duration = Duration::from_secs(2);
 
+/// A follower skips its backlog if an entry has waited this long, plus the time of a snapshot.
+const SKIP_AFTER: Duration = Duration::from_secs(5);
+
+/// A snapshot is written, sent, checked and loaded. Each step takes about as long as the last.
+const STEPS_OF_TRANSFER: u32 = 4;
+
 /// A snapshot that this leader sends to a follower. It doesn't change as long as its file can be
 /// read, even if messages get lost. If each newer snapshot replaced it, a follower might never get
 /// a complete one.
@@ -55,8 +67,8 @@ struct Sending {
     /// Whether the follower has the snapshot. Then the journal still keeps the entries behind it,
     /// until the follower has caught up with the entries in memory.
     has_arrived: bool,
-    /// Whether the follower has requested the snapshot to replace a wrong state. Its log doesn't
-    /// need one.
+    /// Whether the follower has requested the snapshot to replace a wrong state, or to skip its
+    /// backlog. Its log doesn't need one.
     is_repair: bool,
     heard_at: Time,
     offered_at: Time,
@@ -102,6 +114,10 @@ pub struct Snapshots {
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     refusal: Option<Refusal>,
+    /// The index up to which this follower wants to skip its backlog at least, if it does.
+    skip_to: Option<Index>,
+    /// The time from which it may request a snapshot for that again.
+    request_at: Time,
     /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
     loading: Option<Box<Restore>>,
 }
@@ -142,6 +158,44 @@ impl Snapshots {
         more
     }
 
+    /// Requests a snapshot if that is quicker than applying this follower's backlog.
+    ///
+    /// Only a node that is far behind its leader takes over that snapshot. If the leader shares the
+    /// backlog, little is gained, and all followers would be loading at once. Before format 4 a node
+    /// may not know that yet, so it asks anyway, and the offer tells it how far the leader is.
+    pub fn skip_backlog(&mut self, core: &mut Core, now: Time, lag: &Lag) {
+        if mutants::on(Mutant::BacklogNeverSkipped) {
+            return;
+        }
+        let is_behind = lag.is_behind_leader();
+        let is_behind = if mutants::on(Mutant::SharedBacklogSkipped) { true } else { is_behind };
+        if self.receiving.is_some() {
+            // The transfer is worth finishing unless this node has nearly caught up by itself.
+            self.skip_to.take_if(|_| !is_behind);
+            return;
+        }
+        self.skip_to = None;
+        let Some((since, waited)) = lag.overdue(now) else { return };
+        let Some(leader) = core.raft.leader().filter(|_| !core.leads) else { return };
+        let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
+        if !is_quicker || since <= core.applied.index || core.raft.is_loading() {
+            return;
+        }
+        self.skip_to = is_behind.then_some(since);
+        let asks = is_behind || core.fsm.format() < Format::V4;
+        if asks && now >= self.request_at && !self.refuses_offers(now) {
+            self.request_at = now + RESEND_DELAY;
+            core.send(leader, PeerMessage::Snapshot(SnapshotMessage::RequestSnapshot { since }));
+        }
+    }
+
+    fn refuses_offers(&self, now: Time) -> bool {
+        if mutants::on(Mutant::SnapshotNeverRefused) {
+            return false;
+        }
+        self.refusal.is_some_and(|refusal| now < refusal.since + refusal.length)
+    }
+
     /// Starts to send the newest snapshot to followers that need entries which the journal no
     /// longer has.
     pub fn send_snapshots(&mut self, core: &mut Core, now: Time, nodes: &[NodeId]) {
@@ -155,7 +209,7 @@ impl Snapshots {
         }
     }
 
-    /// Sends a snapshot to a follower whose state is wrong. If the newest one is too old, a new one
+    /// Sends a snapshot to a follower that has requested one. If the newest one is too old, a new one
     /// is taken first.
     fn send_repair(&mut self, core: &mut Core, now: Time, from: NodeId, since: Index) {
         if !core.leads || core.fault.is_some() || !core.raft.membership().contains(from) {
@@ -253,10 +307,10 @@ impl Snapshots {
     ) {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
-                let refuses = self.refusal.is_some_and(|it| now.time < it.since + it.length);
-                let refuses =
-                    if mutants::on(Mutant::SnapshotNeverRefused) { false } else { refuses };
-                if needs_offered(core, now.time, from, last, is_wrong) && !refuses {
+                // The state is to be replaced by one that has at least this index.
+                let since = if is_wrong { Some(core.applied.index) } else { self.skip_to };
+                let is_needed = needs_offered(core, now.time, from, last, since);
+                if is_needed && !self.refuses_offers(now.time) {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
                 }
             }
@@ -389,9 +443,18 @@ impl Snapshots {
             SnapshotReport::Complete { meta, size_bytes, restore } => {
                 let last = meta.last;
                 self.refusal = None;
+                // If this node has got there by itself meanwhile, the file has replaced its own.
+                if let Some(own) = self.own.newest.as_mut().filter(|own| own.last == last) {
+                    own.size_bytes = size_bytes;
+                }
                 let receiving = self.receiving.take_if(|it| it.last == last);
                 let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
-                if term.is_some_and(|term| core.raft.snapshot_received(now.time, term, meta)) {
+                let is_taken_over = term.is_some_and(|term| {
+                    core.raft.snapshot_received(now.time, term, meta.clone())
+                        || (self.skip_to.is_some() && core.raft.skip_to_snapshot(meta))
+                });
+                if is_taken_over {
+                    self.skip_to = None;
                     self.own.newest = Some(SnapshotInfo { last, size_bytes });
                     self.loading = Some(restore);
                     core.raft.set_loading(now.time, true);
@@ -422,6 +485,7 @@ impl Snapshots {
         let fsm = self.loading.as_ref().expect("a snapshot comes with its head").stand_in();
         assert_eq!(fsm.applied(), last.index.0, "Raft asks for the snapshot that was received");
         self.own.abandon(core);
+        self.own.covered_replay_time = core.replay_time.total();
         core.counts.snapshots_installed += 1;
         log::info!("{} has installed the snapshot at {last}, and loads it", core.config.name);
         let old = std::mem::replace(&mut core.fsm, fsm);
@@ -450,15 +514,22 @@ impl Snapshots {
     }
 }
 
-/// Tells Raft about an offered snapshot. Returns whether this node needs it.
-fn needs_offered(core: &mut Core, now: Time, from: NodeId, last: EntryId, is_wrong: bool) -> bool {
+/// Tells Raft about an offered snapshot. Returns whether this node needs it: for its log, or because
+/// it has requested one that is not older than `since`.
+fn needs_offered(
+    core: &mut Core,
+    now: Time,
+    from: NodeId,
+    last: EntryId,
+    since: Option<Index>,
+) -> bool {
     if core.raft.leader() != Some(from) || !last.index.is_sane() {
         return false;
     }
-    let repairs_state = is_wrong && last.index >= core.applied.index;
+    let is_requested = since.is_some_and(|since| last.index >= since);
     let is_later = core.raft.snapshot_offered(now, last);
     if mutants::on(Mutant::OlderSnapshotInstalled) {
         return true;
     }
-    repairs_state || is_later
+    is_requested || is_later
 }

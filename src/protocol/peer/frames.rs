@@ -51,6 +51,7 @@ const MEMORY: u8 = 45;
 const PASS_ON: u8 = 46;
 const PASSED_ON: u8 = 47;
 const PROBLEMS: u8 = 52;
+const APPLIED: u8 = 53;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -202,6 +203,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
         PeerMessage::Memory(report) => (MEMORY, *report).encode(buffer),
         PeerMessage::Problems(problems) => (PROBLEMS, problems.clone()).encode(buffer),
+        PeerMessage::Applied(index) => (APPLIED, *index).encode(buffer),
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -298,6 +300,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
         MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * Evidence::LIMIT)?),
+        APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;

@@ -213,6 +213,14 @@ fn an_inquiry_that_repeats_an_id_is_refused() {
 }
 
 #[test]
+fn the_bytes_of_format_4_do_not_change() {
+    let message = PeerMessage::Applied(Index(0x0107));
+    let frame = encoded(&message);
+    assert_eq!(frame[FRAME_HEAD_BYTES..], [53, 7, 1, 0, 0, 0, 0, 0, 0]);
+    assert_eq!(decoded(&frame), Ok(Some(message)));
+}
+
+#[test]
 fn the_bytes_of_format_2_do_not_change() {
     let claim =
         Claim { login: Login { user: 5, password: NonZeroU64::new(6) }, ..Claim::default() };

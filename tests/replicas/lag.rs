@@ -1,0 +1,274 @@
+//! Entries that take long to apply: snapshots bound their replay, and a node that lags behind the
+//! others neither leads nor draws clients.
+
+use std::time::Duration;
+
+use raftcache::format::Format;
+use raftcache::group::{Config, Input};
+use raftcache::raft::NodeId;
+use raftcache::request::{Availability, ErrorKind, Reply};
+
+use crate::cluster::{Cluster, id};
+use crate::collections::call;
+use crate::health::availability;
+use crate::{all_agree, error, get, is_stored, set, value, warnings};
+
+/// The formats of this release and of the one before.
+const FORMATS: [Format; 2] = [Format::V3, Format::V4];
+
+/// A call that goes to the worker thread.
+const LONG_CALL: &str = "SUNIONSTORE copy s";
+
+/// Starts a cluster with a set `s`, on which [`LONG_CALL`] is long.
+fn with_set(count: u128, format: Format, change: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = Cluster::with(count, |it| {
+        it.format = format;
+        it.applied_bytes_per_turn = 2000;
+        it.snapshot_replay_time = Config::new("", 0).snapshot_replay_time;
+        change(it);
+    });
+    cluster.run_ms(200);
+    let members: String = (0..200).map(|number| format!(" m{number}")).collect();
+    cluster.call(id(1), 1, call(&format!("SADD s{members}")));
+    cluster.run_ms(200);
+    cluster
+}
+
+/// Sends long calls to the leader, each after the reply to the last.
+fn run_long_calls(cluster: &mut Cluster, count: usize) {
+    for _ in 0..count {
+        let reply = cluster.call(cluster.leader().unwrap(), 1, call(LONG_CALL));
+        assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+    }
+}
+
+/// Leaves a follower with this many tenths of a second to apply.
+fn fall_behind(cluster: &mut Cluster, node: NodeId, tenths: usize) {
+    cluster.long_call_ms.insert(node, 100);
+    run_long_calls(cluster, tenths);
+}
+
+fn snapshots_written(cluster: &Cluster, node: NodeId) -> u64 {
+    cluster.nodes[&node].router.counts().snapshots_written
+}
+
+/// Restarts a single node, and returns the time until it confirms a write.
+fn restart_ms(cluster: &mut Cluster) -> u64 {
+    let begun_ms = cluster.now_ms;
+    cluster.restart(id(1));
+    cluster.run_until("the replay", |it| availability(it, id(1)) == Availability::Serving);
+    assert!(is_stored(&cluster.call(id(1), 1, set("k", "v"))));
+    cluster.now_ms - begun_ms
+}
+
+/// Ends the leader's process, and returns the next leader and the time until it was elected.
+fn fail_over(cluster: &mut Cluster) -> (NodeId, u64) {
+    let begun_ms = cluster.now_ms;
+    cluster.end_process(cluster.leader().unwrap());
+    cluster.run_until("a leader", |it| it.leader().is_some());
+    (cluster.leader().unwrap(), cluster.now_ms - begun_ms)
+}
+
+/// The followers, first the one that campaigns first in a failover.
+fn followers(cluster: &Cluster) -> [NodeId; 2] {
+    let [_, one, another] = cluster.roles();
+    [one.min(another), one.max(another)]
+}
+
+#[test]
+fn long_calls_start_a_snapshot_every_few_seconds_so_a_start_is_short() {
+    let mut cluster = with_set(1, Format::V3, |it| _ = it.long_call_ms.insert(id(1), 100));
+    run_long_calls(&mut cluster, 190);
+    assert!((8..=10).contains(&snapshots_written(&cluster, id(1))));
+    assert!(restart_ms(&mut cluster) < 2500);
+}
+
+#[test]
+fn calls_on_the_ordering_thread_start_snapshots_but_as_many_plain_writes_do_not() {
+    let mut cluster = with_set(1, Format::V4, |it| {
+        it.applied_bytes_per_turn = 1 << 20;
+        it.snapshot_replay_time = Duration::from_millis(10);
+    });
+    (0..200).for_each(|_| _ = cluster.call(id(1), 1, set("k", "v")));
+    assert_eq!(snapshots_written(&cluster, id(1)), 0);
+    run_long_calls(&mut cluster, 200);
+    assert!((2..20).contains(&snapshots_written(&cluster, id(1))));
+}
+
+#[test]
+fn a_node_that_is_killed_during_a_long_replay_does_not_begin_it_again() {
+    let mut cluster = with_set(1, Format::V3, |_| {});
+    run_long_calls(&mut cluster, 100);
+    assert_eq!(snapshots_written(&cluster, id(1)), 0);
+    cluster.long_call_ms.insert(id(1), 100);
+    cluster.restart(id(1));
+    cluster.run_ms(9000);
+    assert!(cluster.raft(id(1)).has_committed());
+    assert!(restart_ms(&mut cluster) < 3500);
+}
+
+#[test]
+fn a_large_backlog_does_not_start_one_snapshot_after_the_other() {
+    let mut cluster = with_set(3, Format::V4, |it| it.snapshot_log_bytes = 10_000);
+    let [leader, slow, _] = cluster.roles();
+    fall_behind(&mut cluster, slow, 15);
+    cluster.call(leader, 1, set("k", &"v".repeat(20_000)));
+    cluster.run_until("the value", |it| it.raft(slow).last() == it.raft(leader).last());
+    all_agree(&mut cluster);
+    cluster.run_ms(100);
+    assert_eq!(snapshots_written(&cluster, slow), 1);
+}
+
+#[test]
+fn the_voter_with_less_to_apply_wins_a_failover_without_delay() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [first, second] = followers(&cluster);
+        let (winner, usual_ms) = fail_over(&mut cluster);
+        assert_eq!(winner, first);
+
+        let mut cluster = with_set(3, format, |_| {});
+        fall_behind(&mut cluster, first, 40);
+        cluster.run_ms(500);
+        let (winner, took_ms) = fail_over(&mut cluster);
+        assert_eq!(winner, second, "{format}");
+        assert!(took_ms < usual_ms + 50, "{format}: {took_ms} ms instead of {usual_ms}");
+    }
+}
+
+#[test]
+fn a_node_that_has_just_begun_a_long_replay_lets_the_other_one_lead() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [first, second] = followers(&cluster);
+        run_long_calls(&mut cluster, 50);
+        cluster.long_call_ms.insert(first, 100);
+        cluster.restart(first);
+        cluster.run_ms(400);
+        assert_eq!(fail_over(&mut cluster).0, second, "{format}");
+    }
+}
+
+#[test]
+fn lag_that_all_voters_share_delays_no_failover() {
+    let mut cluster =
+        with_set(3, Format::V4, |it| it.long_call_ms = (1..=3).map(|n| (id(n), 4000)).collect());
+    cluster.send(cluster.leader().unwrap(), 1, call(LONG_CALL));
+    cluster.run_ms(2000);
+    assert!(fail_over(&mut cluster).1 < 150);
+}
+
+#[test]
+fn a_lagging_node_with_the_only_whole_log_is_elected_and_then_hands_over() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [leader, slow, fast] = cluster.roles();
+        fall_behind(&mut cluster, slow, 45);
+        cluster.run_ms(250);
+        cluster.cut(leader, fast);
+        assert!(is_stored(&cluster.call(leader, 1, set("k", "v"))));
+        let (winner, took_ms) = fail_over(&mut cluster);
+        assert_eq!(winner, slow);
+        assert!((1000..2000).contains(&took_ms), "{format}: {took_ms} ms");
+        if format == Format::V4 {
+            cluster.run_ms(200);
+            assert_eq!(cluster.leader(), Some(fast));
+        }
+        assert_eq!(value(&cluster.call(fast, 1, get("k"))).as_deref(), Some("v"));
+    }
+}
+
+#[test]
+fn a_leader_that_stops_hands_over_to_the_follower_that_does_not_lag() {
+    for (format, place) in FORMATS.into_iter().flat_map(|format| [(format, 0), (format, 1)]) {
+        let mut cluster = with_set(3, format, |_| {});
+        let (leader, followers) = (cluster.leader().unwrap(), followers(&cluster));
+        fall_behind(&mut cluster, followers[place], 40);
+        // In format 3, the follower learns from this reply what the leader has applied.
+        cluster.call(followers[place], 1, set("k", "v"));
+        cluster.run_ms(1800);
+        cluster.input(leader, Input::Stop);
+        cluster.run_until("the handover", |it| it.leader().is_some_and(|new| new != leader));
+        assert_eq!(cluster.leader(), Some(followers[1 - place]), "{format}");
+    }
+}
+
+#[test]
+fn a_leader_hands_over_once_it_is_seconds_behind_a_follower() {
+    let mut cluster = with_set(3, Format::V4, |_| {});
+    let leader = cluster.leader().unwrap();
+    cluster.long_call_ms.insert(leader, 2000);
+    run_long_calls(&mut cluster, 3);
+    assert_eq!(cluster.leader(), Some(leader), "a single slow entry is no reason");
+    (0..5).for_each(|_| _ = cluster.send(leader, 1, call(LONG_CALL)));
+    cluster.run_ms(3500);
+    let next = cluster.leader().unwrap();
+    assert_ne!(next, leader);
+    assert!(is_stored(&cluster.call(next, 1, set("k", "v"))));
+}
+
+#[test]
+fn a_follower_whose_reads_time_out_is_not_ready_and_every_status_names_it() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [leader, slow, fast] = cluster.roles();
+        fall_behind(&mut cluster, slow, 45);
+        assert!(is_stored(&cluster.call(slow, 1, set("k", "v"))));
+        let reply = cluster.call(slow, 2, get("k"));
+        let text = "this node lags behind the log, not applied: use another node";
+        assert_eq!(error(&reply), (ErrorKind::NoLeader, text));
+        assert_eq!(availability(&cluster, slow), Availability::Lagging, "{format}");
+        for node in [leader, slow, fast] {
+            let warnings = warnings(&mut cluster, node);
+            assert!(warnings.contains(&format!("node{} lags behind", slow.0)), "{warnings}");
+            assert_eq!(availability(&cluster, node) == Availability::Serving, node != slow);
+        }
+
+        all_agree(&mut cluster);
+        cluster.run_ms(100);
+        assert_eq!(availability(&cluster, slow), Availability::Serving);
+        assert_eq!(warnings(&mut cluster, leader), "");
+        assert_eq!(cluster.nodes[&slow].files.received, 0, "a short backlog needs no snapshot");
+    }
+}
+
+#[test]
+fn lag_that_the_leader_shares_makes_no_node_unready_and_replaces_no_state() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [leader, follower, _] = cluster.roles();
+        let term = cluster.raft(leader).term();
+        cluster.long_call_ms = (1..=3).map(|n| (id(n), 7400)).collect();
+        cluster.long_call_ms.insert(leader, 6300);
+        cluster.send(leader, 1, call(LONG_CALL));
+        cluster.run_ms(100);
+        let read = cluster.send(follower, 1, get("k"));
+        for _ in 0..90 {
+            cluster.run_ms(100);
+            for node in (1..=3).map(id) {
+                assert_eq!(availability(&cluster, node), Availability::Serving, "{format}");
+                assert_eq!(cluster.nodes[&node].router.counts().snapshots_installed, 0);
+            }
+        }
+        assert!(error(&cluster.wait_for(read)).1.starts_with("this node lags"));
+        assert_eq!(cluster.raft(leader).term(), term);
+    }
+}
+
+/// The follower has all entries, and they are small. So no limit of bytes would end its backlog.
+#[test]
+fn a_follower_skips_minutes_of_work_by_a_snapshot() {
+    for format in FORMATS {
+        let mut cluster = with_set(3, format, |_| {});
+        let [leader, slow, _] = cluster.roles();
+        cluster.long_call_ms.insert(slow, 1000);
+        run_long_calls(&mut cluster, 300);
+        cluster.call(leader, 1, set("k", "v"));
+        all_agree(&mut cluster);
+        cluster.run_until("readiness", |it| availability(it, slow) == Availability::Serving);
+        assert_eq!(cluster.nodes[&slow].router.counts().snapshots_installed, 1);
+
+        cluster.restart(slow);
+        assert_eq!(value(&cluster.call(slow, 1, get("k"))).as_deref(), Some("v"));
+    }
+}
