@@ -156,6 +156,8 @@ mutants! {
     BacklogNeverSkipped,
     /// A follower drops its keys for a snapshot although its leader is hardly ahead of it.
     SharedBacklogSkipped,
+    /// A former leader skips a backlog in which writes of its clients wait for their results.
+    PendingWritesSkipped,
 
     // Consensus: membership.
     /// A learner counts for the leader's majority.

@@ -64,7 +64,7 @@ pub enum Reserve {
     Whole,
 }
 
-/// What the growth of a write was derived from.
+/// The facts from which the growth of a write was derived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Basis {
     /// The words tell the size, so the likely growth is about right.
@@ -75,7 +75,7 @@ pub enum Basis {
     Final,
 }
 
-/// What a write needs.
+/// The memory and the work that a write needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cost {
     pub growth: Growth,
@@ -134,7 +134,7 @@ impl Sum {
     }
 }
 
-/// What a pending write adds to a key.
+/// The growth of a key by a pending write.
 #[derive(Debug, Clone, Copy)]
 struct Note {
     /// The index of the entry; `None` until it is proposed.

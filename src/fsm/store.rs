@@ -13,6 +13,8 @@
 //! The store doesn't know the time. It keeps an expired item like any other until it is removed,
 //! and [`execute`](super::execute) hides it from commands.
 
+mod due;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -27,19 +29,12 @@ use super::slots::{ItemPosition, Slots};
 use super::walk::{Piece, Walk};
 use crate::encoding::Wire;
 use crate::format::Format;
-use crate::request::call::Content;
 use crate::request::event::{Event, Events};
 use crate::request::key::HIDDEN;
 use crate::request::notification::{Classes, SETTING};
 use crate::request::shards::Standing;
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
-
-/// The number of collections whose expired members are counted, to estimate those of all.
-const SAMPLED_COLLECTIONS: usize = 32;
-
-/// The number of expired members that is assumed for a collection that can't be looked at.
-const LENT_DUE_MEMBERS: usize = 4096;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.
@@ -113,17 +108,6 @@ impl Database {
 
     fn find_due(&self, due: ExpiryEntry) -> Option<Item<'_>> {
         self.slots.find_due(due.key_hash, |item| item.end_ms() == due.deadline_ms)
-    }
-
-    /// Counts the expired members of the collection that an entry of `member_expiry` belongs to.
-    fn count_due_members(&self, due: ExpiryEntry, now_ms: u64) -> usize {
-        let item =
-            self.slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
-        match item.filter(|item| !item.is_lent()).map(|item| item.object().content) {
-            Some(Content::Rows(_, rows)) => rows.due(now_ms).len(),
-            // A worker has the collection, which is therefore a large one.
-            _ => LENT_DUE_MEMBERS,
-        }
     }
 
     /// Adds an item to the totals and to the index of deadlines.
@@ -423,23 +407,6 @@ impl Store {
     /// Whether a client's key has a deadline.
     pub(super) fn has_volatile_keys(&self) -> bool {
         (0..DATABASES).filter_map(|db| self.database(db)).any(|it| it.expiry.count() > 0)
-    }
-
-    /// The number of keys that have expired at `now_ms`, and are not removed yet.
-    pub(super) fn count_due_keys(&self, now_ms: u64) -> usize {
-        self.databases.iter().flatten().map(|database| database.expiry.count_due(now_ms)).sum()
-    }
-
-    /// About the same for the members of collections. Only the first few collections are looked at.
-    pub(super) fn estimate_due_members(&self, now_ms: u64) -> usize {
-        let estimate = |database: &Database| {
-            let collections = database.member_expiry.count_due(now_ms);
-            let sampled = collections.min(SAMPLED_COLLECTIONS);
-            let due = database.member_expiry.iter().take(sampled);
-            let members: usize = due.map(|due| database.count_due_members(due, now_ms)).sum();
-            (members * collections).checked_div(sampled).unwrap_or(0)
-        };
-        self.databases.iter().flatten().map(estimate).sum()
     }
 
     /// The earliest deadline of all keys and members.

@@ -4,8 +4,16 @@
 //! uses. The BUSY for a forwarded request reaches the follower before that node's own deadline, at
 //! which it could only say that the outcome is unknown. And a write that enters the log at the last
 //! moment still has time to be committed.
+//!
+//! The forwarded attempt of a blocking command gets far less time. The leader can't see whether its
+//! client hangs up, and would pop an element that reaches no client. The client's own node sees that,
+//! and repeats the attempt only while the client is there.
+
+use std::time::Duration;
 
 use super::clients::Clients;
+use super::forward_ids::is_from_peer;
+use crate::format::Format;
 use crate::group::Group;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::PendingRequest;
@@ -13,6 +21,9 @@ use crate::raft::Time;
 
 /// The queue is checked this many times per request timeout, because a check visits each request.
 const CHECKS_PER_TIMEOUT: u32 = 100;
+
+/// The longest wait of a forwarded attempt.
+const ATTEMPT_WAIT: Duration = Duration::from_millis(50);
 
 /// The time at which a leader gives up on a request that has waited for it since `since`.
 pub fn gives_up_at(since: Time, deadline: Time) -> Time {
@@ -46,7 +57,9 @@ impl Patience {
             return;
         }
         let is_late = |pending: &PendingRequest| {
-            gives_up_at(pending.arrived_at.max(leads_since), pending.deadline) <= now
+            let since = pending.arrived_at.max(leads_since);
+            gives_up_at(since, pending.deadline) <= now
+                || (since + ATTEMPT_WAIT <= now && is_repeated_by_sender(group, pending))
         };
         for pending in clients.queue.take(is_late) {
             clients.reply(group, pending.ticket, leader_busy());
@@ -57,4 +70,13 @@ impl Patience {
     pub fn wake_at(&self) -> Option<Time> {
         self.check_at
     }
+}
+
+/// Whether a request is a forwarded attempt that hasn't begun, and that its node repeats after a
+/// BUSY. Before format 4, that node may pass the BUSY on to its client.
+fn is_repeated_by_sender(group: &Group, pending: &PendingRequest) -> bool {
+    is_from_peer(pending.ticket)
+        && group.fsm().format() >= Format::V4
+        && pending.claim.blocking_call(&pending.request).is_some()
+        && !group.is_running(pending.ticket)
 }

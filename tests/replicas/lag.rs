@@ -272,3 +272,27 @@ fn a_follower_skips_minutes_of_work_by_a_snapshot() {
         assert_eq!(value(&cluster.call(slow, 1, get("k"))).as_deref(), Some("v"));
     }
 }
+
+/// The snapshot would turn the result into "may or may not have been applied".
+#[test]
+fn a_former_leader_skips_no_pop_that_its_client_waits_for() {
+    let mut cluster = with_set(3, Format::V4, |_| {});
+    let [slow, ..] = cluster.roles();
+    cluster.call(slow, 1, call("RPUSH jobs first"));
+    cluster.long_call_ms.insert(slow, 15_000);
+    cluster.send(slow, 1, call(LONG_CALL));
+    let pop = cluster.send(slow, 2, call("LPOP jobs"));
+    let reply = cluster.wait_for(pop);
+    assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+    assert_ne!(cluster.leader(), Some(slow));
+}
+
+#[test]
+fn followers_that_need_a_little_longer_for_one_long_entry_keep_their_state() {
+    let mut cluster = with_set(3, Format::V4, |_| {});
+    let [leader, one, another] = cluster.roles();
+    cluster.long_call_ms.extend([(leader, 8000), (one, 11_000), (another, 11_000)]);
+    run_long_calls(&mut cluster, 1);
+    cluster.run_ms(4000);
+    assert!(cluster.nodes.values().all(|node| node.router.counts().snapshots_installed == 0));
+}

@@ -291,3 +291,20 @@ fn a_read_gets_busy_only_from_a_leader_with_a_majority() {
     cluster.cut_links.extend([(one, leader), (another, leader), (one, another), (another, one)]);
     assert_eq!(reads.map(|read| told(&mut cluster, read)), ["no_leader"; 2]);
 }
+
+/// The leader doesn't see the client hang up, so the attempt must not wait in its queue for long.
+#[test]
+fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
+    let (mut cluster, [leader, follower, _]) = three(Format::NEWEST);
+    cluster.call(leader, 1, call("RPUSH jobs first"));
+    stall_applying(&mut cluster);
+    cluster.run_ms(1000);
+    let (_, ticket) = send_blocking(&mut cluster, follower, "BLPOP jobs 0");
+    cluster.run_ms(300);
+    cluster.input(follower, Input::ConnectionClosed { connection: ticket.connection });
+    cluster.run_ms(300);
+    cluster.stuck_workers = false;
+    cluster.run_ms(100);
+    let asked = cluster.send(leader, 1, call("LLEN jobs"));
+    assert_eq!(told(&mut cluster, asked), "1");
+}

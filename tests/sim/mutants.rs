@@ -139,6 +139,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::NoTicksBetweenWrites, "replicas", "ceiling"),
     (Mutant::BacklogUnbounded, "replicas", "backlog::"),
     (Mutant::PipelineKeepsItsPlace, "replicas", "backlog::"),
+    (Mutant::PendingWritesSkipped, "replicas", "a_former_leader_skips"),
     (Mutant::OversizedEntryKept, "replicas", "one_large_write"),
     (Mutant::ScriptMissesPendingWrites, "replicas", "scripts"),
     (Mutant::DiscardedScriptIsSeen, "replicas", "scripts"),

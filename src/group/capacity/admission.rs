@@ -30,7 +30,7 @@ const MAX_ENTRY_BYTES: u64 = 32 << 20;
 /// The error for a write that is not admitted.
 type Refusal = (ErrorKind, &'static str);
 
-/// What becomes of a write.
+/// The leader's decision on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// It may be proposed.
@@ -94,7 +94,7 @@ pub fn judge_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
             return Verdict::WaitForMemory;
         }
     }
-    if basis == Basis::Sources && mutants::on(Mutant::ResultNotTried) {
+    if mutants::on(Mutant::ResultNotTried) && basis == Basis::Sources {
         return Verdict::Admit;
     }
     if basis == Basis::Sources && most_bytes > usual_bytes {

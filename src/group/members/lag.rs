@@ -179,7 +179,9 @@ impl Lag {
         for other in self.others.values_mut() {
             other.pursuit.advance(now, applied, pursued(other.applied));
         }
-        self.of_commit.advance(now, applied, pursued(core.raft.commit()));
+        // If loading a snapshot counted as lag, a slow machine would request the next one at once.
+        let commit = if core.raft.is_loading() { applied } else { core.raft.commit() };
+        self.of_commit.advance(now, applied, pursued(commit));
         self.is_behind_leader = self.is_too_far_behind_leader(core, now);
         core.raft.set_lagging(core.raft.id(), self.lets_others_campaign(core, now));
         if core.leads {
@@ -263,8 +265,15 @@ impl Lag {
     }
 
     /// A committed index that this node hasn't applied, and for how long it has waited for that.
-    pub fn overdue(&self, now: Time) -> Option<(Index, Duration)> {
-        self.of_commit.goal.map(|goal| (goal.index, now.since(goal.set_at)))
+    /// From format 4 on, it knows how much of that time its leader has needed too, and leaves it out.
+    pub fn overdue(&self, core: &Core, now: Time) -> Option<(Index, Duration)> {
+        let goal = self.of_commit.goal?;
+        let waited = now.since(goal.set_at);
+        if core.fsm.format() < Format::V4 {
+            return Some((goal.index, waited));
+        }
+        let leader = self.others.get(&core.raft.leader()?)?;
+        Some((goal.index, waited.min(leader.pursuit.lag(now))))
     }
 
     /// The time of the next message to the other members.

@@ -202,6 +202,11 @@ impl Group {
         self.prepared.is_none()
     }
 
+    /// Whether a queued request has the end of the log, for its scripts or its trial.
+    pub(crate) fn is_running(&self, ticket: Ticket) -> bool {
+        self.scripts.is_running() && !self.scripts.blocks(ticket)
+    }
+
     /// Notes that the router is about to try all queued requests again, in their order.
     pub(crate) fn begin_retries(&mut self) {
         self.core.backlog.wanted_bytes = None;
@@ -357,8 +362,8 @@ impl Group {
     fn append_write(&mut self, now: Now, write: Write, proposal: Proposal) -> Option<EntryId> {
         let Self { core, streams, .. } = self;
         let Write { ticket, deadline, origin, cost } = write;
-        let replies_early =
-            mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(&proposal.action);
+        let Proposal { action, .. } = &proposal;
+        let replies_early = mutants::on(Mutant::ReplyBeforeApply) && is_unconditional_set(action);
         let (entry, entry_bytes) = match core.append(origin, proposal).map_err(explain) {
             Ok(appended) => appended,
             Err((kind, reason)) => {

@@ -133,6 +133,12 @@ impl Writes {
         self.entry_bytes
     }
 
+    /// Whether this node has proposed one of the writes. It has forwarded the others, which take
+    /// no room in its account of the log.
+    pub fn has_own(&self) -> bool {
+        self.entry_bytes > 0
+    }
+
     /// Whether there are no pending writes.
     pub fn is_empty(&self) -> bool {
         self.by_entry.is_empty()

@@ -175,10 +175,15 @@ impl Snapshots {
             return;
         }
         self.skip_to = None;
-        let Some((since, waited)) = lag.overdue(now) else { return };
+        let Some((since, waited)) = lag.overdue(core, now) else { return };
         let Some(leader) = core.raft.leader().filter(|_| !core.leads) else { return };
         let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
-        if !is_quicker || since <= core.applied.index || core.raft.is_loading() {
+        // A former leader has writes of its own clients in the backlog. A snapshot would hide their
+        // results, and with them the elements that they pop.
+        let owes_results = core.writes.has_own();
+        let owes_results =
+            if mutants::on(Mutant::PendingWritesSkipped) { false } else { owes_results };
+        if !is_quicker || owes_results || since <= core.applied.index || core.raft.is_loading() {
             return;
         }
         self.skip_to = is_behind.then_some(since);
