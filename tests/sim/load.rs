@@ -246,6 +246,7 @@ impl World {
     ) -> Ticket {
         let number = self.next_number();
         let ticket = Ticket { connection: FIRST_CONNECTION + connection.unwrap_or(number), number };
+        self.trace.log(self.now, || format!("request {number}: {:.200}", format!("{batch:?}")));
         self.input(machine, input_for(ticket, Batch::all(batch)));
         ticket
     }
@@ -321,6 +322,7 @@ impl World {
     pub fn check_reply_under_load(&mut self, ticket: Ticket, reply: &Reply) {
         let Some(load) = self.plan.load else { return };
         let Reply::Error(kind, reason) = reply else { return };
+        self.trace.log(self.now, || format!("request {} is refused: {reason}", ticket.number));
         match kind {
             ErrorKind::Busy => self.trace.count("writes refused as busy"),
             ErrorKind::OutOfMemory => self.trace.count("writes refused for memory"),
