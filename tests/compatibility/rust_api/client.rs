@@ -14,10 +14,7 @@ use raftcache::request::{
 };
 use raftcache::tls::Session;
 
-use super::any;
-
-/// Requires that a future has this output and can move to another thread.
-fn resolves_to<T>(_: impl Future<Output = T> + Send) {}
+use super::{any, resolves_to};
 
 /// Calls each async method of the client with arguments of these types.
 macro_rules! calls {

@@ -1,4 +1,4 @@
-//! Programs that were written against the Rust API of version 0.2 keep compiling.
+//! Programs that were written against the Rust API of a release keep compiling.
 //!
 //! These files use each promised item as an outside program would. The compiler makes the checks:
 //! the closures in `const _` never run. If a line stops compiling, restore the item in the library
@@ -50,6 +50,14 @@ macro_rules! functions {
     )+};
 }
 
+/// Requires that each name means the same type in the submodule and in `request`.
+macro_rules! reexports {
+    ($($module:ident { $($name:ident),+ })+) => {$($(
+        const _: fn(request::$module::$name) -> $name = |value| value;
+    )+)+};
+}
+
+mod added_in_0_3;
 mod binary;
 mod client;
 mod request;
@@ -59,3 +67,6 @@ mod server;
 fn any<T>() -> T {
     unreachable!("a closure in an unnamed constant can't be called")
 }
+
+/// Requires that a future has this output and can move to another thread.
+fn resolves_to<T>(_: impl Future<Output = T> + Send) {}

@@ -27,13 +27,6 @@ use raftcache::request::{
 
 use super::any;
 
-/// Requires that each name means the same type in the submodule and in `request`.
-macro_rules! reexports {
-    ($($module:ident { $($name:ident),+ })+) => {$($(
-        const _: fn(request::$module::$name) -> $name = |value| value;
-    )+)+};
-}
-
 reexports! {
     answer { Answer, Failure, Item, Ttl }
     command { Command, Condition, Expiry, Key, Only, Test }
