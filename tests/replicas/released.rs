@@ -5,6 +5,9 @@
 //! version 0.2 there is also a `backup`. The archives stand for the disks of users, so neither they
 //! nor their [`Release`] may ever change.
 //!
+//! The archives of version 0.3 describe themselves. The file `reads` has commands with the replies
+//! that Redis 8.8 gave after the same writes, and `users` has the release's reply to `ACL LIST`.
+//!
 //! The nodes use real files, but no sockets, because the stored members have fixed ports. Their
 //! clocks are simulated, so the deadlines in the data never pass.
 
@@ -13,8 +16,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use raftcache::format::{Format, Program};
-use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket};
+use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel};
+use raftcache::protocol::resp::interpreter;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
+use raftcache::request::shards::{Map, SLOTS};
 use raftcache::request::{Answer, Call, Command, Key, Reply, Request, Ttl, Upgrade};
 use raftcache::router::Router;
 use raftcache::server::disk::{clock_file, evidence_file};
@@ -74,6 +79,7 @@ thread_local! {
 const RUN: Run = Run(1);
 
 struct Node {
+    cluster: ClusterId,
     router: Router,
     journal: JournalWorker<StdDisk>,
     inbox: Vec<Input>,
@@ -93,29 +99,73 @@ impl Node {
         // The journal is complete, so the keys alone would not show that the snapshot was skipped.
         assert!(opened.newest_snapshot.is_some(), "the snapshot can't be read");
         let raft = Raft::new(raft::Config::new(id, id.0 as u64), opened.recovered, Time::ZERO);
-        let config = Config { cluster, run: RUN, ..Config::new(identity.name, 1 << 30) };
+        let interpreter = Some(interpreter(None));
+        let config =
+            Config { cluster, run: RUN, interpreter, ..Config::new(identity.name, 1 << 30) };
         let router = Router::new(Group::new(config, raft, opened.fsm, opened.newest_snapshot));
-        (id, Self { router, journal: JournalWorker::new(opened.wal), inbox: Vec::new() })
+        (
+            id,
+            Self {
+                cluster: cluster.unwrap(),
+                router,
+                journal: JournalWorker::new(opened.wal),
+                inbox: Vec::new(),
+            },
+        )
     }
+
+    fn peer_address(&self) -> Option<&str> {
+        let raft = self.router.group().raft();
+        raft.membership().get(raft.id()).map(|member| member.peer_address.as_str())
+    }
+
+    /// The map of the shards, as far as this node has applied it.
+    fn map(&self) -> Option<&Map> {
+        self.router.group().fsm().standing().map(|standing| &standing.map)
+    }
+
+    /// Lists the users as `ACL LIST` does.
+    fn users(&self) -> String {
+        let mut lines = Vec::new();
+        for user in self.router.group().fsm().users().iter() {
+            let mut words = vec![b"user".to_vec(), user.name.as_bytes().to_vec()];
+            words.extend(user.rules().iter().map(|rule| rule.to_word()));
+            lines.push(String::from_utf8(words.join(&b' ')).unwrap() + "\n");
+        }
+        lines.sort();
+        lines.concat()
+    }
+}
+
+/// One end of a tunnel between two shards.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct End {
+    node: NodeId,
+    number: u64,
 }
 
 /// The nodes of an archive, with a network that loses nothing.
 struct Nodes {
     nodes: BTreeMap<NodeId, Node>,
+    /// The other end of each tunnel, in both directions.
+    tunnels: BTreeMap<End, End>,
     now_ms: u64,
 }
 
 impl Nodes {
     fn start(dir: &Path, format: Format) -> Self {
-        let nodes = ["n1", "n2", "n3"].map(|name| Node::open(&dir.join(name), format));
-        Self::of(nodes.into())
+        let dirs = (1..).map(|number| dir.join(format!("n{number}")));
+        Self::of(dirs.take_while(|dir| dir.exists()).map(|dir| Node::open(&dir, format)).collect())
     }
 
     fn of(nodes: BTreeMap<NodeId, Node>) -> Self {
-        let mut started = Self { nodes, now_ms: 0 };
-        let ids = started.ids();
-        for (id, node) in &mut started.nodes {
-            for &peer in ids.iter().filter(|&peer| peer != id) {
+        let mut started = Self { nodes, tunnels: BTreeMap::new(), now_ms: 0 };
+        let clusters = Vec::from_iter(started.nodes.iter().map(|(&id, node)| (id, node.cluster)));
+        for (&id, node) in &mut started.nodes {
+            let own = node.cluster;
+            for &(peer, _) in
+                clusters.iter().filter(|&&(peer, cluster)| peer != id && cluster == own)
+            {
                 node.inbox.push(Input::PeerConnected(peer, Program::current()));
                 node.inbox.push(Input::Run(peer, RunEvent::Connected(RUN)));
             }
@@ -134,7 +184,7 @@ impl Nodes {
         let now = Now { time: Time::from_millis(self.now_ms), wall_ms: WALL_MS + ELAPSED_MS.get() };
         let mut replies = Vec::new();
         for from in self.ids() {
-            let Node { router, journal, inbox } = self.nodes.get_mut(&from).unwrap();
+            let Node { router, journal, inbox, .. } = self.nodes.get_mut(&from).unwrap();
             let effects = router.turn(inbox.drain(..), || now);
             assert_eq!(effects.fault, None);
             let mut report = |input| inbox.push(input);
@@ -149,9 +199,34 @@ impl Nodes {
                     node.inbox.push(Input::Peer { from, message });
                 }
             }
+            for (number, event) in effects.tunnels {
+                self.use_tunnel(End { node: from, number }, event);
+            }
             replies.extend(effects.replies);
         }
         replies.pop().map(|(_, reply)| reply)
+    }
+
+    /// Hands an event to the other end of its tunnel.
+    fn use_tunnel(&mut self, from: End, mut event: Tunnel) {
+        if let Tunnel::Open(_, address) = &event {
+            let host = self.nodes.iter().find(|(_, node)| node.peer_address() == Some(address));
+            // A host's tunnels have odd numbers. The count of all ends is even.
+            let to = End { node: *host.unwrap().0, number: self.tunnels.len() as u64 + 1 };
+            self.tunnels.extend([(from, to), (to, from)]);
+            let guest = &self.nodes[&from.node];
+            event = Tunnel::Open(guest.cluster.0, guest.peer_address().unwrap().to_owned());
+        }
+        let End { node, number } = self.tunnels[&from];
+        self.nodes.get_mut(&node).unwrap().inbox.push(Input::Tunnel(number, Box::new(event)));
+    }
+
+    fn run_until(&mut self, what: &str, is_done: impl Fn(&Node) -> bool) {
+        let until_ms = self.now_ms + 60_000;
+        while !self.nodes.values().all(&is_done) {
+            assert!(self.now_ms < until_ms, "{what}: this didn't happen within 60 s");
+            self.run_one_ms();
+        }
     }
 
     fn call(&mut self, node: NodeId, request: Request) -> Reply {
@@ -226,11 +301,69 @@ impl Nodes {
             }
         }
     }
+
+    /// Checks that every node gives the replies in the file `reads` of an archive.
+    fn assert_reads(&mut self, dir: &TempDir) {
+        let reads = std::fs::read_to_string(dir.path().join("reads")).unwrap();
+        assert!(reads.lines().count() > 50, "{reads}");
+        for node in self.ids() {
+            let mut db = 0;
+            for (line, expected) in reads.lines().map(|line| line.split_once(" => ").unwrap()) {
+                let words = Vec::from_iter(line.split(' '));
+                if let ["SELECT", number] = words[..] {
+                    db = number.parse().unwrap();
+                } else {
+                    assert_eq!(self.ask(node, db, &words), expected, "{line} at {node}");
+                }
+            }
+        }
+    }
+
+    /// Runs a command of Redis that only reads, and returns its reply as text.
+    fn ask(&mut self, node: NodeId, db: u8, words: &[&str]) -> String {
+        let key = |name: &str| Key { db, name: name.to_owned().into() };
+        let command = match *words {
+            ["GET", name] => Command::Get(key(name)),
+            ["PEXPIRETIME", name] => Command::Deadline(key(name)),
+            ["DBSIZE"] => Command::Count { db },
+            _ => Command::Call(Call::parse(db, words).unwrap()),
+        };
+        match &self.read(node, vec![command])[..] {
+            [Answer::Value(value)] => show(&value.clone().unpacked().unwrap()),
+            [Answer::Item(Some(item))] => item.value.escape_ascii().to_string(),
+            [Answer::Item(None)] => "nil".to_owned(),
+            [Answer::Ttl(Ttl::Ms(at))] => at.to_string(),
+            [Answer::Ttl(Ttl::Never)] => "-1".to_owned(),
+            [Answer::Ttl(Ttl::Absent)] => "-2".to_owned(),
+            [Answer::Integer(count)] => count.to_string(),
+            other => panic!("{words:?}: {other:?}"),
+        }
+    }
+
+    /// Checks that every node has this format, and the users in the file `users` of an archive.
+    fn assert_users(&self, dir: &TempDir, format: Format) {
+        let users = std::fs::read_to_string(dir.path().join("users")).unwrap();
+        for node in self.nodes.values() {
+            assert_eq!((node.users(), node.router.group().fsm().format()), (users.clone(), format));
+        }
+    }
+
+    /// Raises the format of each shard, and of the first one last.
+    fn upgrade(&mut self, from: Format) {
+        let shards = self.nodes.iter().map(|(&id, node)| (node.cluster.0, id));
+        let mut one_of_each = Vec::from_iter(BTreeMap::from_iter(shards).into_values());
+        let is_first = |node: &Node| node.map().is_some_and(|map| map.first() == node.cluster.0);
+        one_of_each.sort_by_key(|id| is_first(&self.nodes[id]));
+        for node in one_of_each {
+            let reply = self.call(node, Request::Upgrade { check: false });
+            assert_eq!(reply, Reply::Upgrade(Upgrade { from, to: Format::NEWEST }));
+        }
+    }
 }
 
-fn unpack(commit: &str) -> TempDir {
+fn unpack(name: &str) -> TempDir {
     let (dir, root) = (tempfile::tempdir().unwrap(), env!("CARGO_MANIFEST_DIR"));
-    let archive = format!("{root}/tests/replicas/released-{commit}.tar.gz");
+    let archive = format!("{root}/tests/replicas/released-{name}.tar.gz");
     let tar = std::process::Command::new("tar").args(["-xf", &archive]).current_dir(&dir).status();
     assert!(tar.is_ok_and(|it| it.success()), "can't unpack {archive}: install tar and gzip");
     dir
@@ -244,8 +377,7 @@ fn the_data_of_each_release_is_whole_before_and_after_the_upgrade() {
 
         let mut nodes = Nodes::start(dir.path(), from);
         nodes.assert_whole(&release, from);
-        let reply = nodes.call(nodes.ids()[0], Request::Upgrade { check: false });
-        assert_eq!(reply, Reply::Upgrade(Upgrade { from, to }));
+        nodes.upgrade(from);
         nodes.assert_whole(&release, to);
         drop(nodes);
 
@@ -266,10 +398,10 @@ fn the_small_files_of_version_0_2_are_read() {
     }
 }
 
-/// Founds a cluster from the backup of an archive.
-fn restore(dir: &TempDir) -> Nodes {
-    let file = std::fs::File::open(dir.path().join("backup")).unwrap();
-    let restored = dir.path().join("restored");
+/// Founds a cluster from a backup in an archive.
+fn restore(dir: &TempDir, name: &str) -> Nodes {
+    let file = std::fs::File::open(dir.path().join(name)).unwrap();
+    let restored = dir.path().join(format!("{name}.restored"));
     let disk = StdDisk::open(&restored).unwrap();
     backup::plant(&disk, &mut backup::open(file, "backup").unwrap(), false, true).unwrap();
     let mut seed = SnapshotReader::of_file(disk.open(SEED).unwrap(), SEED.to_owned()).unwrap();
@@ -288,24 +420,74 @@ fn restore(dir: &TempDir) -> Nodes {
 
 #[test]
 fn a_backup_of_version_0_2_is_restored_whole() {
-    restore(&unpack(VERSION_0_2.commit)).assert_whole(&VERSION_0_2, Format::NEWEST);
+    let dir = unpack(VERSION_0_2.commit);
+    restore(&dir, "backup").assert_whole(&VERSION_0_2, Format::NEWEST);
 }
 
-/// This archive has every type, small and large, in compressed snapshots and in the journal. Its
-/// file `reads` has commands with the replies that Redis 8.8 gave after the same writes.
+/// This archive has every type, small and large, in compressed snapshots and in the journal.
 #[test]
-fn the_data_and_the_backup_of_version_0_3_are_whole() {
+fn the_data_and_the_backup_of_the_first_build_with_format_3_are_whole() {
     let dir = unpack("30a1028");
-    let reads = std::fs::read_to_string(dir.path().join("reads")).unwrap();
-    for mut nodes in [Nodes::start(dir.path(), Format::V3), restore(&dir)] {
+    for mut nodes in [Nodes::start(dir.path(), Format::V3), restore(&dir, "backup")] {
         for node in nodes.ids() {
             assert_eq!(nodes.names(node, 0).len(), 838);
-            for (line, expected) in reads.lines().map(|line| line.split_once(" => ").unwrap()) {
-                let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-                let answers = nodes.read(node, vec![Command::Call(call)]);
-                let [Answer::Value(value)] = &answers[..] else { panic!("{answers:?}") };
-                assert_eq!(show(&value.clone().unpacked().unwrap()), expected, "{line}");
-            }
         }
+        nodes.assert_reads(&dir);
     }
+}
+
+/// Both archives have every type, users, functions and scripts, in snapshots and in the journal.
+///
+/// The second has the shards `first` and `b` with three nodes each, and `c` with one. All were killed
+/// while slots were moving to `c`, so this version has to finish the release's work.
+#[test]
+fn the_data_of_version_0_3_is_whole_before_and_after_the_upgrade() {
+    for (name, shards) in [("f89a6c44", 0), ("f89a6c44-shards", 3)] {
+        let dir = unpack(name);
+        let assert_whole = |nodes: &mut Nodes, format| {
+            nodes.run_until("the slots are balanced", |node| {
+                let is_balanced = |map: &Map| map.shards.len() == shards && map.is_balanced();
+                node.router.group().is_current() && node.map().map_or(shards == 0, is_balanced)
+            });
+            nodes.assert_reads(&dir);
+            nodes.assert_users(&dir, format);
+        };
+        let mut nodes = Nodes::start(dir.path(), Format::V3);
+        assert_whole(&mut nodes, Format::V3);
+        nodes.upgrade(Format::V3);
+        assert_whole(&mut nodes, Format::NEWEST);
+        drop(nodes);
+
+        assert_whole(&mut Nodes::start(dir.path(), Format::NEWEST), Format::NEWEST);
+    }
+}
+
+#[test]
+fn a_backup_of_version_0_3_is_restored_whole() {
+    let dir = unpack("f89a6c44");
+    let mut nodes = restore(&dir, "backup");
+    // After its first turns, the node would have replaced this limit by that of its own flags.
+    let settings = nodes.nodes[&NodeId(1)].router.group().fsm().memory_settings().unwrap();
+    assert_eq!(settings.values.bytes, Some(100 << 20));
+    nodes.assert_reads(&dir);
+    nodes.assert_users(&dir, Format::NEWEST);
+}
+
+/// Restored shards serve no keys until `cachecli` relinks them, which `make upgrades` tries. But a
+/// snapshot only loads if its keys have the hash that the release has stored.
+#[test]
+fn the_backups_of_the_shards_of_version_0_3_have_each_slot_and_each_key_once() {
+    let (dir, mut keys, mut slots) = (unpack("f89a6c44-shards"), 0, Vec::new());
+    for name in ["backup/first.backup", "backup/b.backup"] {
+        let nodes = restore(&dir, name);
+        nodes.assert_users(&dir, Format::NEWEST);
+        let fsm = nodes.nodes[&NodeId(1)].router.group().fsm();
+        keys += fsm.keys();
+        slots.extend((0..SLOTS).filter(|&slot| fsm.standing().unwrap().serves(slot)));
+    }
+    slots.sort();
+    assert!(slots.into_iter().eq(0..SLOTS));
+    let reads = std::fs::read_to_string(dir.path().join("reads")).unwrap();
+    let counts = reads.lines().filter_map(|line| line.strip_prefix("DBSIZE => "));
+    assert_eq!(keys, counts.map(|count| count.parse::<u64>().unwrap()).sum::<u64>());
 }
