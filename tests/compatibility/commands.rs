@@ -89,14 +89,16 @@ fn add_samples(info: Reply, samples: &mut Vec<Sample>) {
     let is_callable = subcommands.is_empty() || arity == 1;
     let info = Reply::Many(b'*', fields).text();
 
-    let mut calls =
-        Vec::from_iter(CALLS.into_iter().filter(|it| it.starts_with(&format!("{name} "))));
-    if calls.is_empty() {
-        calls.push(&name);
+    let prefix = format!("{name} ");
+    let mut calls = Vec::from_iter(CALLS.map(str::to_owned));
+    calls.retain(|call| call.starts_with(&prefix));
+    if !is_callable {
+        calls = vec![name];
+    } else if calls.is_empty() {
+        let arguments = " 1".repeat(arity - name.split(' ').count());
+        calls.push(name + &arguments);
     }
     for call in calls {
-        let missing = if is_callable { arity.saturating_sub(call.split(' ').count()) } else { 0 };
-        let call = format!("{call}{}", " 1".repeat(missing));
         samples.push(Sample { call, is_callable, info: info.clone() });
     }
     for subcommand in subcommands {
