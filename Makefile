@@ -27,7 +27,7 @@ PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/p
 OPTIMIZED = $(CARGO) test --locked --profile sim --features mutants
 SIM       = $(OPTIMIZED) --test sim
 # The commit of the release that this version has to run beside, and where its build is kept.
-RELEASE   = a436f22
+RELEASE   = f89a6c44
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
 # .ci/install puts Redis, Valkey and Helm here.
 SERVERS   = $(abspath $(TARGET))/servers
@@ -96,7 +96,7 @@ mutants: ## break every rule on purpose, one at a time, and check that a test no
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
 
-upgrades: ## run this version beside the last release, or beside RELEASE=d5b30b7
+upgrades: ## run this version beside the last release, or beside RELEASE=a436f22 or RELEASE=d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
 
@@ -108,6 +108,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) mutants
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
+	$(MAKE) upgrades RELEASE=a436f22
 	$(MAKE) upgrades RELEASE=d5b30b7
 	$(MAKE) clients PROFILE=test
 	CARGO_TARGET_DIR='$(abspath $(TARGET))' bash tests/repository/install.sh

@@ -17,7 +17,7 @@ fn a_cluster_under_load_goes_forward_and_back_until_it_is_upgraded() {
     let back = rollout.roll(&old);
     rollout.expect(["0.1.0"; 3], 1);
     let again = rollout.roll(new);
-    let upgrade = rollout.upgrade();
+    let upgrade = rollout.upgrade_to_collections();
     assert_cost_no_more(
         &restart,
         &[("forward", forward), ("back", back), ("forward again", again), ("upgrade", upgrade)],

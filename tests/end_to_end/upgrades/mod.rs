@@ -2,8 +2,10 @@
 //! repository. Without that program, these tests are ignored. Each release has a module that is
 //! named after its commit.
 
+mod application;
 mod from_a436f22;
 mod from_d5b30b7;
+mod from_f89a6c44;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -11,13 +13,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::format::VERSION;
+use raftcache::format::{Format, VERSION};
+use raftcache::raft::NodeId;
 use raftcache::request::Consistency;
+use raftcache::wal::{Identity, StdDisk};
 use serde_json::Value;
 
 use crate::support::processes::churn::COMPACTING;
 use crate::support::processes::load::{Load, Written};
-use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, contents, eventually};
+use crate::support::processes::{CACHED, Cluster, Node, PATIENCE, cached, contents, eventually};
 use crate::support::resp_client::RespClient;
 
 const CACHECLI: &str = env!("CARGO_BIN_EXE_cachecli");
@@ -115,6 +119,50 @@ fn assert_refuses_old_program(node: &mut Node) {
     node.start();
 }
 
+/// The first node runs the release. `founder` gets the smallest identity, so it founds.
+fn found_together(founder: usize) {
+    let mut cluster = Cluster::empty(&[]);
+    let password = cluster.dir.path().join("password");
+    std::fs::write(&password, "sesame").unwrap();
+    let login = format!("--password-file={}", password.display());
+    (0..3).for_each(|_| _ = cluster.add());
+    cluster.nodes[0].program = released("cached");
+    let Node { name, data_dir, .. } = &cluster.nodes[founder];
+    let (node, name, format) = (NodeId(1), name.clone(), Format::V1);
+    let identity =
+        Identity { node, cluster: None, founder: false, has_journal: false, name, format };
+    identity.save(&StdDisk::open(data_dir).unwrap()).unwrap();
+    let list = cluster.addresses();
+    for node in &mut cluster.nodes {
+        (node.join, node.flags) = (list.clone(), vec![login.clone()]);
+        node.start();
+    }
+    let write_at = |node: &Node| {
+        let mut user = node.user();
+        user.client = user.client.with_login("default", "sesame");
+        eventually("a write", || user.set("k", "v").map_err(|error| error.to_string()));
+    };
+    cluster.nodes.iter().for_each(write_at);
+    for leader in &cluster.nodes[..2] {
+        cli(CACHECLI, leader, &format!("{login} transfer {}", leader.name), 0);
+        cli(CACHECLI, leader, &format!("{login} node-key"), 0);
+    }
+    cluster.nodes.iter_mut().for_each(Node::restart);
+    cluster.nodes.iter().for_each(write_at);
+}
+
+/// Checks that a node of the release can join a new cluster only with this version.
+fn assert_new_cluster_refuses(version: &str) {
+    let mut cluster = Cluster::one(&[]);
+    let node = cluster.add_joining();
+    cluster.nodes[node].program = released("cached");
+    cluster.nodes[node].start();
+    cluster.nodes[node].wait_log(&format!("node2 runs {version}, which can't read format 4"));
+    cluster.nodes[node].program = CACHED.into();
+    cluster.nodes[node].restart();
+    cluster.wait_voter(node);
+}
+
 /// What a step of a rollout has cost the clients.
 #[derive(Debug, Default)]
 struct Cost {
@@ -198,8 +246,8 @@ impl Rollout {
         total
     }
 
-    /// Raises the format under load. Then the old `cached` must not start, but its `cachecli` works.
-    fn upgrade(&mut self) -> Cost {
+    /// Like [`Rollout::upgrade`], for a cluster whose format has no collections yet.
+    fn upgrade_to_collections(&mut self) -> Cost {
         let expect_reply = |node: &Node, part: &str| {
             eventually(part, || {
                 let reply = RespClient::to(&node.address).ask(&["HSET", "hash", "f", "v"]).text();
@@ -207,14 +255,20 @@ impl Rollout {
             });
         };
         self.cluster.nodes.iter().for_each(|node| expect_reply(node, "cachecli upgrade"));
+        let upgrade = self.upgrade();
+        // The reply is 0 once the field exists.
+        self.cluster.nodes.iter().for_each(|node| expect_reply(node, ":0"));
+        upgrade
+    }
+
+    /// Raises the format under load. Then the old `cached` must not start, but its `cachecli` works.
+    fn upgrade(&mut self) -> Cost {
         let upgrade = self.under_load(|cluster, _| {
             let follower = &cluster.nodes[(cluster.wait_leader() + 1) % 3];
             assert!(cli(CACHECLI, follower, "upgrade", 0).contains("has format 4 now"));
         });
         self.expect([VERSION; 3], 4);
         self.cluster.nodes.iter().for_each(assert_executes_new_command);
-        // The reply is 0 once the field exists.
-        self.cluster.nodes.iter().for_each(|node| expect_reply(node, ":0"));
         assert!(http_get(&self.cluster.nodes[0], "/status").contains(r#""cluster_format":4"#));
         assert!(
             http_get(&self.cluster.nodes[0], "/metrics").contains("raftcache_cluster_format 4")

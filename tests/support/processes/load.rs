@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raftcache::client::Error;
-use raftcache::request::{Consistency, Key};
+use raftcache::request::{Answer, Command, Consistency, Item, Key, Reply, Request};
 
 use super::{Cluster, User, eventually};
 
@@ -152,15 +152,36 @@ impl Written {
     /// Panics if a node has lost an acknowledged write, or has a value that was never written.
     /// Returns the values, so that they can be compared with those of other nodes.
     pub fn verify(&self, node: &mut User, consistency: Consistency) -> Vec<Option<Bytes>> {
+        self.verify_with(|keys| {
+            let items = node.ask(async |client| client.get_many(keys.to_vec(), consistency).await);
+            items.map_err(|error| error.to_string())
+        })
+    }
+
+    /// Like [`Written::verify`], for a cluster with shards, which refuses batches across slots.
+    pub fn verify_across_slots(&self, node: &mut User) {
+        self.verify_with(|keys| {
+            let gets = keys.iter().map(|key| Request::run(Command::Get(key.clone()))).collect();
+            let replies = node.ask(async |client| client.call_many(gets).await);
+            let item = |reply| match &reply {
+                Ok(Reply::Answers(answers)) if let [Answer::Item(item)] = &answers[..] => {
+                    Ok(item.clone())
+                }
+                _ => Err(format!("{reply:?}")),
+            };
+            replies.into_iter().map(item).collect()
+        });
+    }
+
+    fn verify_with(
+        &self,
+        mut read: impl FnMut(&[Key]) -> Result<Vec<Option<Item>>, String>,
+    ) -> Vec<Option<Bytes>> {
         let names: Vec<_> = self.keys.keys().cloned().collect();
         let mut found = Vec::new();
         for names in names.chunks(READ_AT_ONCE) {
             let keys: Vec<_> = names.iter().map(|name| Key::new(name.clone())).collect();
-            let items = eventually("a read", || {
-                let items =
-                    node.ask(async |client| client.get_many(keys.clone(), consistency).await);
-                items.map_err(|error| error.to_string())
-            });
+            let items = eventually("a read", || read(&keys));
             found.extend(items.into_iter().map(|item| item.map(|item| item.value)));
         }
         assert_eq!(found.len(), self.keys.len());

@@ -1,0 +1,90 @@
+//! What an application keeps in a cluster, and relies on through every change of version.
+
+use crate::support::processes::{Node, eventually};
+use crate::support::resp_client::RespClient;
+
+/// The script with which many libraries release a lock. It also works without Lua, in format 2.
+const UNLOCK: &str = r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#;
+
+/// A script that no release knows by itself, so its digest only works if the text is kept.
+const ENQUEUE: &str =
+    "redis.call('del', KEYS[1]) return redis.call('rpush', KEYS[1], unpack(ARGV))";
+
+const LIBRARY: &str = "#!lua name=shop\nredis.register_function('take', function(keys) \
+                       return redis.call('lpop', keys[1]) end)";
+
+fn digest(script: &str) -> String {
+    sha1_smol::Sha1::from(script).digest().to_string()
+}
+
+/// Sends commands on one connection, each with the beginning of its reply. After an error that an
+/// election or a move can cause, it begins anew.
+#[track_caller]
+fn expect_replies(node: &Node, steps: &[(&[&str], &str)]) {
+    const PASSING: [&str; 5] = ["-CLUSTERDOWN", "-LOADING", "-MASTERDOWN", "-TRYAGAIN", "-UNKNOWN"];
+    eventually(&format!("{} serves the application", node.name), || {
+        let mut client = RespClient::to(&node.address);
+        for (words, expected) in steps {
+            let reply = client.ask(words).text();
+            if PASSING.iter().any(|code| reply.starts_with(code)) {
+                return Err(reply);
+            }
+            assert!(reply.starts_with(expected), "{words:?} at {}: {reply}", node.name);
+        }
+        Ok(())
+    });
+}
+
+pub fn load_lock_script(node: &Node) {
+    expect_replies(node, &[(&["SCRIPT", "LOAD", UNLOCK], &format!("${}", digest(UNLOCK)))]);
+}
+
+/// Takes a lock, which only its owner can release. The client knows only the script's digest.
+pub fn assert_lock_works(node: &Node) {
+    let unlock = &digest(UNLOCK);
+    expect_replies(
+        node,
+        &[
+            (&["DEL", "lock"], ":"),
+            (&["SET", "lock", "owner", "NX", "PX", "600000"], "+OK"),
+            (&["EVALSHA", unlock, "1", "lock", "other"], ":0"),
+            (&["EVALSHA", unlock, "1", "lock", "owner"], ":1"),
+            (&["EXISTS", "lock"], ":0"),
+        ],
+    );
+}
+
+/// Stores scripts, a library, a user and collections. This needs format 3.
+pub fn install(node: &Node) {
+    load_lock_script(node);
+    expect_replies(
+        node,
+        &[
+            (&["SCRIPT", "LOAD", ENQUEUE], "$"),
+            (&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "$shop"),
+            (&["ACL", "SETUSER", "shop", "on", ">sesame", "~shop:*", "+@all", "-@admin"], "+OK"),
+            (&["HSET", "shop:{a}", "pear", "3"], ":"),
+            (&["ZADD", "shop:{b}", "1.5", "plum"], ":"),
+        ],
+    );
+}
+
+/// Uses all that [`install`] has stored. With two shards, the tags `a` and `b` lie in different ones.
+pub fn assert_works(node: &Node) {
+    assert_lock_works(node);
+    let enqueue = &digest(ENQUEUE);
+    expect_replies(
+        node,
+        &[
+            (&["AUTH", "shop", "wrong"], "-WRONGPASS"),
+            (&["AUTH", "shop", "sesame"], "+OK"),
+            (&["GET", "lock"], "-NOPERM"),
+            (&["HGET", "shop:{a}", "pear"], "$3"),
+            (&["ZSCORE", "shop:{b}", "plum"], "$1.5"),
+            (&["EVALSHA", enqueue, "1", "shop:{a}jobs", "first", "second"], ":2"),
+            (&["FCALL", "take", "1", "shop:{a}jobs"], "$first"),
+            (&["EVALSHA", enqueue, "1", "shop:{b}jobs", "third"], ":1"),
+            (&["FCALL", "take", "1", "shop:{b}jobs"], "$third"),
+        ],
+    );
+}

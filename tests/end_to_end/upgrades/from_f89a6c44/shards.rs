@@ -1,0 +1,176 @@
+//! Shards that run different versions, or have different formats.
+
+use std::ops::Range;
+
+use super::*;
+use crate::shards::Shards;
+
+/// The numbers of the nodes of two shards with three nodes each.
+const FIRST: Range<usize> = 0..3;
+const SECOND: Range<usize> = 3..6;
+
+/// Starts two shards of the release, with the application's data.
+fn start(size: usize) -> Shards {
+    let shards = Shards::start_with(&released("cached"), 2, size, &COMPACTING);
+    application::install(&shards.all.nodes[0]);
+    let add = format!("shards add --yes {}", shards.address(1));
+    cli(released("cachecli"), &shards.all.nodes[0], &add, 0);
+    shards
+}
+
+/// Restarts these nodes in turn with a program, as the manual says.
+fn roll(shards: &mut Shards, numbers: Range<usize>, program: &Path, load: &Load) {
+    for number in numbers {
+        let node = &mut shards.all.nodes[number];
+        cli(CACHECLI, node, &format!("can-stop {} --wait 60s", node.name), 0);
+        assert!(node.sigterm().success());
+        node.program = program.to_owned();
+        node.start();
+        shards.all.wait_serving(number);
+        wait_for_pong(&shards.all.nodes[number]);
+        load.wait_for(100);
+    }
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
+}
+
+/// Adds the node `c` as a shard and removes it again, so that both shards give and take slots.
+fn move_slots_to_and_from(shards: &Shards, c: &Node) {
+    shards.cli(0, &format!("shards add --yes {}", c.address));
+    assert!(c.user().status().unwrap().keys > 0);
+    shards.all.nodes.iter().for_each(application::assert_works);
+    shards.cli(0, "shards remove c");
+    shards.all.nodes[..SECOND.end].iter().for_each(application::assert_works);
+}
+
+/// Starts a cluster of one node that waits to become the shard `c`, and returns the node's number.
+fn start_third(shards: &mut Shards, program: &Path) -> usize {
+    let number = shards.all.add();
+    let node = &mut shards.all.nodes[number];
+    node.program = program.to_owned();
+    node.flags.push("--shard=c".to_owned());
+    node.start();
+    node.wait_warning("shards add");
+    number
+}
+
+fn wait_for_format(nodes: &[Node], format: Format) {
+    for node in nodes {
+        eventually(&format!("{} has {format}", node.name), || {
+            let version = node.user().ask(async |client| client.version().await);
+            let found = version.map_err(|error| error.to_string())?.format;
+            if found == format { Ok(()) } else { Err(found.to_string()) }
+        });
+    }
+}
+
+fn verify(shards: &Shards, written: &Written) {
+    for node in &shards.all.nodes[..SECOND.end] {
+        written.verify_across_slots(&mut node.user());
+        application::assert_works(node);
+    }
+    for node in &shards.all.nodes {
+        assert!(!node.log().contains(" ERROR"), "{} has logged an error", node.name);
+    }
+}
+
+#[test]
+#[ignore = "needs version 0.3: run `make upgrades`"]
+fn slots_move_between_both_versions_under_load_until_all_shards_are_upgraded() {
+    let (mut shards, old, new) = (start(3), released("cached"), Path::new(CACHED));
+    let load = Load::start(&shards.all, "load", 6);
+    let move_all_slots_and_back = |shards: &Shards| {
+        shards.cli(0, "shards remove b");
+        shards.add(1);
+        shards.all.nodes.iter().for_each(application::assert_works);
+    };
+    // The first shard coordinates the moves, so each version gets that part once.
+    roll(&mut shards, SECOND, new, &load);
+    move_all_slots_and_back(&shards);
+    roll(&mut shards, SECOND, &old, &load);
+    roll(&mut shards, FIRST, new, &load);
+    move_all_slots_and_back(&shards);
+    let refusal = shards.cli(4, "upgrade");
+    assert!(refusal.contains("shard b reads format 3"), "{refusal}");
+    wait_for_format(&shards.all.nodes, Format::V3);
+
+    roll(&mut shards, SECOND, new, &load);
+    assert!(shards.cli(0, "upgrade").contains("has format 4 now"));
+    wait_for_format(&shards.all.nodes, Format::V4);
+    load.wait_for(1100);
+    verify(&shards, &load.stop());
+    for args in ["status", "shards", "mset a 1 b 2", "mget a b"] {
+        cli(released("cachecli"), &shards.all.nodes[0], args, 0);
+    }
+}
+
+/// This is the state after an upgrade that was interrupted, if the first shard then goes back.
+#[test]
+#[ignore = "needs version 0.3: run `make upgrades`"]
+fn a_shard_in_format_4_exchanges_slots_with_shards_of_the_release() {
+    let (mut shards, new) = (start(3), Path::new(CACHED));
+    let load = Load::start(&shards.all, "load", 6);
+    roll(&mut shards, SECOND, new, &load);
+    eventually("shard b is upgraded", || {
+        let mut user = shards.all.nodes[SECOND.start].user();
+        user.ask(async |client| client.upgrade().await).map_err(|error| error.to_string())
+    });
+    wait_for_format(&shards.all.nodes[SECOND], Format::V4);
+    wait_for_format(&shards.all.nodes[FIRST], Format::V3);
+    let third = start_third(&mut shards, &released("cached"));
+    move_slots_to_and_from(&shards, &shards.all.nodes[third]);
+
+    roll(&mut shards, FIRST, new, &load);
+    assert!(shards.cli(0, "upgrade").contains("has format 4 now"));
+    wait_for_format(&shards.all.nodes[..third], Format::V4);
+    verify(&shards, &load.stop());
+}
+
+#[test]
+#[ignore = "needs version 0.3: run `make upgrades`"]
+fn a_shard_that_this_version_has_founded_is_added_only_after_the_upgrade() {
+    let mut shards = start(1);
+    let third = start_third(&mut shards, Path::new(CACHED));
+    let add = format!("shards add --yes {}", shards.all.nodes[third].address);
+    let refusal = shards.cli(4, &add);
+    assert!(refusal.contains("it has format 4") && refusal.contains("has format 3"), "{refusal}");
+    for node in &mut shards.all.nodes[..third] {
+        node.program = CACHED.into();
+        node.restart();
+    }
+    (0..third).for_each(|node| shards.all.wait_serving(node));
+    shards.cli(0, "upgrade");
+    shards.cli(0, &add);
+    shards.all.nodes.iter().for_each(application::assert_works);
+}
+
+/// A restored shard has format 4, so in between it works with a shard of the release in format 3.
+#[test]
+#[ignore = "needs version 0.3: run `make upgrades`"]
+fn this_version_restores_and_relinks_each_shard_from_a_backup_of_the_release() {
+    for order in [[(1, "b"), (0, "first")], [(0, "first"), (1, "b")]] {
+        let mut shards = start(1);
+        shards.cli(0, "seed --keys 1000");
+        // Each shard stores the scripts that it has run.
+        shards.all.nodes.iter().for_each(application::assert_works);
+        let backups = shards.all.dir.path().join("backups");
+        let backup = format!("backup {}", backups.display());
+        cli(released("cachecli"), &shards.all.nodes[0], &backup, 0);
+        for (number, name) in order {
+            let node = &mut shards.all.nodes[number];
+            node.kill9();
+            std::fs::remove_dir_all(&node.data_dir).unwrap();
+            let mut restore = cached();
+            restore.arg("restore").arg(backups.join(format!("{name}.backup")));
+            assert!(
+                restore.arg("--data-dir").arg(&node.data_dir).output().unwrap().status.success()
+            );
+            node.program = CACHED.into();
+            node.start();
+            node.wait_warning("shards relink");
+            shards.cli(0, &format!("shards relink {} {}", shards.address(0), shards.address(1)));
+            shards.cli(0, "read --keys 1000");
+            shards.all.nodes.iter().for_each(application::assert_works);
+        }
+        wait_for_format(&shards.all.nodes, Format::V4);
+    }
+}
