@@ -139,9 +139,9 @@ bench: bench-build ## compare with redis, valkey, memcached and etcd if installe
 		PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \
 		bash tools/bench/run.sh '$(TARGET)/release/raftcache-bench'
 
-instructions: ## count a node's processor instructions per request with valgrind; RECORD=1 saves the figures
-	@$(MAKE) --no-print-directory build PROFILE=release
-	@$(MAKE) --no-print-directory instructions-run PROFILE=release
+instructions: ## count a node's processor instructions per request with valgrind; RECORD=1 saves the figures, PROGRAMS=folder measures another build
+	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
+	@$(MAKE) --no-print-directory instructions-run BIN='$(or $(PROGRAMS),$(TARGET)/release)'
 
 instructions-run:
-	@$(SETTINGS) RECORD='$(RECORD)' bash tools/bench/instructions.sh
+	@$(SETTINGS) RECORD='$(RECORD)' PATH="$(SERVERS)/redis/bin:$$PATH" bash tools/bench/instructions.sh

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Counts the processor instructions that a single node needs per request, and shows the recorded
 # numbers beside them. Unlike times, they hardly depend on how busy the machine is. This needs
-# valgrind, which slows everything down fifty times. RECORD=1 saves the new numbers.
+# valgrind, which slows everything down fifty times, and redis-benchmark. RECORD=1 saves the new
+# numbers.
 set -euo pipefail
 
 NODES=1
@@ -13,12 +14,14 @@ source "$(dirname "$0")/../nodes.sh"
 trap 'stop_everything; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-command -v valgrind >/dev/null || { echo "valgrind is not installed"; exit 1; }
+for tool in valgrind redis-benchmark; do
+    command -v "$tool" >/dev/null || { echo "$tool is not installed"; exit 1; }
+done
 CACHED=$work/cached
 cat >"$CACHED" <<END
 #!/bin/sh
 exec valgrind --tool=callgrind --callgrind-out-file='$work/counts' --instr-atstart=no '$program' \\
-    --io-threads 1 "\$@"
+    --io-threads 1 --request-timeout-ms 600000 "\$@"
 END
 chmod +x "$CACHED"
 find_ports
@@ -35,14 +38,27 @@ control() { callgrind_control "$1" "${pids[1]}" >/dev/null 2>&1; }
 dumps=0
 touch "$work/new"
 
-# measure NAME OPTIONS…: prints the instructions per request of a load.
+# Each of these two loads prints the number of requests that were answered.
+get_and_set() {
+    cli --output json bench --protocol resp --no-prepare --keep-keys --duration 3s "$@" |
+        grep -o '"count":[0-9]*' | awk -F : '{ sum += $2 } END { print sum }'
+}
+
+# repeat COUNT WORDS…: redis-benchmark fails at the first error reply.
+repeat() {
+    local count=$1
+    shift
+    redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -c 50 -P 16 -r 1000 -n "$count" "$@" >/dev/null &&
+        echo "$count"
+}
+
+# measure NAME LOAD…: prints the instructions per request of a load.
 measure() {
     local name=$1 requests instructions before
     shift
     control --instr=on
-    requests=$(cli --output json bench --protocol resp --no-prepare --keep-keys --duration 3s "$@" |
-        grep -o '"count":[0-9]*' | awk -F : '{ sum += $2 } END { print sum }')
-    ((requests > 0)) || { echo "$name: nothing was answered" >&2; return 1; }
+    requests=$("$@") || requests=0
+    ((requests > 0)) || { echo "$name: the load has failed" >&2; return 1; }
     control --instr=off
     control --dump
     dumps=$((dumps + 1))
@@ -55,8 +71,12 @@ measure() {
     printf '%-30s %8d  recorded %8s\n' "$name" $((instructions / requests)) "${before:-nothing}"
 }
 
-measure 'SET, 1 client' --read-share 0 --clients 1
-measure 'SET, 50 clients, pipeline 16' --read-share 0 --pipeline 16
-measure 'GET, 50 clients' --read-share 1
-measure 'GET, 50 clients, pipeline 16' --read-share 1 --pipeline 16
+measure 'SET, 1 client' get_and_set --read-share 0 --clients 1
+measure 'SET, 50 clients, pipeline 16' get_and_set --read-share 0 --pipeline 16
+measure 'GET, 50 clients' get_and_set --read-share 1
+measure 'GET, 50 clients, pipeline 16' get_and_set --read-share 1 --pipeline 16
+# There are 1,000 hashes, which stay small, and the script reads and writes one of 1,000 strings.
+measure 'HSET, 50 clients, pipeline 16' repeat 16000 HSET hash:__rand_int__ field:__rand_int__ value
+measure 'EVAL, 50 clients, pipeline 16' repeat 4000 \
+    EVAL "redis.call('get', KEYS[1]) return redis.call('set', KEYS[1], ARGV[1])" 1 key:__rand_int__ value
 if [[ -n ${RECORD:-} ]]; then mkdir -p "$(dirname "$recorded")" && cp "$work/new" "$recorded"; fi
