@@ -212,6 +212,8 @@ pub struct Plan {
     pub pipelined_sets: u64,
     /// Whether the cluster starts with format 2. Every fifth seed does.
     starts_with_format_2: bool,
+    /// Whether the cluster starts with format 3. About every fifth seed does.
+    starts_with_format_3: bool,
     /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
     pub mixes_versions: bool,
     /// The longest time between two faults.
@@ -247,18 +249,19 @@ impl Plan {
 
     /// Whether clients use collections. Every seventh seed does, if its format allows that.
     pub fn has_collections(&self) -> bool {
-        self.wants_collections && !self.mixes_versions && !self.starts_with_format_2
+        self.wants_collections && self.first_format() >= Format::V3
     }
 
     /// Whether workers use queues. Two of seven seeds have them, if their format allows that.
     pub fn has_queues(&self) -> bool {
-        self.wants_queues && self.first_format() == Format::NEWEST
+        self.wants_queues && self.first_format() >= Format::V3
     }
 
     /// The format in which the cluster is founded. It stays unless versions are mixed.
     pub fn first_format(&self) -> Format {
         match (self.starts_with_format_2, self.mixes_versions) {
             (true, _) => Format::V2,
+            (false, _) if self.starts_with_format_3 => Format::V3,
             (false, true) => Format::V1,
             (false, false) => self.load.map_or(Format::NEWEST, |load| load.format),
         }
@@ -326,7 +329,7 @@ impl Plan {
             faults.push(Fault::Crash);
         }
         let has_restarts = faults.iter().any(|fault| !NO_RESTARTS.contains(fault));
-        let plan = Self {
+        let mut plan = Self {
             shards: 1,
             slots_per_move: SLOTS,
             nodes: rng.random_range(3..=5),
@@ -360,10 +363,17 @@ impl Plan {
             wants_queues: matches!(seed % 7, 0 | 3),
             pipelined_sets: if BUNDLE_SEEDS.contains(&seed) { seed % 4 } else { 0 },
             starts_with_format_2: seed.is_multiple_of(5),
+            starts_with_format_3: seed % 5 == 1,
             mixes_versions: has_restarts && rng.random_bool(0.35),
         };
         if (LOAD_SEEDS..SLOW_APPLY_SEEDS).contains(&seed) {
+            // A load draws its format itself.
+            plan.starts_with_format_3 = false;
             return plan.with_load(Load::draw(rng, seed));
+        }
+        // The list of mutants names low seeds, which have to go on upgrading from format 1.
+        if plan.mixes_versions && seed < BUNDLE_SEEDS.start {
+            plan.starts_with_format_3 = false;
         }
         if seed < SHARD_SEEDS {
             return plan;

@@ -1,7 +1,7 @@
 //! Clusters of two versions. While faults happen, the operator replaces programs in both directions
 //! and asks for the upgrade, whether or not the cluster is ready for it.
 //!
-//! An old node runs today's code and names version 0.1 or 0.2. The checks here make sure that it
+//! An old node runs today's code and names an earlier release. The checks here make sure that it
 //! never finds anything on its disk that the real one couldn't read;
 //! `tests/end_to_end/upgrades/mod.rs` runs that one.
 
