@@ -206,6 +206,16 @@ impl User {
         })
     }
 
+    /// Whether the user can read every key that another can. Two patterns are compared only by their
+    /// text or their prefix, so the answer may be a needless no.
+    pub(crate) fn may_read_all_keys_of(&self, other: &Self) -> bool {
+        other.keys.iter().filter(|(access, _)| access.read).all(|(_, pattern)| {
+            let prefix = plain_prefix(pattern).unwrap_or_default();
+            self.keys.iter().any(|(access, own)| access.read && own == pattern)
+                || self.has_keys_with_prefix(prefix, KeyAccess::READ)
+        })
+    }
+
     /// Checks the right to a key. As in Redis, a single pattern has to permit all that is needed.
     pub fn check_key(&self, name: &[u8], needed: KeyAccess) -> Result<(), Denial> {
         let permits = |(access, pattern): &(KeyAccess, Bytes)| {

@@ -27,6 +27,8 @@ pub const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Logins {
     users: Arc<Users>,
+    /// Number of changes of the users so far. All front ends get the same changes, each in its time.
+    pub changes: u64,
     /// The thread that hashes passwords.
     pub worker: Worker,
     /// Makes a tag of a password, with a random key.
@@ -51,6 +53,7 @@ impl Logins {
 
     pub fn set_users(&mut self, users: Arc<Users>) {
         self.users = users;
+        self.changes += 1;
         self.proved.clear();
     }
 }

@@ -46,6 +46,7 @@
 //! | `monitors` | implements MONITOR |
 //! | `shared` | holds what the front ends of a node share |
 //! | `context` | answers what codecs ask about the node, for INFO, CLIENT LIST and SLOWLOG |
+//! | `revocation` | finds the connections that lose their pushes when the users change |
 //! | `codecs` | creates the codec of a connection |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
 //! | `encryption` | recognises TLS, decrypts requests and encrypts replies |
@@ -72,6 +73,7 @@ mod pause;
 mod pipeline;
 mod refusal;
 mod replies;
+mod revocation;
 mod rounds;
 mod shared;
 mod sockets;
@@ -266,27 +268,29 @@ impl<S: Sockets> Frontend<S> {
         host: &mut dyn Host,
     ) -> Instant {
         let (shared, position) = (&*self.shared, self.position);
-        let mut common = shared.members[position].common.lock();
-        shared.monitors.fetch(&mut common);
-        for output in
-            std::mem::take(&mut common.pushes).into_iter().map(Output::Push).chain(outputs)
-        {
+        let common = shared.members[position].common.lock();
+        let mut cx = Context { id: 0, now: shared.started_at, common, position, shared, host };
+        for output in outputs {
             match output {
-                Output::Replies(it) => self.connections.set_replies(it, &mut common, shared),
-                Output::Push(push) => self.connections.push(&push, &mut common),
-                Output::Users(users) => self.connections.set_users(users, &mut common),
-                Output::Kill(id) => common.kill(id),
+                Output::Replies(it) => self.connections.set_replies(it, &mut cx.common, shared),
+                Output::Push(push) => self.connections.push(&push, &mut cx.common),
+                Output::Users(users) => self.connections.set_users(users, &mut cx),
+                Output::Kill(id) => cx.common.kill(id),
                 Output::Close => {
                     self.sockets.stop_listening();
-                    common.is_stopping = true;
-                    common.pause.set(None, host.now());
-                    common.woken.extend(self.connections.open.keys());
+                    cx.common.is_stopping = true;
+                    cx.common.pause.set(None, cx.host.now());
+                    cx.common.woken.extend(self.connections.open.keys());
                 }
             }
         }
-        common.woken.append(&mut self.ready);
-        let now = host.now();
-        let mut cx = Context { id: 0, now, common, position, shared, host };
+        // This follows the outputs, so that a monitor whose login has just ended gets no lines.
+        shared.monitors.fetch(&mut cx.common);
+        for push in std::mem::take(&mut cx.common.pushes) {
+            self.connections.push(&push, &mut cx.common);
+        }
+        cx.common.woken.append(&mut self.ready);
+        let now = cx.read_clock();
         self.connections.serve(&mut cx);
         cx.common.sample_rate(now);
         // Without this, a busy front end could take the lock again before a visitor wakes up.

@@ -1,11 +1,11 @@
 //! MONITOR: a line for each command that a client of this node sends.
 //!
-//! Any front end adds lines, and the front end of a monitor fetches them at the start of a round.
+//! Any front end adds lines, and the front end of a monitor fetches them before each round.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
@@ -28,6 +28,8 @@ pub struct Monitors {
     are_any: AtomicBool,
     /// For each connection: the lines that aren't fetched yet, and how to wake its front end.
     lines: Mutex<BTreeMap<u64, (Vec<u8>, Wake)>>,
+    /// The highest number of changes of the users that any front end has taken over.
+    changes_of_users: AtomicU64,
 }
 
 impl Monitors {
@@ -72,10 +74,20 @@ impl Monitors {
         line.len() * all.len()
     }
 
-    /// Pushes their lines to the monitors of one front end.
+    /// Notes that a front end has taken over this many changes of the users.
+    pub fn note_users(&self, changes: u64) {
+        self.changes_of_users.fetch_max(changes, Relaxed);
+    }
+
+    /// Pushes their lines to the monitors of one front end. If another front end has newer users, the
+    /// lines wait, because they may show commands from after the end of a monitor's login.
     pub fn fetch(&self, common: &mut Common) {
         if self.are_any() {
-            for (id, (lines, _)) in self.lines.lock().iter_mut() {
+            let mut all = self.lines.lock();
+            if common.logins.changes < self.changes_of_users.load(Relaxed) {
+                return;
+            }
+            for (id, (lines, _)) in all.iter_mut() {
                 if lines.len() > MAX_UNFETCHED_BYTES {
                     common.kill(*id);
                 } else if !lines.is_empty() && common.clients.contains_key(id) {

@@ -9,6 +9,7 @@ use super::common::{ByConnection, Common};
 use super::connection::{Connection, Ended, earlier};
 use super::context::Context;
 use super::replies::SlotReply;
+use super::revocation::Change;
 use super::shared::Shared;
 use crate::acl::Users;
 use crate::group::{Input, Ticket};
@@ -54,11 +55,14 @@ impl Connections {
         earlier(self.timers.first().map(|&(at, _)| at), self.pause_ends_at)
     }
 
-    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and of
-    /// subscribers that have lost a right, after their last replies, as Redis does.
-    pub fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
+    /// Ends the logins that are no longer valid. Closes the connections of deleted users, and
+    /// those that have lost the right to their pushes, after their last replies.
+    pub fn set_users(&mut self, users: Arc<Users>, cx: &mut Context) {
+        let old = Arc::clone(cx.common.logins.users());
+        let change = Change { old: &old, new: &users };
+        change.close_targets(cx);
+        let common = &mut *cx.common;
         for (id, client) in &mut common.clients {
-            client.gate.set_users(common.logins.users(), &users);
             if users.get(client.gate.login.user).is_none()
                 && let Some(connection) = self.open.get_mut(id)
                 // The next request over HTTP may be of another user.
@@ -68,18 +72,20 @@ impl Connections {
             }
             if let Some(connection) = self.open.get_mut(id)
                 && let Some((_, codec)) = &connection.pipeline.codec
-                && !codec.may_listen(users.user_of(client.gate.login).ok())
+                && change.revokes(client, &**codec)
             {
                 connection.pipeline.is_closing = true;
                 client.is_killed |= common.blocked.contains(id);
                 common.woken.push(*id);
             }
+            client.gate.set_users(&old, &users);
             // The time for a login begins if the cluster was open until now.
             if users.user_of(client.gate.login).is_err() {
                 common.woken.push(*id);
             }
         }
         common.logins.set_users(users);
+        cx.shared.monitors.note_users(common.logins.changes);
     }
 
     pub fn push(&mut self, push: &Push, common: &mut Common) {

@@ -203,7 +203,7 @@ pub trait Codec {
         None
     }
 
-    /// Whether a user may receive all that the connection is pushed. `None` is an ended login.
+    /// Whether a user may have all subscriptions of the connection. `None` is an ended login.
     fn may_listen(&self, _user: Option<&User>) -> bool {
         true
     }

@@ -386,8 +386,14 @@ impl Codec for RespCodec {
     }
 
     fn may_listen(&self, user: Option<&User>) -> bool {
-        self.session.subscriptions.iter().all(|(kind, name)| {
-            user.is_some_and(|user| user.check_channel(name, *kind == TopicKind::Pattern).is_ok())
+        let Some(user) = user else { return self.session.subscriptions.is_empty() };
+        let may_run = |name: &str| find_declaration(name.as_bytes()).is_some_and(|it| user.may_run(it));
+        let [channels, patterns, shard_channels] =
+            ["subscribe", "psubscribe", "ssubscribe"].map(may_run);
+        self.session.subscriptions.iter().all(|(kind, name)| match kind {
+            TopicKind::Channel => channels && user.check_channel(name, false).is_ok(),
+            TopicKind::Pattern => patterns && user.check_channel(name, true).is_ok(),
+            TopicKind::Shard => shard_channels && user.check_channel(name, false).is_ok(),
         })
     }
 

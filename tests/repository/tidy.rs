@@ -92,7 +92,7 @@ const FOLDERS: [(&str, &str); 7] = [
     (
         "frontend",
         "limits metrics pause worker listener sockets output refusal replies gate host client common \
-         monitors shared context codecs pipeline encryption excess connection rounds",
+         monitors shared context revocation codecs pipeline encryption excess connection rounds",
     ),
     (
         "protocol/resp",

@@ -1,13 +1,14 @@
 //! Tests of logins while the users change.
 
-use super::fake::Server;
+use super::fake::{End, Server};
 use crate::acl::Users;
 use crate::format::Format;
-use crate::frontend::Output;
 use crate::frontend::connection::LOGIN_TIMEOUT;
 use crate::frontend::gate::FAILED_LOGIN_DELAY;
+use crate::frontend::{ClientLimits, Output};
+use crate::request::event::Push;
 use crate::request::security::Rule;
-use crate::request::{Availability, SecurityChange};
+use crate::request::{Availability, Reply, SecurityChange};
 
 /// The users after these changes of `default`.
 fn users(format: Format, changes: &[&str]) -> Users {
@@ -78,5 +79,73 @@ fn a_url_with_a_password_reaches_no_reply_and_no_replica() {
     for line in ["JOIN a redis://u:sesame@h:1", "JOIN u:sesame@h h:1", "LEAVE h?password=sesame"] {
         let reply = server.ask(&client, line);
         assert!(reply.starts_with("ERR") && !reply.contains("sesame"), "{reply}");
+    }
+}
+
+/// Pushes a message to the client with this number. Returns whether it has got anything.
+fn is_pushed(server: &mut Server, client: &End, id: u64) -> bool {
+    let resp3 = ">1\r\n+private\r\n".into();
+    server.deliver(Output::Push(Push { to: [id].into(), resp3, ..Push::default() }));
+    !server.read_all(client).is_empty()
+}
+
+#[test]
+fn pushes_end_with_the_login_or_the_right() {
+    let cases = [
+        ("MONITOR", "-monitor", "-get"),
+        ("CLIENT TRACKING ON BCAST", "-client|tracking", "-get"),
+        ("CLIENT TRACKING ON", "resetkeys ~app:*", "resetkeys %R~*"),
+        ("SUBSCRIBE news", "-subscribe", "-psubscribe"),
+        ("PSUBSCRIBE n*", "resetchannels &news", "-subscribe"),
+    ];
+    for (command, loss, harmless) in cases {
+        for ending in [loss, "off", ">password"] {
+            let mut server = Server::start();
+            let client = server.connect_resp();
+            server.ask(&client, "HELLO 3");
+            client.write(format!("{command}\r\n"));
+            server.poll();
+            let done = server.take_requests().into_iter().map(|(ticket, _)| (ticket, Reply::Done));
+            server.deliver(Output::Replies(done.collect()));
+            server.read_all(&client);
+            set_users(&mut server, users(Format::V3, &[harmless]));
+            assert!(is_pushed(&mut server, &client, 1), "{command} after {harmless}");
+            set_users(&mut server, users(Format::V3, &[harmless, ending]));
+            assert!(!is_pushed(&mut server, &client, 1), "{command} after {ending}");
+            server.read_to_close(&client);
+        }
+    }
+}
+
+#[test]
+fn a_monitor_gets_no_lines_from_a_front_end_with_newer_users() {
+    let [mut behind, mut ahead] = Server::several(ClientLimits::default());
+    let (monitor, client) = (behind.connect_resp(), ahead.connect_resp());
+    assert_eq!(behind.ask(&monitor, "MONITOR"), "+OK\r\n");
+    set_users(&mut ahead, users(Format::V3, &["-get"]));
+    ahead.ask(&client, "SET public 1");
+    set_users(&mut behind, users(Format::V3, &["-get"]));
+    assert!(behind.read_all(&monitor).contains("public"));
+    set_users(&mut ahead, users(Format::V3, &["-monitor"]));
+    ahead.ask(&client, "SET private 1");
+    assert_eq!(behind.read_all(&monitor), "");
+    set_users(&mut behind, users(Format::V3, &["-monitor"]));
+    assert_eq!(behind.read_to_close(&monitor), "");
+}
+
+#[test]
+fn the_target_of_a_redirect_is_closed_by_the_first_front_end_that_hears_of_the_change() {
+    for ending in ["-client|tracking", ">password"] {
+        for first in 0..2 {
+            let mut servers: [Server; 2] = Server::several(ClientLimits::default());
+            let [tracker, target] = servers.each_mut().map(Server::connect_resp);
+            servers[1].ask(&target, "HELLO 3");
+            let id: u64 = servers[1].ask(&target, "CLIENT ID")[1..].trim().parse().unwrap();
+            servers[0].ask(&tracker, &format!("CLIENT TRACKING ON BCAST REDIRECT {id}"));
+            servers.iter_mut().for_each(|it| set_users(it, users(Format::V3, &["-get"])));
+            assert!(is_pushed(&mut servers[1], &target, id));
+            set_users(&mut servers[first], users(Format::V3, &[ending]));
+            assert!(!is_pushed(&mut servers[1], &target, id) && target.is_closed(), "{ending}");
+        }
     }
 }
