@@ -119,7 +119,7 @@ impl Common {
             to: [id].into(),
             resp2: message.clone(),
             resp3: message,
-            confirms: None,
+            ..Push::default()
         });
         self.woken.push(id);
     }

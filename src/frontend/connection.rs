@@ -20,6 +20,7 @@ use super::pipeline::{BUFFER_BYTES, Pipeline};
 use super::sockets::{Readiness, Socket, unless_blocked};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::{Buffers, NodeContext};
+use crate::request::event::MAX_PUSHED_BYTES;
 use crate::request::tracking::Note;
 
 /// Bytes that are read from one client, or written to it, before the next client is served.
@@ -35,9 +36,6 @@ const MAX_GROWTH: usize = 64;
 /// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
 /// much again, if it looks for a reply only after it has sent a file that is too large.
 const MAX_DISCARDED_BYTES: usize = 64 << 20;
-
-/// Bytes of unsent pushed messages at which a connection is closed.
-const MAX_PUSHED_BYTES: usize = 32 << 20;
 
 /// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
 /// includes a TLS handshake. A client that sends nothing has no such limit.

@@ -39,6 +39,15 @@ impl OutputQueue {
         self.parts.extend(parts.into_iter().filter(|part| !part.is_empty()));
     }
 
+    /// Appends encoded bytes. Large ones stay shared with the other receivers of their message.
+    pub fn append(&mut self, bytes: Bytes) {
+        if bytes.len() >= SHARED_FROM_BYTES {
+            self.share(self.buffer.len(), bytes);
+        } else {
+            self.buffer.extend_from_slice(&bytes);
+        }
+    }
+
     /// Frees an empty buffer whose memory exceeds this size, counting the part that was sent.
     pub fn free_if_larger(&mut self, bytes: usize) {
         if self.buffer.is_empty() && self.buffer.try_reclaim(bytes + 1) {

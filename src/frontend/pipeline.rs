@@ -248,7 +248,7 @@ impl Pipeline {
         let message = if resp3 { &push.resp3 } else { &push.resp2 };
         while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}
         if !self.is_closing && !message.is_empty() {
-            self.replies.push(message.clone(), || self.blocking.is_some() || is_blocked());
+            self.replies.push([message, &push.tail], || self.blocking.is_some() || is_blocked());
         }
     }
 
@@ -311,7 +311,7 @@ impl Pipeline {
             && let Some(slot) = self.replies.pop()
         {
             match slot.reply.expect("the slot has a reply") {
-                SlotReply::Encoded(bytes) => self.output.buffer.extend_from_slice(&bytes),
+                SlotReply::Encoded(bytes) => self.output.append(bytes),
                 SlotReply::Reply(reply) => {
                     let is_single = matches!(&reply, Reply::Answers(answers) if answers.len() == 1);
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;

@@ -50,7 +50,7 @@ pub struct Slot {
 pub struct ReplyQueue {
     slots: VecDeque<Slot>,
     /// Pushed messages, each with the number of the first request whose reply follows it. Their
-    /// receivers share them until each has room for a copy.
+    /// receivers share them.
     pushed: VecDeque<(u64, Bytes)>,
     /// Bytes of these messages.
     pub pushed_bytes: usize,
@@ -129,12 +129,16 @@ impl ReplyQueue {
         }
     }
 
-    /// Adds a message behind all replies, or before the last if that is missing and may be passed.
-    pub fn push(&mut self, message: Bytes, may_pass: impl FnOnce() -> bool) {
+    /// Adds the parts of a message behind all replies, or before the last if that is missing and may
+    /// be passed.
+    pub fn push(&mut self, parts: [&Bytes; 2], may_pass: impl FnOnce() -> bool) {
         let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
-        self.pushed_bytes += message.len();
         let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
-        self.pushed.push_back((self.removals.front().copied().unwrap_or(before), message));
+        let before = self.removals.front().copied().unwrap_or(before);
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+            self.pushed_bytes += part.len();
+            self.pushed.push_back((before, part.clone()));
+        }
     }
 
     /// Makes the messages wait for one more slot, in which the last request goes on.

@@ -1,7 +1,7 @@
 //! Finds the connections that get a message, and encodes it once for all of them.
 //!
 //! Consecutive messages for the same topic become one push, so a front end visits each subscriber
-//! once for all of them.
+//! once for all of them. A large message is in memory only once, however many patterns match it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,6 +14,9 @@ use crate::request::glob::Pattern;
 /// No further message joins a push of this size.
 const PUSH_BYTES: usize = 64 << 10;
 
+/// A message is copied into its pushes until the copies have this size. Further pushes share it.
+const COPIED_BYTES: usize = 16 << 10;
+
 /// Copying or comparing this many bytes is as much work as a push to one connection.
 const BYTES_PER_STEP: usize = 256;
 
@@ -21,8 +24,13 @@ const BYTES_PER_STEP: usize = 256;
 #[derive(Debug, Default)]
 pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; 3]);
 
-/// The messages for one topic, in RESP2 and in RESP3.
-struct Frames<'a>(&'a BTreeSet<u64>, [Vec<u8>; 2]);
+/// The messages for one topic, with the fields of their [`Push`].
+struct Frames<'a> {
+    to: &'a BTreeSet<u64>,
+    resp2: Vec<u8>,
+    resp3: Vec<u8>,
+    tail: Bytes,
+}
 
 /// Collects messages while no subscription changes.
 pub struct Delivery<'a> {
@@ -60,40 +68,114 @@ impl<'a> Delivery<'a> {
         let Audiences(all) = self.audiences;
         let (kind, title) =
             if is_shard { (TopicKind::Shard, "smessage") } else { (TopicKind::Channel, "message") };
+        let mut body = Body { channel, payload, copied_bytes: 0, shared: None };
         let audience = all[kind as usize].get(channel);
-        let mut steps =
-            audience.map_or(1, |to| self.put(to, &[title.as_bytes(), channel, payload]));
+        let mut steps = audience.map_or(1, |to| self.put(to, &[title.as_bytes()], &mut body));
         for (pattern, to) in all[TopicKind::Pattern as usize].iter().take_while(|_| !is_shard) {
             steps += 1 + pattern.len() * channel.len() / BYTES_PER_STEP;
             if Pattern::new(pattern).matches(channel) {
-                steps += self.put(to, &[b"pmessage", pattern, channel, payload]);
+                steps += self.put(to, &[b"pmessage", pattern], &mut body);
             }
         }
         steps
     }
 
-    fn put(&mut self, to: &'a BTreeSet<u64>, parts: &[&[u8]]) -> usize {
-        let last = self.frames.pop_if(|it| std::ptr::eq(it.0, to) && it.1[0].len() < PUSH_BYTES);
+    /// Adds a message for one topic. `head` has the parts before its body.
+    fn put(&mut self, to: &'a BTreeSet<u64>, head: &[&[u8]], body: &mut Body) -> usize {
+        let last = self.frames.pop_if(|last| {
+            std::ptr::eq(last.to, to) && last.tail.is_empty() && last.resp2.len() < PUSH_BYTES
+        });
         let steps = if last.is_some() { 1 } else { to.len() };
-        let [mut resp2, mut resp3] = last.map(|it| it.1).unwrap_or_default();
+        let (mut resp2, mut resp3) = last.map(|last| (last.resp2, last.resp3)).unwrap_or_default();
         let start = resp2.len();
-        resp2.reserve(parts.iter().map(|part| part.len() + 16).sum());
-        resp2.extend([b'*', b'0' + parts.len() as u8, b'\r', b'\n']);
-        parts.iter().for_each(|part| put_bulk(&mut resp2, part));
+        resp2.reserve(head.iter().map(|part| part.len() + 16).sum::<usize>() + body.copy_bytes());
+        resp2.extend([b'*', b'2' + head.len() as u8, b'\r', b'\n']);
+        head.iter().for_each(|part| put_bulk(&mut resp2, part));
+        let tail = body.copy_or_share(&mut resp2);
         resp3.extend_from_slice(&resp2[start..]);
         resp3[start] = b'>';
-        let bytes = resp2.len() - start;
-        self.frames.push(Frames(to, [resp2, resp3]));
+        let bytes = resp2.len() - start + tail.len();
+        self.frames.push(Frames { to, resp2, resp3, tail });
         self.count += to.len() as u64;
         steps + bytes / BYTES_PER_STEP
     }
 
     pub fn into_pushes(self) -> impl Iterator<Item = Push> {
-        self.frames.into_iter().map(|Frames(to, [resp2, resp3])| Push {
+        self.frames.into_iter().map(|Frames { to, resp2, resp3, tail }| Push {
             confirms: None,
             to: to.iter().copied().collect(),
             resp2: resp2.into(),
             resp3: resp3.into(),
+            tail,
         })
+    }
+}
+
+/// The end of a message, which is the same for all topics and both protocols.
+struct Body<'a> {
+    channel: &'a [u8],
+    payload: &'a [u8],
+    /// The size of its copies so far.
+    copied_bytes: usize,
+    /// Its encoding, once a push shares it.
+    shared: Option<Bytes>,
+}
+
+impl Body<'_> {
+    fn size_bytes(&self) -> usize {
+        self.channel.len() + self.payload.len() + 32
+    }
+
+    /// The size of the next copy, or 0 if the body has to be shared.
+    fn copy_bytes(&self) -> usize {
+        let bytes = self.size_bytes();
+        if self.copied_bytes + bytes <= COPIED_BYTES { bytes } else { 0 }
+    }
+
+    /// Appends the body to a frame, or returns it as the frame's tail.
+    fn copy_or_share(&mut self, frame: &mut Vec<u8>) -> Bytes {
+        if self.copy_bytes() > 0 {
+            self.copied_bytes += self.size_bytes();
+            self.encode(frame);
+            return Bytes::new();
+        }
+        if self.shared.is_none() {
+            let mut tail = Vec::with_capacity(self.size_bytes());
+            self.encode(&mut tail);
+            self.shared = Some(tail.into());
+        }
+        self.shared.clone().unwrap_or_default()
+    }
+
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        put_bulk(buffer, self.channel);
+        put_bulk(buffer, self.payload);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_takes_its_memory_once_for_all_patterns_and_both_protocols() {
+        let mut audiences = Audiences::default();
+        audiences.add(&(TopicKind::Channel, "news".into()), 0);
+        for stars in 1..=100 {
+            audiences.add(&(TopicKind::Pattern, "*".repeat(stars).into()), stars as u64);
+        }
+        for length in [0, 5000, 1 << 20] {
+            let (mut delivery, payload) = (audiences.begin_delivery(), "x".repeat(length));
+            delivery.add(b"news", payload.as_bytes(), false);
+            let pushes = Vec::from_iter(delivery.into_pushes());
+            let parts = pushes.iter().flat_map(|push| [&push.resp2, &push.resp3, &push.tail]);
+            let memory = BTreeMap::from_iter(parts.map(|part| (part.as_ptr(), part.len())));
+            assert!(memory.values().sum::<usize>() < length + 4 * COPIED_BYTES, "{length}");
+
+            let body = format!("$4\r\nnews\r\n${length}\r\n{payload}\r\n");
+            assert!(pushes[0].joined(false) == format!("*3\r\n$7\r\nmessage\r\n{body}"));
+            let head = format!(">4\r\n$8\r\npmessage\r\n$100\r\n{}\r\n", "*".repeat(100));
+            assert!(pushes[100].joined(true) == head + &body);
+        }
     }
 }

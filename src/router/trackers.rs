@@ -30,6 +30,15 @@ const ITEM_BYTES: usize = 16;
 /// A connection is closed if more bytes of invalidations wait for its replies.
 const MAX_HELD_BYTES: usize = 16 << 20;
 
+/// While more bytes wait for all connections together, each may have only [`SCARCE_HELD_BYTES`].
+const MAX_ALL_HELD_BYTES: usize = 256 << 20;
+const SCARCE_HELD_BYTES: usize = 64 << 10;
+
+/// Once the invalidations of a turn have taken this much memory, it invalidates all keys instead.
+/// Each counts [`PUSH_BYTES`] for each receiver, and its keys once.
+const MAX_TURN_BYTES: usize = 64 << 20;
+const PUSH_BYTES: usize = 256;
+
 /// More changes in one turn invalidate all keys, because matching them would take too long.
 const MAX_CHANGES: usize = 100_000;
 
@@ -39,20 +48,31 @@ const MAX_FORWARDS: usize = 100_000;
 /// A turn frees this many keys of dropped tables, and evicts as many for a lowered limit.
 const KEYS_PER_TURN: usize = 4096;
 
-/// An invalidation in RESP2 and in RESP3.
-type Frames = [Bytes; 2];
+/// The beginnings of an invalidation in RESP2 and in RESP3. The list of its keys follows.
+const RESP2_HEAD: &str = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
+const RESP3_HEAD: &str = ">2\r\n$10\r\ninvalidate\r\n";
 
-/// Encodes the invalidation of these keys, or of all if there is none.
-fn frames(keys: &[&Bytes]) -> Frames {
+/// The encoded keys of an invalidation, which all its receivers share. `None` stands for all keys.
+type KeyList = Option<Bytes>;
+
+fn encode_keys(keys: &[&Bytes]) -> Bytes {
     let mut list = format!("*{}\r\n", keys.len()).into_bytes();
     keys.iter().for_each(|key| put_bulk(&mut list, key));
-    let frame = |head: &[u8], null: &[u8]| {
-        [head, if keys.is_empty() { null } else { &list[..] }].concat().into()
+    list.into()
+}
+
+/// Makes the push of an invalidation for a connection.
+fn push_of(to: u64, keys: KeyList) -> Push {
+    let (resp2, resp3) = match keys {
+        Some(_) => (RESP2_HEAD.into(), RESP3_HEAD.into()),
+        None => (format!("{RESP2_HEAD}$-1\r\n").into(), format!("{RESP3_HEAD}_\r\n").into()),
     };
-    [
-        frame(b"*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n", b"$-1\r\n"),
-        frame(b">2\r\n$10\r\ninvalidate\r\n", b"_\r\n"),
-    ]
+    Push { to: [to].into(), resp2, resp3, tail: keys.unwrap_or_default(), confirms: None }
+}
+
+/// The size that an invalidation counts while it waits.
+fn held_size(keys: &KeyList) -> usize {
+    RESP2_HEAD.len() + keys.as_ref().map_or(0, Bytes::len)
 }
 
 /// A connection with tracking.
@@ -63,7 +83,7 @@ struct Tracker {
     announced: u64,
     replied: u64,
     /// Invalidations, each after the number of the read whose reply it has to follow.
-    held: VecDeque<(u64, Frames)>,
+    held: VecDeque<(u64, KeyList)>,
     held_bytes: usize,
 }
 
@@ -87,6 +107,10 @@ pub struct Trackers {
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     /// The connections of forwarded writes, by their ids.
     forwards: BTreeMap<u64, u64>,
+    /// The sum of [`Tracker::held_bytes`].
+    held_bytes: usize,
+    /// The memory of the invalidations that the changes of this turn have caused.
+    turn_bytes: usize,
 }
 
 impl Trackers {
@@ -122,6 +146,7 @@ impl Trackers {
                         self.prefixes.remove(&prefix);
                     }
                 }
+                self.held_bytes -= tracker.held_bytes;
                 self.all.remove(&connection);
                 if self.all.is_empty() {
                     self.invalidate_all();
@@ -129,7 +154,7 @@ impl Trackers {
             }
             (Note::Read(number, keys), Some(tracker)) => {
                 tracker.announced = number;
-                let Some(keys) = keys else { return self.hold(connection, frames(&[])) };
+                let Some(keys) = keys else { return self.hold(connection, None) };
                 keys.into_iter().for_each(|key| self.insert(key, connection));
             }
             (Note::Replied(number), Some(tracker)) => {
@@ -178,11 +203,8 @@ impl Trackers {
                 _ => {}
             }
         }
-        if is_flushed || changes.len() > MAX_CHANGES {
+        if is_flushed || changes.len() > MAX_CHANGES || !self.invalidate_changed(changes) {
             self.invalidate_all();
-        } else if !changes.is_empty() {
-            changes.iter().for_each(|&(key, skipped)| self.invalidate(key, skipped));
-            self.broadcast(changes);
         }
         self.evict(KEYS_PER_TURN);
         self.garbage.retain_mut(|keys| keys.nth(KEYS_PER_TURN).is_some());
@@ -195,31 +217,56 @@ impl Trackers {
         pushes: &mut Vec<Push>,
         closed: &mut Vec<u64>,
     ) {
+        let mut holders = Vec::new();
         while let Some(connection) = self.touched.pop_first() {
             let Some(tracker) = self.all.get_mut(&connection) else { continue };
             let Tracker { mode, replied, held, held_bytes, .. } = tracker;
-            while let Some((_, [resp2, resp3])) = held.pop_front_if(|it| it.0 <= *replied) {
-                *held_bytes -= resp2.len();
-                let (to, resp2, resp3) = match mode.redirect {
+            while let Some((_, keys)) = held.pop_front_if(|it| it.0 <= *replied) {
+                *held_bytes -= held_size(&keys);
+                self.held_bytes -= held_size(&keys);
+                pushes.push(match mode.redirect {
                     Some(target) if !self.targets.contains(&target) => {
                         let broken = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n");
-                        (connection, Bytes::new(), broken.into())
+                        Push { to: [connection].into(), resp3: broken.into(), ..Push::default() }
                     }
-                    Some(target) if is_subscriber(target) => (target, resp2, resp3),
-                    target => (target.unwrap_or(connection), Bytes::new(), resp3),
-                };
-                pushes.push(Push { to: [to].into(), resp2, resp3, confirms: None });
+                    Some(target) if is_subscriber(target) => push_of(target, keys),
+                    target => {
+                        Push { resp2: Bytes::new(), ..push_of(target.unwrap_or(connection), keys) }
+                    }
+                });
             }
-            if *held_bytes > MAX_HELD_BYTES {
+            if *held_bytes > SCARCE_HELD_BYTES {
+                holders.push((*held_bytes, connection));
+            }
+        }
+        let is_scarce = self.held_bytes > MAX_ALL_HELD_BYTES;
+        for (bytes, connection) in holders {
+            if is_scarce || bytes > MAX_HELD_BYTES {
                 closed.push(connection);
             }
         }
     }
 
-    fn hold(&mut self, connection: u64, frames: Frames) {
+    /// Makes the invalidations for changed keys. Returns false if it has stopped, because they take
+    /// too much memory.
+    fn invalidate_changed(&mut self, changes: Vec<(&Bytes, Option<u64>)>) -> bool {
+        self.turn_bytes = 0;
+        for &(key, skipped) in &changes {
+            self.invalidate(key, skipped);
+            if self.turn_bytes > MAX_TURN_BYTES {
+                return false;
+            }
+        }
+        self.broadcast(changes);
+        self.turn_bytes <= MAX_TURN_BYTES
+    }
+
+    fn hold(&mut self, connection: u64, keys: KeyList) {
         if let Some(tracker) = self.all.get_mut(&connection) {
-            tracker.held_bytes += frames[0].len();
-            tracker.held.push_back((tracker.announced, frames));
+            tracker.held_bytes += held_size(&keys);
+            self.held_bytes += held_size(&keys);
+            self.turn_bytes += PUSH_BYTES;
+            tracker.held.push_back((tracker.announced, keys));
             self.touched.insert(connection);
         }
     }
@@ -252,12 +299,13 @@ impl Trackers {
         let Some((key, readers)) = self.keys.remove_entry(key) else { return };
         self.items -= readers.len();
         self.name_bytes -= key.len();
-        let frames = frames(&[&key]);
+        let list = encode_keys(&[&key]);
+        self.turn_bytes += list.len();
         for reader in readers {
             if skipped == Some(reader) {
                 self.insert(key.clone(), reader);
             } else if self.all.get(&reader).is_some_and(|it| it.mode.prefixes.is_empty()) {
-                self.hold(reader, frames.clone());
+                self.hold(reader, Some(list.clone()));
             }
         }
     }
@@ -266,33 +314,37 @@ impl Trackers {
         self.garbage.push(mem::take(&mut self.keys).into_iter());
         (self.items, self.name_bytes) = (0, 0);
         for connection in self.all.keys().copied().collect::<Vec<_>>() {
-            self.hold(connection, frames(&[]));
+            self.hold(connection, None);
         }
     }
 
-    /// Makes one invalidation for each prefix with changes.
+    /// Makes one invalidation for each prefix with changes, until the turn has made too many.
     fn broadcast(&mut self, mut changes: Vec<(&Bytes, Option<u64>)>) {
-        if self.prefixes.is_empty() {
+        if self.prefixes.is_empty() || changes.is_empty() {
             return;
         }
         changes.sort_unstable();
         let skipped: BTreeSet<_> = changes.iter().filter_map(|it| it.1).collect();
         let prefixes = mem::take(&mut self.prefixes);
-        for (prefix, connections) in &prefixes {
+        'prefixes: for (prefix, connections) in &prefixes {
             let rest = &changes[changes.partition_point(|it| it.0 < prefix)..];
             let without = |own: Option<u64>| {
                 let matches = rest.iter().take_while(|it| it.0.starts_with(prefix));
                 let others = matches.filter(|it| own.is_none() || it.1 != own);
                 let mut keys: Vec<_> = others.map(|it| it.0).collect();
                 keys.dedup();
-                (!keys.is_empty()).then(|| frames(&keys))
+                (!keys.is_empty()).then(|| encode_keys(&keys))
             };
             let Some(shared) = without(None) else { continue };
+            self.turn_bytes += shared.len();
             for &connection in connections {
-                if !skipped.contains(&connection) {
-                    self.hold(connection, shared.clone());
-                } else if let Some(frames) = without(Some(connection)) {
-                    self.hold(connection, frames);
+                if self.turn_bytes > MAX_TURN_BYTES {
+                    break 'prefixes;
+                } else if !skipped.contains(&connection) {
+                    self.hold(connection, Some(shared.clone()));
+                } else if let Some(own) = without(Some(connection)) {
+                    self.turn_bytes += own.len();
+                    self.hold(connection, Some(own));
                 }
             }
         }
@@ -335,6 +387,38 @@ mod tests {
         for event in [Event::Gap, Event::Stalled] {
             assert_eq!(turn(&mut reading(), &[event]), (vec![], vec![1, 2]));
         }
+    }
+
+    /// Each connection has a prefix of its own, and all prefixes match.
+    #[test]
+    fn a_turn_invalidates_all_keys_instead_of_making_too_many_lists() {
+        let (mut trackers, name) = (Trackers::default(), "k".repeat(1 << 20));
+        for connection in 1..=200 {
+            let prefixes = [name[..connection].to_owned().into()].into();
+            let mode = Mode { prefixes, ..Mode::default() };
+            trackers.on_note(connection as u64, Note::Mode(Some(mode)));
+        }
+        let (mut pushes, mut closed) = Default::default();
+        trackers.on_events(&[Event::Changed(Key::new(name))], &mut closed);
+        trackers.send(|_| true, &mut pushes, &mut closed);
+        assert!(pushes.iter().map(|push| push.tail.len()).sum::<usize>() <= MAX_TURN_BYTES);
+        let of_all_keys = pushes.iter().filter(|push| push.resp3.ends_with(b"_\r\n"));
+        assert_eq!((of_all_keys.count(), closed.len()), (200, 0));
+    }
+
+    #[test]
+    fn the_waiting_invalidations_of_all_connections_are_limited_together() {
+        let (mut trackers, name) = (Trackers::default(), Bytes::from(vec![0; 8 << 20]));
+        for (connections, expected) in [(1..=30, 0), (31..=40, 10)] {
+            for connection in connections {
+                trackers.on_note(connection, Note::Mode(Some(Mode::default())));
+                trackers.on_note(connection, Note::Read(1, Some(vec![name.clone()])));
+            }
+            let (_, closed) = turn(&mut trackers, &[Event::Changed(Key::new(name.clone()))]);
+            assert_eq!(closed.len(), expected);
+        }
+        (1..=40).for_each(|connection| trackers.close(connection));
+        assert_eq!(trackers.held_bytes, 0);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::group::{Input, Ticket, Tunnel};
 use crate::raft::Time;
 use crate::request::Reply;
 use crate::request::call::Unblock;
-use crate::request::event::Push;
+use crate::request::event::{MAX_PUSHED_BYTES, Push};
 
 #[derive(Debug, Default)]
 struct Guest {
@@ -28,6 +28,8 @@ pub struct Host {
     guests: BTreeMap<u64, Guest>,
     /// The tunnel and the stream of each connection.
     origins: BTreeMap<u64, (u64, u64)>,
+    /// The size of the messages for each connection since the last call of [`Self::advance`].
+    pushed_bytes: BTreeMap<u64, usize>,
 }
 
 impl Host {
@@ -78,6 +80,7 @@ impl Host {
 
     /// Sends signs of life, and sends the guests away if this node can't serve them.
     pub fn advance(&mut self, net: &mut Net) {
+        self.pushed_bytes.clear();
         let mut events = Vec::new();
         for (&tunnel, guest) in &mut self.guests {
             let beat = guest.pulse.beat(net.now, net.timeout);
@@ -106,11 +109,20 @@ impl Host {
         None
     }
 
-    /// Sends messages once to each guest that has a receiver.
-    pub fn push(&self, net: &mut Net, push: &Push) {
+    /// Sends messages once to each guest that has a receiver. A tunnel carries copies, so a receiver
+    /// that gets more at once than its node would keep for it is closed here already.
+    pub fn push(&mut self, net: &mut Net, push: &Push) {
         let mut streams = BTreeMap::<_, Vec<_>>::new();
-        for &(tunnel, stream) in push.to.iter().filter_map(|it| self.origins.get(it)) {
-            streams.entry(tunnel).or_default().push(stream);
+        for connection in push.to.iter() {
+            let Some(&(tunnel, stream)) = self.origins.get(connection) else { continue };
+            let bytes = self.pushed_bytes.entry(*connection).or_default();
+            let was_open = *bytes <= MAX_PUSHED_BYTES;
+            *bytes += push.resp3.len() + push.tail.len();
+            if *bytes <= MAX_PUSHED_BYTES {
+                streams.entry(tunnel).or_default().push(stream);
+            } else if was_open {
+                net.tunnels.push((tunnel, Tunnel::End(stream)));
+            }
         }
         for (tunnel, to) in streams {
             net.tunnels.push((tunnel, Tunnel::Push(Push { to: to.into(), ..push.clone() })));
@@ -121,5 +133,25 @@ impl Host {
     pub fn close(&self, net: &mut Net, connection: u64) {
         let origin = self.origins.get(&connection);
         net.tunnels.extend(origin.map(|&(tunnel, stream)| (tunnel, Tunnel::End(stream))));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Claim;
+    use crate::request::Request;
+
+    #[test]
+    fn a_subscriber_with_too_many_messages_ends_before_they_fill_its_tunnel() {
+        let (mut host, mut net) = (Host { serves: true, ..Host::default() }, Net::default());
+        let ticket = Ticket { connection: 7, number: 0 };
+        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
+        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
+        let to = host.origins.keys().copied().collect();
+        let push = Push { to, tail: vec![0; 10 << 20].into(), ..Push::default() };
+        (0..100).for_each(|_| host.push(&mut net, &push));
+        assert_eq!(net.tunnels.len(), 4);
+        assert!(net.tunnels[3] == (1, Tunnel::End(7)));
     }
 }

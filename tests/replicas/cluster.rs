@@ -487,7 +487,7 @@ impl Cluster {
         for push in effects.pushes.into_iter().filter(|push| push.confirms.is_none()) {
             push.to
                 .iter()
-                .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(&push.resp3));
+                .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(push.joined(true)));
         }
         for connection in effects.closed {
             self.closed.insert((id, connection));

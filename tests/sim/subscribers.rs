@@ -134,7 +134,8 @@ impl World {
                 subscriber.into_iter().for_each(|it| it.first_owed = Some(*published + 1));
                 continue;
             }
-            let lines = str::from_utf8(&push.resp3).unwrap().lines();
+            let bytes = push.joined(true);
+            let lines = str::from_utf8(&bytes).unwrap().lines();
             let marked = |mark: char| {
                 lines.clone().filter_map(move |it| it.strip_prefix(mark)?.parse::<u64>().ok())
             };

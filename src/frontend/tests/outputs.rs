@@ -18,7 +18,7 @@ fn push_of(connection: u64, message: bytes::Bytes) -> Output {
         to: [connection].into(),
         resp2: message.clone(),
         resp3: message,
-        confirms: None,
+        ..Push::default()
     })
 }
 
@@ -169,4 +169,20 @@ fn shared_values_keep_their_places_among_other_replies() {
         let expected = format!("{value}{value}:{bytes}\r\n$1\r\nv\r\n").repeat(3);
         assert!(server.read_all(&client) == expected, "{bytes} bytes");
     }
+}
+
+#[test]
+fn the_tail_of_a_message_follows_its_head_and_is_sent_without_a_copy() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    let tail = bytes::Bytes::from(vec![b'x'; 2 << 20]);
+    for head in ["", "head"] {
+        let (resp2, tail) = (head.into(), tail.clone());
+        server.deliver(Output::Push(Push { to: [1].into(), resp2, tail, ..Push::default() }));
+    }
+    server.settle();
+    assert!(!tail.is_unique(), "the unsent part is a copy");
+    let expected = format!("head{}+PONG\r\n", "x".repeat(2 << 20));
+    assert!(server.ask(&client, "PING") == expected);
+    assert!(tail.is_unique());
 }

@@ -4,7 +4,7 @@
 //! frame | length u32 | crc u32 | kind u8 | fields, as in the table below |
 //! ```
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::PeerError;
 use super::frames::{FRAME_HEAD_BYTES, decode_claim, encode_claim};
@@ -36,7 +36,21 @@ wire_enum! { Unblock, "unknown end of a blocking command";
 
 wire_structs! {
     Ticket { connection, number }
-    Push { to, resp2, resp3, confirms }
+}
+
+/// The tail travels as a part of the bytes for each protocol.
+impl Wire for Push {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.to.encode(buffer);
+        self.joined(false).encode(buffer);
+        self.joined(true).encode(buffer);
+        self.confirms.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (to, resp2, resp3) = Wire::decode(reader)?;
+        Ok(Self { to, resp2, resp3, tail: Bytes::new(), confirms: Wire::decode(reader)? })
+    }
 }
 
 macro_rules! wire_by {
