@@ -171,6 +171,7 @@ impl Connection {
     /// connection needs another round even if nothing happens.
     pub fn end_round(&mut self, cx: &mut Context) -> io::Result<Option<Instant>> {
         self.write(cx)?;
+        self.pipeline.resume_if_taken(cx);
         let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
         self.pipeline.unblock_if_ending(self.ready.has_hung_up, cx);
         // A client that will send no more still gets the replies to all its complete requests.

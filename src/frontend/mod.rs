@@ -122,6 +122,9 @@ pub enum Output {
     /// Encoded messages. They follow the replies to all requests that are decoded by now, except
     /// for one that blocks or unsubscribes. A connection that is closed or closing ignores them.
     Push(Push),
+    /// This request waits until the client has taken the replies before it. The front end then says so
+    /// with [`Input::Resume`], and decodes nothing of that client until the request has its reply.
+    Paused(Ticket),
     /// The order to close the connection with this number at once, as CLIENT KILL does.
     Kill(u64),
     /// The users have changed.
@@ -275,6 +278,7 @@ impl<S: Sockets> Frontend<S> {
                 Output::Replies(it) => self.connections.set_replies(it, &mut cx.common, shared),
                 Output::Push(push) => self.connections.push(&push, &mut cx.common),
                 Output::Users(users) => self.connections.set_users(users, &mut cx),
+                Output::Paused(ticket) => self.connections.pause(ticket, &mut cx.common),
                 Output::Kill(id) => cx.common.kill(id),
                 Output::Close => {
                     self.sockets.stop_listening();

@@ -5,6 +5,7 @@
 //! requests, and only as fast as the client reads them. It knows nothing of sockets.
 
 mod blocking;
+mod pauses;
 mod recognition;
 
 use std::task::Poll;
@@ -66,6 +67,7 @@ pub struct Pipeline {
     lines: Option<LineScanner>,
     replies: ReplyQueue,
     delayed: Option<Delayed>,
+    pauses: Vec<pauses::Pause>,
     /// The number of the blocking command that the router has.
     blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
@@ -385,6 +387,7 @@ impl Pipeline {
             && self.replies.count() < limits.pipeline_requests
             && self.unsent_bytes() + self.replies.expected_bytes < self.pause_bytes(limits)
             && self.replies.expected_bytes < limits.output_pause_bytes
+            && self.pauses.is_empty()
             && !self.is_stalled()
     }
 

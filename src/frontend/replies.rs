@@ -6,7 +6,8 @@
 //! The size of a reply is known only after the request was executed. So the queue expects each
 //! value to be about as large as the last ones, and the connection executes only as many reads at a
 //! time as fit into its limit. A client that requests 16 MiB a thousand times is therefore served
-//! as fast as it reads.
+//! as fast as it reads. If the values grow suddenly, the router notices that, and pauses the requests
+//! that it has got too early.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -84,6 +85,17 @@ impl ReplyQueue {
     /// The number of the request in the last slot.
     pub fn last_number(&self) -> u64 {
         self.first_number + self.slots.len() as u64 - 1
+    }
+
+    /// Whether the replies before the request with this number have left the queue.
+    pub fn is_first(&self, number: u64) -> bool {
+        number == self.first_number
+    }
+
+    /// Whether the request with this number has got its reply.
+    pub fn is_answered(&self, number: u64) -> bool {
+        let Some(index) = number.checked_sub(self.first_number) else { return true };
+        self.slots.get(index as usize).is_none_or(|slot| slot.reply.is_some())
     }
 
     /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply.

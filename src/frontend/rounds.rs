@@ -98,6 +98,13 @@ impl Connections {
         }
     }
 
+    pub fn pause(&mut self, ticket: Ticket, common: &mut Common) {
+        if let Some(connection) = self.open.get_mut(&ticket.connection) {
+            connection.pipeline.pause(ticket.number);
+            common.woken.push(ticket.connection);
+        }
+    }
+
     pub fn set_replies(
         &mut self,
         replies: Vec<(Ticket, Reply)>,

@@ -69,6 +69,7 @@
 //! | [`limits`], [`estimate`] | limits, and an estimate of how much work a batch causes |
 //! | `forecast` | how much memory and work a write needs after the pending ones |
 //! | [`answer_size`] | refusing a batch before it runs, if its reply would be too large |
+//! | `reply_forecast` | the likely size of a reply, by which a pipeline is paced |
 
 pub mod answer_size;
 pub mod apply;
@@ -96,6 +97,7 @@ pub mod origin;
 mod prefetched;
 pub mod preview;
 pub mod reply;
+pub(crate) mod reply_forecast;
 pub mod sessions;
 mod shard;
 pub mod slots;

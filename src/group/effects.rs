@@ -41,6 +41,8 @@ pub enum Input {
         /// The number of the connection.
         connection: u64,
     },
+    /// The client has taken the replies before this request, which [`Effects::paused`] has named.
+    Resume(Ticket),
     /// The blocking command of the connection with this number has to end, if it has one.
     Unblock(u64, crate::request::call::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
@@ -154,6 +156,10 @@ pub struct Effects {
     pub pushes: Vec<Push>,
     /// The connections of clients that have to be closed.
     pub closed: Vec<u64>,
+    /// The requests that wait, with all later ones of their connections, until the client has taken
+    /// the earlier replies. The caller answers each with [`Input::Resume`], and should send no more
+    /// requests of its connection until it has a reply. It has to note them before the replies.
+    pub paused: Vec<Ticket>,
     /// Replies to clients.
     pub replies: Vec<(Ticket, Reply)>,
     /// Messages to other nodes. Those to the same node are sent in this order. If one can't be

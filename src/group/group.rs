@@ -107,6 +107,7 @@ impl Group {
         match input {
             Input::Request { .. }
             | Input::CatchUp { .. }
+            | Input::Resume(_)
             | Input::Track(..)
             | Input::ClusterClient(_)
             | Input::Tunnel(..) => {

@@ -32,4 +32,9 @@ pub enum Tunnel {
     Reply(Ticket, Reply),
     /// Messages for subscribers.
     Push(Push),
+    /// This request waits until its client has taken the replies before it. The caller answers this
+    /// itself for a guest whose program doesn't read format 4.
+    Paused(Ticket),
+    /// The client has taken them. Only a `Paused` is answered with this.
+    Resume(Ticket),
 }

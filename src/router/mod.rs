@@ -63,7 +63,8 @@
 //!   a write that a node refused because it doesn't lead.
 //! - *Deadline.* Each request gets a reply within the request timeout, even without a majority.
 //!   Only a write that is known to be committed by then waits longer, for its result.
-//!   A blocking command has this deadline for each of its attempts.
+//!   A blocking command has this deadline for each of its attempts. A request that waits for its
+//!   client to take earlier replies has it from the end of that wait.
 //!
 //! # Which file has what
 //!
@@ -77,6 +78,7 @@
 //! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
 //! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `waiters` | clients in a blocking command, and their attempts |
+//! | `windows` | the requests that wait until their client has taken earlier replies |
 //! | `queue` | requests that wait for a leader, or for room at the leader |
 //! | `patience` | how long a busy leader lets a request wait |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
@@ -102,6 +104,7 @@ mod sentinel;
 mod subscribers;
 mod trackers;
 mod waiters;
+mod windows;
 
 pub(crate) use problems::{STALLED_AFTER, stalled};
 pub use router::Router;

@@ -20,6 +20,7 @@ use super::patience::{self, Patience};
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::Waiters;
+use super::windows::{Released, Windows};
 use crate::acl::Claim;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
@@ -51,6 +52,7 @@ pub struct Router {
     subscribers: Subscribers,
     shards: Shards,
     bundles: Bundles,
+    windows: Windows,
 }
 
 impl Router {
@@ -68,6 +70,7 @@ impl Router {
             subscribers: Subscribers::default(),
             shards: Shards::default(),
             bundles: Bundles::default(),
+            windows: Windows::default(),
         }
     }
 
@@ -146,6 +149,7 @@ impl Router {
         self.inbox = inbox;
         self.shards.inputs(&self.group).into_iter().for_each(|input| self.step(now, input));
 
+        self.release_held(now);
         self.follow_leader(now);
         self.remove_subscriptions(now);
         let mut turn = self.group.decide(now);
@@ -181,6 +185,7 @@ impl Router {
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
+        effects.paused = self.windows.end_turn(&effects.replies);
         self.bundles.split(&mut effects.replies);
         effects.messages = std::mem::take(&mut clients.messages);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
@@ -189,6 +194,9 @@ impl Router {
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         let times = times.into_iter().chain([pathfinder.wake_at(), clients.waiters.wake_at(group)]);
         effects.wake_at = times.chain([self.patience.wake_at()]).flatten().min();
+        if self.windows.is_any_due() {
+            effects.wake_at = Some(now.time);
+        }
         if self.shards.is_active() {
             self.shards.end_turn(group, self.monitor.availability(group, now.time), &mut effects);
         }
@@ -206,6 +214,19 @@ impl Router {
         let Self { sentinel, group, monitor, clients, subscribers, .. } = self;
         sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
         self.subscribers.take_events(events);
+    }
+
+    /// Begins the held requests for which their connections have room again.
+    fn release_held(&mut self, now: Now) {
+        for released in self.windows.release(&self.group, now.time) {
+            match released {
+                Released::Begins(PendingRequest { ticket, request, claim, .. }) => {
+                    self.on_request(now, ticket, request, claim);
+                }
+                Released::Fails(ticket, error) => self.clients.reply(&self.group, ticket, error),
+            }
+            self.clients.take_outputs(&mut self.group);
+        }
     }
 
     /// Submits the removals of the subscriptions that have ended.
@@ -232,7 +253,7 @@ impl Router {
         }
         let ReadPermit::Granted(view) = *permit else { return None };
         let is_behind = self.clients.queue.has(connection) || self.forwarding.has(connection);
-        if is_behind || !self.shards.lets_pass(connection, batch) {
+        if is_behind || self.windows.is_paused(connection) || !self.shards.lets_pass(connection, batch) {
             return None;
         }
         self.group.try_serve_read(view, connection, batch, claim)
@@ -262,8 +283,14 @@ impl Router {
         match input {
             Input::Request { ticket, request, claim } => {
                 let request = self.clients.waiters.add(ticket, &request, &claim).unwrap_or(request);
-                self.on_request(now, ticket, request, claim)
+                if self.windows.admit(&self.group, ticket, &request, &claim) {
+                    self.on_request(now, ticket, request, claim);
+                } else {
+                    let deadline = now.time + self.group.config().request_timeout;
+                    self.windows.hold(PendingRequest::new(ticket, request, claim, deadline));
+                }
             }
+            Input::Resume(ticket) => self.windows.resume(ticket),
             Input::Unblock(connection, how) => self.clients.waiters.unblock(connection, how),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
@@ -275,6 +302,7 @@ impl Router {
                 self.clients.trackers.close(connection);
                 self.forwarding.close(connection);
                 self.bundles.close(connection);
+                self.windows.close(connection);
                 self.subscribers.close(connection);
                 self.remove_subscriptions(now);
                 self.group.step(now, input);

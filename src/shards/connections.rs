@@ -3,6 +3,9 @@
 //! Requests with a slot go to their shards side by side, or a pipeline would take a commit for each.
 //! So effects keep their order within a slot. Any other request waits for those, and they for it.
 //! After a refusal or a new map, nothing is sent until all requests under way have ended.
+//!
+//! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
+//! It also pauses the requests that wait here, which no shard knows yet.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -20,6 +23,9 @@ use crate::request::call::Unblock;
 use crate::request::call::scripts::NO_SCRIPT;
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
+
+/// Waiting requests are paused once the client has got replies of this size while they waited.
+const UNTAKEN_BYTES: usize = 4 << 20;
 
 /// The requests that may be under way together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,6 +45,8 @@ struct Sent {
     /// `None` once the client has the reply.
     pending: Option<PendingRequest>,
     refusal: Option<Reply>,
+    /// Whether its shard waits until the client has taken the earlier replies.
+    is_paused: bool,
 }
 
 /// A blocking command, which is always the last request of its connection.
@@ -55,6 +63,8 @@ struct Block {
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub replies: Vec<(Ticket, Reply)>,
+    /// The requests that wait until their clients have taken the earlier replies.
+    pub paused: Vec<Ticket>,
     pub bytes: usize,
     pub limit_bytes: usize,
 }
@@ -77,6 +87,10 @@ pub struct Connection {
     lane: Option<Lane>,
     task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
     block: Option<Block>,
+    /// The size of the replies since requests have been waiting, or since the client last took all.
+    untaken_bytes: usize,
+    /// The waiting request for which the front end was asked to resume the connection.
+    paused: Option<Ticket>,
     pub is_closed: bool,
 }
 
@@ -99,7 +113,8 @@ impl Connection {
         self.add(ledger, net.now, pending);
         self.block.iter_mut().for_each(|block| block.ends_at = ends_at);
         let pending = self.waiting.pop_back();
-        self.sent.push_back(Sent { number, shard: net.own, slot: None, pending, refusal: None });
+        let (shard, slot) = (net.own, None);
+        self.sent.push_back(Sent { number, shard, slot, pending, refusal: None, is_paused: false });
         self.unanswered += 1;
     }
 
@@ -123,8 +138,59 @@ impl Connection {
         Some(self.sent[self.place_of(number)?].pending.as_ref()?.ticket.number)
     }
 
+    /// Notes that a shard has paused a request. Returns false if that isn't under way here.
+    pub fn on_paused(&mut self, ledger: &mut Ledger, number: u64) -> bool {
+        let Some(sent) = self.place_of(number).map(|place| &mut self.sent[place]) else {
+            return false;
+        };
+        sent.is_paused = true;
+        ledger.paused.extend(sent.pending.as_ref().map(|pending| pending.ticket));
+        true
+    }
+
+    /// Notes that the client has taken the replies before this request.
+    pub fn resume(&mut self, net: &mut Net, ticket: Ticket) {
+        if self.paused.take_if(|paused| *paused == ticket).is_some() {
+            self.untaken_bytes = 0;
+        }
+        // The time that the client has taken doesn't count.
+        let sent = self.sent.iter_mut().flat_map(|sent| &mut sent.pending);
+        sent.chain(&mut self.waiting).for_each(|pending| pending.deadline = net.now + net.timeout);
+        self.resume_shards(net, |paused| paused == ticket);
+    }
+
+    /// Lets the shards go on with those paused requests whose client's ticket matches.
+    fn resume_shards(&mut self, net: &mut Net, matches: impl Fn(Ticket) -> bool) {
+        for sent in self.sent.iter_mut().filter(|sent| sent.is_paused) {
+            if let Some(pending) = sent.pending.as_ref().filter(|pending| matches(pending.ticket)) {
+                sent.is_paused = false;
+                net.resume(sent.shard, Ticket { number: sent.number, ..pending.ticket });
+            }
+        }
+    }
+
+    fn count_reply(&mut self, reply: &Reply) {
+        if !self.waiting.is_empty() {
+            self.untaken_bytes += reply.size_bytes();
+        }
+    }
+
+    /// Whether the next request has to wait until the client has taken the earlier replies.
+    fn pauses(&mut self, ledger: &mut Ledger) -> bool {
+        let Some(next) = self.waiting.front().map(|pending| pending.ticket) else {
+            self.untaken_bytes = 0;
+            return false;
+        };
+        let pauses = self.untaken_bytes >= UNTAKEN_BYTES;
+        if pauses && self.paused.replace(next) != Some(next) {
+            ledger.paused.push(next);
+        }
+        pauses
+    }
+
     /// Takes the reply to a request that is under way.
     pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
+        self.count_reply(&reply);
         let Some(sent) = self.place_of(number).map(|place| &mut self.sent[place]) else { return };
         self.unanswered -= 1;
         if is_elsewhere(&reply) || (is_unserved(&reply) && sent.shard != net.own) {
@@ -177,10 +243,17 @@ impl Connection {
         shared: &Rc<RefCell<Net>>,
         unlisted: Option<&str>,
     ) {
+        // The client can't take the reply to a refused request before the later ones have ended.
+        if self.lane.is_none() {
+            self.resume_shards(&mut shared.borrow_mut(), |_| true);
+        }
         loop {
             if let Some((_, task)) = &mut self.task {
                 let Poll::Ready(result) = poll(task) else { return };
                 self.finish_task(ledger, result.unwrap_or_else(Finish::Reply));
+            }
+            if self.pauses(ledger) {
+                return;
             }
             let Some(pending) = self.waiting.pop_front() else { break };
             if let Some(pending) = self.start(ledger, shared, pending, unlisted) {
@@ -202,7 +275,10 @@ impl Connection {
     fn finish_task(&mut self, ledger: &mut Ledger, finish: Finish) {
         let Some((mut pending, _)) = self.task.take() else { return };
         match finish {
-            Finish::Reply(reply) => return ledger.reply(&pending, reply),
+            Finish::Reply(reply) => {
+                self.count_reply(&reply);
+                return ledger.reply(&pending, reply);
+            }
             _ if self.is_closed => return ledger.reply(&pending, unreachable()),
             Finish::Introduced(id, shard) if self.client.session.0 == id => {
                 self.client.session.1.insert(shard);
@@ -245,7 +321,7 @@ impl Connection {
                 let (request, claim) = (pending.request.clone(), pending.claim.clone());
                 let (number, pending) =
                     (net.send(stream, shard, request, claim).number, Some(pending));
-                self.sent.push_back(Sent { number, shard, slot, pending, refusal: None });
+                self.sent.push_back(Sent { number, shard, slot, pending, refusal: None, is_paused: false });
                 (self.lane, self.unanswered) = (Some(lane), self.unanswered + 1);
                 return None;
             }

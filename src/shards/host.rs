@@ -63,6 +63,11 @@ impl Host {
             Tunnel::Unblock(stream, how) => {
                 net.local.extend(guest.connections.get(&stream).map(|&it| Input::Unblock(it, how)));
             }
+            Tunnel::Resume(ticket) => {
+                if let Some(&connection) = guest.connections.get(&ticket.connection) {
+                    net.local.push(Input::Resume(Ticket { connection, ..ticket }));
+                }
+            }
             Tunnel::Leaving if !guest.is_leaving => {
                 guest.is_leaving = true;
                 net.tunnels.push((tunnel, Tunnel::Leaving));
@@ -107,6 +112,13 @@ impl Host {
         };
         net.tunnels.push((tunnel, Tunnel::Reply(Ticket { connection, ..ticket }, reply)));
         None
+    }
+
+    /// Tells a guest that a request is paused. Returns false if the request isn't of a guest.
+    pub fn pause(&self, net: &mut Net, ticket: Ticket) -> bool {
+        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else { return false };
+        net.tunnels.push((tunnel, Tunnel::Paused(Ticket { connection, ..ticket })));
+        true
     }
 
     /// Sends messages once to each guest that has a receiver. A tunnel carries copies, so a receiver

@@ -108,6 +108,8 @@ pub struct Net {
     pub replies: Vec<(Ticket, Reply)>,
     pub pushes: Vec<Push>,
     pub closed: Vec<u64>,
+    /// The requests that a shard has paused, each after that shard.
+    pub paused: Vec<(ShardId, Ticket)>,
     /// The replies that tasks wait for.
     pub mail: BTreeMap<Ticket, Option<Reply>>,
     /// The streams that wait for a time, for any change, and for a look at the group.
@@ -199,6 +201,16 @@ impl Net {
         }
     }
 
+    /// Lets a shard go on with a request that it has paused.
+    pub fn resume(&mut self, at: ShardId, ticket: Ticket) {
+        match self.links.get(&at) {
+            // A new tunnel may lead to an older program, which knows no pauses.
+            Some(link) if !link.requests.contains_key(&ticket) => {}
+            Some(link) => self.tunnels.push((link.tunnel, Tunnel::Resume(ticket))),
+            None => self.local.push(Input::Resume(ticket)),
+        }
+    }
+
     /// Ends a stream in all shards.
     pub fn end(&mut self, stream: u64) {
         let ticket = |number| Ticket { connection: stream, number };
@@ -224,8 +236,10 @@ impl Net {
 
     /// Handles an event of a tunnel that this node has opened.
     pub fn on_tunnel(&mut self, tunnel: u64, event: Tunnel) {
-        let is_meant = |it: &&mut Link| it.tunnel == tunnel && it.phase != Phase::Closed;
-        let Some(link) = self.links.values_mut().find(is_meant) else { return };
+        let is_meant = |link: &Link| link.tunnel == tunnel && link.phase != Phase::Closed;
+        let Some((&shard, link)) = self.links.iter_mut().find(|(_, link)| is_meant(link)) else {
+            return;
+        };
         // No new tunnel opens while this one leaves, so it must not linger. It waits only for
         // writes, whose outcome would be lost, and only while the host repeats `Leaving`. A host
         // does that as long as it reaches a leader.
@@ -246,6 +260,7 @@ impl Net {
                 self.replies.push((ticket, reply));
             }
             Tunnel::Push(push) => self.pushes.push(push),
+            Tunnel::Paused(ticket) => self.paused.push((shard, ticket)),
             Tunnel::End(stream) => self.disconnect(stream),
             Tunnel::Closed => {
                 link.phase = Phase::Closed;

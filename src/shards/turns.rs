@@ -121,7 +121,7 @@ impl Shards {
                 (self.routes && ticket.connection < FIRST_NUMBER)
                     || matches!(request, Request::Shards(_))
             }
-            Input::Unblock(..) | Input::Stop => self.routes,
+            Input::Unblock(..) | Input::Resume(_) | Input::Stop => self.routes,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
             Input::ClusterClient(_) | Input::Tunnel(..) => true,
             _ => false,
@@ -151,6 +151,14 @@ impl Shards {
             Input::Unblock(id, how) => {
                 self.connections.entry(id).and_modify(|connection| connection.unblock(how));
                 net.woken.insert(id);
+            }
+            Input::Resume(ticket) => {
+                if let Some(connection) = self.connections.get_mut(&ticket.connection) {
+                    connection.resume(&mut net, ticket);
+                    net.woken.insert(ticket.connection);
+                }
+                // The router may have paused the request before there were shards.
+                net.local.push(input);
             }
             Input::ConnectionClosed { connection: id } => {
                 // The last requests of a client that doesn't wait for replies are still sent.
@@ -233,6 +241,20 @@ impl Shards {
                 push.confirms = self.connections.get(to).and_then(|it| it.number_of(number));
             }
             self.pushes.extend((!push.to.is_empty()).then_some(push));
+        }
+        for (shard, ticket) in std::mem::take(&mut net.paused) {
+            if self.host.pause(net, ticket) {
+                continue;
+            }
+            let connection = self.connections.get_mut(&ticket.connection);
+            if connection.is_some_and(|it| it.on_paused(&mut self.ledger, ticket.number)) {
+                net.woken.insert(ticket.connection);
+            } else if ticket.number < FIRST_NUMBER {
+                self.ledger.paused.push(ticket);
+            } else {
+                // A task takes its replies at once.
+                net.resume(shard, ticket);
+            }
         }
         for (ticket, reply) in std::mem::take(&mut net.replies) {
             let Some(reply) = self.host.reply(net, ticket, reply) else { continue };
@@ -325,6 +347,8 @@ impl Shards {
         self.observe(group);
         let mut net = self.net.borrow_mut();
         net.pushes.append(&mut effects.pushes);
+        let own = net.own;
+        net.paused.extend(effects.paused.drain(..).map(|ticket| (own, ticket)));
         net.replies.append(&mut effects.replies);
         let hosted = effects.closed.extract_if(.., |it| *it >= FIRST_NUMBER);
         hosted.for_each(|connection| self.host.close(&mut net, connection));
@@ -334,11 +358,12 @@ impl Shards {
         self.assign_duties(group);
         let net = &mut self.net.borrow_mut();
         effects.pushes = std::mem::take(&mut self.pushes);
+        effects.paused.append(&mut self.ledger.paused);
         effects.replies.append(&mut self.ledger.replies);
         effects.closed.append(&mut net.closed);
         effects.tunnels = std::mem::take(&mut net.tunnels);
         effects.drained &= self.host.is_empty() && self.ledger.bytes == 0;
-        let has_work = !(self.inputs.is_empty() && net.woken.is_empty());
+        let has_work = !(self.inputs.is_empty() && net.woken.is_empty() && net.local.is_empty());
         let times =
             [effects.wake_at, net.wake_at(), self.host.wake_at(), has_work.then_some(net.now)];
         effects.wake_at = times.into_iter().flatten().min();

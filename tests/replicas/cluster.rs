@@ -50,6 +50,8 @@ pub struct Cluster {
     pub pushed: BTreeMap<(NodeId, u64), Vec<u8>>,
     /// The connections of clients that their nodes have closed.
     pub closed: BTreeSet<(NodeId, u64)>,
+    /// The requests that wait for their clients, in the order in which they were paused.
+    pub held: VecDeque<(NodeId, Ticket)>,
     /// Links on which messages are lost, each from one node to another.
     pub cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The answers to probes, by address.
@@ -162,6 +164,7 @@ impl Cluster {
             replies: BTreeMap::new(),
             pushed: BTreeMap::new(),
             closed: BTreeSet::new(),
+            held: VecDeque::new(),
             cut_links: BTreeSet::new(),
             nodes_by_address: BTreeMap::new(),
             network: VecDeque::new(),
@@ -489,6 +492,7 @@ impl Cluster {
                 .iter()
                 .for_each(|&to| self.pushed.entry((id, to)).or_default().extend(push.joined(true)));
         }
+        self.held.extend(effects.paused.into_iter().map(|ticket| (id, ticket)));
         for connection in effects.closed {
             self.closed.insert((id, connection));
             self.input(id, Input::ConnectionClosed { connection });

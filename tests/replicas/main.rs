@@ -43,6 +43,7 @@ mod turns;
 mod upgrade;
 mod users;
 mod waiting;
+mod windows;
 mod wrong_disks;
 
 use bytes::Bytes;

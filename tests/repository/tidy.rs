@@ -86,7 +86,7 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "router",
-        "bundles peers path problems monitor queue waiters trackers forward_ids receipts clients audiences \
+        "bundles peers path problems monitor queue windows waiters trackers forward_ids receipts clients audiences \
          subscribers sentinel forward router",
     ),
     (

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::fake::{End, Server};
 use crate::frontend::{ClientLimits, Output};
+use crate::group::Input;
 use crate::request::Reply;
 use crate::request::event::Push;
 
@@ -185,4 +186,35 @@ fn the_tail_of_a_message_follows_its_head_and_is_sent_without_a_copy() {
     let expected = format!("head{}+PONG\r\n", "x".repeat(2 << 20));
     assert!(server.ask(&client, "PING") == expected);
     assert!(tail.is_unique());
+}
+
+#[test]
+fn a_paused_connection_is_resumed_once_its_client_has_taken_the_earlier_replies() {
+    let mut server = Server::start();
+    server.set("k", 3 << 20);
+    let client = server.connect_resp();
+    client.write("GET k\r\nSET a 1\r\n");
+    server.poll();
+    let mut requests = server.take_requests();
+    let held = requests.split_off(1);
+    server.deliver(Output::Paused(held[0].0));
+    client.write("SET b 2\r\n");
+    server.reply_to(requests);
+    let inputs = |server: &mut Server| {
+        let mut inputs = Vec::new();
+        for _ in 0..20 {
+            server.poll();
+            server.frontend.take_inputs(&mut inputs);
+            server.frontend.renew_budget();
+        }
+        inputs
+    };
+    assert!(inputs(&mut server).is_empty());
+    assert!(client.wire().requests.is_empty(), "a client may send all before it reads");
+    client.read();
+    assert!(inputs(&mut server).is_empty());
+    client.read();
+    assert!(matches!(inputs(&mut server)[..], [Input::Resume(ticket)] if ticket == held[0].0));
+    server.reply_to(held);
+    assert!(server.read_all(&client).ends_with("v\r\n+OK\r\n+OK\r\n"));
 }

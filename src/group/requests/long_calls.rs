@@ -14,6 +14,10 @@ use crate::request::{Batch, ErrorKind, Reply};
 /// A turn serves reads until their calls have taken the rows of this many long ones.
 const LONG_CALLS_PER_TURN: usize = 8;
 
+/// A turn serves reads until their replies reach this size. Without this limit, a thousand scans
+/// could take gigabytes at once.
+pub const READ_REPLY_BYTES_PER_TURN: usize = 16 << 20;
+
 /// A job for a worker thread, which runs it and returns it as an input.
 #[derive(Debug)]
 pub struct Work {
@@ -66,6 +70,7 @@ pub(in crate::group) struct LongCalls {
     /// The number of queries so far, which seeds their random choices.
     seed: u64,
     rows_in_turn: usize,
+    reply_bytes_in_turn: usize,
 }
 
 impl LongCalls {
@@ -85,9 +90,16 @@ impl LongCalls {
         result
     }
 
-    /// Whether further reads should wait for the next turn.
+    /// Counts a reply that this turn has made.
+    pub fn note_reply(&mut self, bytes: usize) {
+        self.reply_bytes_in_turn += bytes;
+    }
+
+    /// Whether further reads should wait for the next turn. One that can't wait, because a later write
+    /// of its connection is applied, becomes a job. That shares its keys instead of copying them.
     pub fn is_turn_full(&self, short_rows: usize) -> bool {
         self.rows_in_turn > short_rows.saturating_mul(LONG_CALLS_PER_TURN)
+            || self.reply_bytes_in_turn >= READ_REPLY_BYTES_PER_TURN
     }
 
     /// Lets a long query wait for the worker.
@@ -117,6 +129,7 @@ impl LongCalls {
     /// Hands out the next query, if the worker is free.
     pub fn end_turn(&mut self) -> Option<Work> {
         self.rows_in_turn = 0;
+        self.reply_bytes_in_turn = 0;
         let (ticket, _, job) = self.queries.pop_front_if(|_| !self.is_query_running)?;
         self.is_query_running = true;
         Some(Work { owner: Owner::Query(ticket), job })

@@ -23,10 +23,6 @@ use crate::request::{Batch, Consistency, ErrorKind, Reply};
 /// the same read index.
 const READ_COMMANDS_PER_TURN: usize = 8192;
 
-/// A turn serves reads until their replies reach this size. Without this limit, a thousand scans
-/// could take gigabytes at once.
-pub const READ_REPLY_BYTES_PER_TURN: usize = 16 << 20;
-
 /// What the group has to remember about a stream to keep its requests in order.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Stream {
@@ -155,24 +151,23 @@ impl Streams {
         self.reads.release_by_log_time(core.applied, |read| {
             fsm.log_time_ms() >= read.stamp_ms || !fsm.has_deadline_by(&read.batch, read.stamp_ms)
         });
-        let (mut commands, mut reply_bytes) = (0, 0);
+        let mut commands = 0;
         while commands < READ_COMMANDS_PER_TURN
-            && reply_bytes < READ_REPLY_BYTES_PER_TURN
             && !self.long_calls.is_turn_full(core.config.short_rows())
             && let Some(read) = self.reads.next_ready()
         {
             commands += 1 + read.batch.work();
-            reply_bytes += self.serve_or_park(core, now, read);
+            self.serve_or_park(core, now, read);
         }
         self.reads.is_any_ready()
     }
 
     /// Serves a read whose read index is applied, unless it has to wait for an entry or for log
-    /// time. Returns the size of the reply.
-    fn serve_or_park(&mut self, core: &mut Core, now: Now, mut read: Read) -> usize {
+    /// time.
+    fn serve_or_park(&mut self, core: &mut Core, now: Now, mut read: Read) {
         if read.after > core.applied {
             self.reads.wait_for_log(read);
-            return 0;
+            return;
         }
         // If the read has waited for log time before, it keeps that time.
         let at_ms = match read.stamp_ms {
@@ -186,17 +181,17 @@ impl Streams {
         if read.read_id.is_some() && waits {
             read.stamp_ms = at_ms;
             self.reads.wait_for_log(read);
-            return 0;
+            return;
         }
-        self.execute_read(core, now, &read, at_ms)
+        self.execute_read(core, now, &read, at_ms);
     }
 
-    fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) -> usize {
+    fn execute_read(&mut self, core: &mut Core, now: Now, read: &Read, at_ms: u64) {
         self.forget_read(core, read.ticket);
-        self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms)
+        self.query(core, now, (read.ticket, read.deadline), &read.batch, &read.claim, at_ms);
     }
 
-    /// Executes a read as of a log time, if its client has the rights. Returns the size of the reply.
+    /// Executes a read as of a log time, if its client has the rights.
     /// A long read also takes effect now, and only its reply comes later.
     fn query(
         &mut self,
@@ -206,17 +201,16 @@ impl Streams {
         batch: &Batch,
         claim: &Claim,
         at_ms: u64,
-    ) -> usize {
+    ) {
         let result = match admit_read(core, now, batch, claim) {
             Ok(()) => self.long_calls.query(&core.fsm, batch, at_ms, core.config.short_rows()),
             Err(refusal) => Ok(refusal),
         };
-        let reply_bytes = result.as_ref().map_or(0, Reply::size_bytes);
+        self.long_calls.note_reply(result.as_ref().map_or(0, Reply::size_bytes));
         match result {
             Ok(reply) => core.reply(ticket, reply),
             Err(job) => self.long_calls.queue(ticket, deadline, job),
         }
-        reply_bytes
     }
 
     /// Ends the writes whose outcome is known now that an entry is applied, with this reply.

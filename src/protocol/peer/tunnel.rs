@@ -26,6 +26,8 @@ wire_enum! { Tunnel, "unknown event of a tunnel";
     6 (Tunnel::End(stream)) stream;
     7 (Tunnel::Reply(ticket, reply)) ticket, reply;
     8 (Tunnel::Push(push)) push;
+    9 (Tunnel::Paused(ticket)) ticket;
+    10 (Tunnel::Resume(ticket)) ticket;
 }
 
 wire_enum! { Unblock, "unknown end of a blocking command";

@@ -380,6 +380,7 @@ impl EventLoop {
         self.own_requests.take_replies(&mut effects.replies);
         self.outputs.extend(effects.closed.drain(..).map(Output::Kill));
         self.outputs.extend(effects.pushes.drain(..).map(Output::Push));
+        self.outputs.extend(effects.paused.drain(..).map(Output::Paused));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
         self.front_ends.deliver(self.outputs.drain(..), &mut router);
         Ok(effects)

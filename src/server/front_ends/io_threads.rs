@@ -223,6 +223,9 @@ impl IoThreads {
                     }
                 }
                 Output::Kill(id) => lists[self.shared.front_end_of(id)].push(output),
+                Output::Paused(ticket) => {
+                    lists[self.shared.front_end_of(ticket.connection)].push(output);
+                }
                 Output::Users(new) => users = Some(new),
                 Output::Close => closes = true,
             }

@@ -127,7 +127,7 @@ async fn exchange(
     if opening.intent == Intent::Tunnel {
         let admission = tunnels::admit(&mut talk, &hello, peers);
         let guest = places.unproved.run(limit, source, admission).await??;
-        return Ok(tunnels::serve(talk, guest, peers).await?);
+        return Ok(tunnels::serve(talk, guest, &hello, peers).await?);
     }
     let stage = if opening.is_proved { &places.proved } else { &places.unproved };
     let handshake = async {

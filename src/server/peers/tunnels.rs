@@ -18,6 +18,7 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::{Peers, dial};
+use crate::format::Format;
 use crate::group::{Input, Tunnel};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, Standing};
@@ -40,6 +41,8 @@ struct Output {
     bytes: RefCell<Vec<u8>>,
     filled: Notify,
     closed: Notify,
+    /// Whether the other side is a guest whose program doesn't know [`Tunnel::Paused`].
+    is_old_guest: Cell<bool>,
 }
 
 /// All tunnels of a node.
@@ -78,6 +81,8 @@ pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec
             if event == Tunnel::Closed || bytes.len() > peers.limits.replies_queue_bytes {
                 outputs.remove(&id);
                 output.closed.notify_one();
+            } else if let (Tunnel::Paused(ticket), true) = (&event, output.is_old_guest.get()) {
+                peers.inbox.submit(Input::Tunnel(id, Box::new(Tunnel::Resume(*ticket))));
             } else {
                 encode_tunnel(&event, peers.limits.frame_bytes, bytes);
                 output.filled.notify_one();
@@ -132,11 +137,13 @@ pub async fn admit(
 pub async fn serve(
     talk: Conversation,
     guest: (ShardId, Vec<Bytes>),
+    hello: &Hello,
     peers: &Peers,
 ) -> io::Result<()> {
     peers.tunnels.accepted.update(|count| count + 1);
     let id = 2 * peers.tunnels.accepted.get() + 1;
     let output = Rc::clone(peers.tunnels.outputs.borrow_mut().entry(id).or_default());
+    output.is_old_guest.set(hello.sender.program.reads <= Format::V3);
     peers.inbox.submit(Input::Tunnel(id, Box::new(Tunnel::Open(guest.0, String::new()))));
     until_closed(peers, id, &output, carry(peers, id, &output, talk, guest)).await
 }

@@ -6,6 +6,7 @@ mod collections;
 mod eviction;
 mod failover;
 mod io_threads;
+pub mod large_replies;
 mod large_requests;
 pub mod many_nodes;
 mod memory;

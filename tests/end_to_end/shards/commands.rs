@@ -203,3 +203,13 @@ fn a_write_that_a_blocked_command_waits_for_is_repeated_after_a_move() {
     }
     assert!(adding.wait().unwrap().success());
 }
+
+/// The keys `a` and `b` belong to different shards.
+#[test]
+fn large_reads_from_both_shards_only_slow_their_client_down() {
+    let shards = Shards::start(2, 1, &[]);
+    shards.add(1);
+    for (shard, read) in [(0, "HGETALL {KEY}hash"), (1, "GET KEY"), (0, "MGET KEY absent c")] {
+        crate::serving::large_replies::check_pipeline(&mut shards.client(shard), read);
+    }
+}

@@ -1,0 +1,159 @@
+//! Pipelines with large replies, which wait for their client.
+
+use raftcache::format::Format;
+use raftcache::group::{Input, Ticket};
+use raftcache::raft::NodeId;
+use raftcache::request::{Call, Command, ErrorKind, Key, Reply, Request};
+
+use crate::cluster::Cluster;
+use crate::{error, get, increment, set, together, value};
+
+type Asked = (NodeId, Ticket);
+
+const VALUE_BYTES: usize = 500_000;
+
+/// The size of the replies that a client may get without taking any: a window and two values, twice.
+const UNTAKEN_BYTES: usize = 10 << 20;
+
+fn call(line: &str) -> Command {
+    Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap())
+}
+
+/// Starts a cluster with a large string, and a hash with a large and a small field.
+fn start() -> Cluster {
+    let mut cluster = Cluster::with(3, |it| it.format = Format::NEWEST);
+    cluster.run_ms(200);
+    let (leader, large) = (cluster.leader().unwrap(), "x".repeat(VALUE_BYTES));
+    cluster.call(leader, 0, set("string", &large));
+    cluster.call(leader, 0, Request::run(call(&format!("HSET hash large {large} small 1"))));
+    cluster.run_ms(200);
+    cluster
+}
+
+fn send_all(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<Asked> {
+    requests.into_iter().map(|request| cluster.send(node, 1, request)).collect()
+}
+
+fn untaken_bytes(cluster: &Cluster) -> usize {
+    cluster.replies.values().map(Reply::size_bytes).sum()
+}
+
+/// Takes the replies as a slow client does, and checks that few are ever made ahead of it.
+fn take_slowly(cluster: &mut Cluster, asked: &[Asked]) -> Vec<Reply> {
+    let mut take = |asked: &Asked| {
+        if cluster.held.contains(asked) {
+            cluster.run_ms(30);
+            cluster.input(asked.0, Input::Resume(asked.1));
+        }
+        cluster.run_until("a reply", |cluster| cluster.replies.contains_key(asked));
+        assert!(untaken_bytes(cluster) < UNTAKEN_BYTES, "{} bytes", untaken_bytes(cluster));
+        cluster.wait_for(*asked)
+    };
+    asked.iter().map(&mut take).collect()
+}
+
+#[test]
+fn large_reads_wait_for_their_client_and_keep_a_later_write_out_of_the_log() {
+    let reads = [
+        get("string"),
+        together(vec![Command::Get(Key::new("string")), Command::Get(Key::new("absent"))]),
+        Request::run(call("HGET hash large")),
+        Request::run(call("HGETALL hash")),
+        Request::run(call("HGETEX hash FIELDS 1 large")),
+        together(vec![call("HSET other a b"), call("HVALS hash")]),
+        Request::run(call("EVAL return(redis.call('GET',KEYS[1])) 1 string")),
+    ];
+    for read in reads {
+        for role in 0..2 {
+            let mut cluster = start();
+            let node = cluster.roles()[role];
+            let mut requests = vec![increment("counter")];
+            requests.extend(std::iter::repeat_n(read.clone(), 40));
+            requests.extend([set("string", "new"), get("string")]);
+            let asked = send_all(&mut cluster, node, requests);
+            // The client takes longer than the request timeout.
+            cluster.run_ms(6000);
+            let seen = value(&cluster.call(node, 2, get("string"))).unwrap();
+            assert_eq!(seen.len(), VALUE_BYTES, "the write has overtaken {read:?}");
+            let replies = take_slowly(&mut cluster, &asked);
+            assert!(replies[1..=40].iter().all(|it| it.size_bytes() > VALUE_BYTES), "{read:?}");
+            assert_eq!(value(&replies[42]).as_deref(), Some("new"));
+        }
+    }
+}
+
+#[test]
+fn reads_wait_if_an_earlier_write_of_their_pipeline_makes_them_large() {
+    let [from, to] = ["string", "new"].map(Key::new);
+    let writes = [
+        set("new", &"x".repeat(VALUE_BYTES)),
+        Request::run(Command::Rename { from, to: to.clone(), replace: true }),
+        Request::run(Command::SetRange { key: to, offset: VALUE_BYTES as u32, value: "x".into() }),
+    ];
+    for write in writes {
+        let mut cluster = start();
+        let requests = [vec![write], vec![get("new"); 40]].concat();
+        let follower = cluster.follower();
+        let asked = send_all(&mut cluster, follower, requests);
+        let replies = take_slowly(&mut cluster, &asked);
+        assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+    }
+}
+
+#[test]
+fn pops_leave_their_elements_in_the_list_until_the_client_has_room() {
+    let mut cluster = start();
+    let (leader, push) = (cluster.roles()[0], format!("RPUSH list {}", "x".repeat(VALUE_BYTES)));
+    (0..40).for_each(|_| drop(cluster.call(leader, 0, Request::run(call(&push)))));
+    let asked = send_all(&mut cluster, leader, vec![Request::run(call("LPOP list 2")); 20]);
+    let replies = take_slowly(&mut cluster, &asked);
+    assert!(replies.iter().all(|reply| reply.size_bytes() > 2 * VALUE_BYTES));
+}
+
+#[test]
+fn small_replies_from_a_large_collection_cause_no_pause() {
+    let mut cluster = start();
+    let round = ["HGET hash small", "HSET hash small 2"].map(|line| Request::run(call(line)));
+    let follower = cluster.follower();
+    let asked = send_all(&mut cluster, follower, (0..100).flat_map(|_| round.clone()).collect());
+    take_slowly(&mut cluster, &asked);
+    assert!(cluster.held.is_empty());
+}
+
+/// The estimate can't know that another client's write comes between it and the reads.
+#[test]
+fn one_turn_makes_few_replies_even_if_the_estimate_was_wrong() {
+    let mut cluster = start();
+    let (leader, large) = (cluster.roles()[0], "x".repeat(VALUE_BYTES));
+    cluster.send(leader, 2, Request::run(call(&format!("HSET new field {large}"))));
+    let reads = vec![Request::run(call("HGET new field")); 60];
+    let requests = [vec![increment("counter")], reads, vec![Request::run(call("HDEL new field"))]];
+    let asked = send_all(&mut cluster, leader, requests.concat());
+    cluster.run_until("the last write", |cluster| cluster.replies.contains_key(&asked[61]));
+    assert!(untaken_bytes(&cluster) < 17 << 20);
+    assert!(asked[1..=60].iter().all(|&it| cluster.wait_for(it).size_bytes() > VALUE_BYTES));
+}
+
+#[test]
+fn without_a_leader_all_windows_of_a_pipeline_fail_after_one_timeout() {
+    let mut cluster = start();
+    let [leader, follower, other] = cluster.roles();
+    cluster.kill(leader);
+    cluster.kill(other);
+    let asked = send_all(&mut cluster, follower, vec![get("string"); 40]);
+    cluster.run_ms(6000);
+    assert!(asked.iter().all(|&it| error(cluster.reply(it).unwrap()).0 == ErrorKind::NoLeader));
+}
+
+#[test]
+fn the_held_write_of_a_closed_connection_has_no_effect() {
+    let mut cluster = start();
+    let leader = cluster.roles()[0];
+    send_all(&mut cluster, leader, [vec![get("string"); 12], vec![set("k", "v")]].concat());
+    cluster.run_ms(50);
+    let (_, held) = cluster.held[0];
+    cluster.input(leader, Input::Resume(held));
+    cluster.input(leader, Input::ConnectionClosed { connection: 1 });
+    cluster.run_ms(50);
+    assert_eq!(value(&cluster.call(leader, 2, get("k"))), None);
+}
