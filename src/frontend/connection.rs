@@ -145,6 +145,7 @@ impl Connection {
     pub fn note_readiness(&mut self, new: Readiness) {
         self.ready.has_failed |= new.has_failed;
         self.ready.has_hung_up |= new.has_hung_up || new.has_failed;
+        self.pipeline.has_hung_up = self.ready.has_hung_up;
         self.ready.is_readable |= new.is_readable || self.ready.has_hung_up;
         self.ready.is_writable |= new.is_writable || new.has_failed;
     }
@@ -173,7 +174,7 @@ impl Connection {
         self.write(cx)?;
         self.pipeline.resume_if_taken(cx);
         let delayed_until = earlier(self.pipeline.release_delayed(cx), self.look_ahead(cx));
-        self.pipeline.unblock_if_ending(self.ready.has_hung_up, cx);
+        self.pipeline.unblock_if_ending(cx);
         // A client that will send no more still gets the replies to all its complete requests.
         self.pipeline.is_closing |= self.is_input_over
             && !self.pipeline.has_requests

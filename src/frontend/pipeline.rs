@@ -61,6 +61,8 @@ pub struct Pipeline {
     /// Whether the connection ends once all decoded requests are answered. The rest of the input is
     /// ignored, as if it had not arrived.
     pub is_closing: bool,
+    /// Whether the client has closed its sending side. It may be gone.
+    pub has_hung_up: bool,
     /// The client's protocol and its codec, as soon as the first bytes have shown it.
     pub codec: Option<(Protocol, Box<dyn Codec + Send>)>,
     /// The search of the first plain lines, until it is clear which protocol they belong to.

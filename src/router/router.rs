@@ -27,6 +27,7 @@ use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
+use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::event::Event;
 use crate::request::sentinel::Directory;
@@ -136,6 +137,7 @@ impl Router {
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
             trackers.on_events(&[Event::Gap], closed);
         }
+        self.clients.waiters.look_ahead(&inbox);
         let mut inputs = inbox.drain(..);
         while let Some(mut input) = inputs.next() {
             if self.shards.wants(&input) {
@@ -147,7 +149,9 @@ impl Router {
         }
         drop(inputs);
         self.inbox = inbox;
-        self.shards.inputs(&self.group).into_iter().for_each(|input| self.step(now, input));
+        let of_shards = self.shards.inputs(&self.group);
+        self.clients.waiters.look_ahead(&of_shards);
+        of_shards.into_iter().for_each(|input| self.step(now, input));
 
         self.release_held(now);
         self.follow_leader(now);
@@ -282,7 +286,9 @@ impl Router {
     fn step(&mut self, now: Now, input: Input) {
         match input {
             Input::Request { ticket, request, claim } => {
-                let request = self.clients.waiters.add(ticket, &request, &claim).unwrap_or(request);
+                let is_behind = || self.windows.is_busy(ticket.connection);
+                let attempt = self.clients.waiters.add(ticket, &request, &claim, is_behind);
+                let request = attempt.unwrap_or(request);
                 if self.windows.admit(&self.group, ticket, &request, &claim) {
                     self.on_request(now, ticket, request, claim);
                 } else {
@@ -291,7 +297,7 @@ impl Router {
                 }
             }
             Input::Resume(ticket) => self.windows.resume(ticket),
-            Input::Unblock(connection, how) => self.clients.waiters.unblock(connection, how),
+            Input::Unblock(connection, how) => self.unblock(connection, how),
             Input::Track(connection, note) => self.clients.trackers.on_note(connection, note),
             Input::CatchUp { connection } => self.catch_up(now, connection),
             Input::Peer { from, .. } if self.group.ignores(from) => {}
@@ -321,8 +327,22 @@ impl Router {
         self.clients.take_outputs(&mut self.group);
     }
 
+    /// Ends the blocking command of a connection. If that ends too, a queued attempt is dropped.
+    fn unblock(&mut self, connection: u64, how: Unblock) {
+        let Clients { waiters, queue, .. } = &mut self.clients;
+        waiters.unblock(connection, how);
+        if queue.has(connection) {
+            for attempt in queue.take(|pending| waiters.is_abandoned(pending.ticket)) {
+                self.clients.reply(&self.group, attempt.ticket, no_leader());
+            }
+        }
+    }
+
     /// Handles a request from a client of this node.
     fn on_request(&mut self, now: Now, ticket: Ticket, request: Request, claim: Claim) {
+        if self.clients.waiters.is_abandoned(ticket) {
+            return self.clients.reply(&self.group, ticket, no_leader());
+        }
         if let Some(changes) = changes_of(&request) {
             let own = self.subscribers.change(&self.group, now.time, ticket, changes);
             let Some((ticket, request)) = own else { return };

@@ -17,7 +17,7 @@ use hashbrown::HashMap;
 use crate::acl::Claim;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
-use crate::group::{Group, Ticket};
+use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::call::Unblock;
@@ -40,6 +40,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// If a key has waiters, two empty reads precede the first attempt. They end once the connection's
 /// earlier requests have ended, and once this node has applied them. Without this, a client that
 /// pipelines a push and a pop would always take its own element, and starve the older waiters.
+///
+/// So they do if earlier requests are under way. The client may hang up while these take long, and an
+/// attempt behind them in the log would still take an element.
 const DELAYED_START: u8 = 3;
 
 /// A waiter's number in the order of arrival, and its connection.
@@ -118,6 +121,8 @@ pub struct Waiters {
     /// The keys whose queries have to be asked, once this node has applied that entry.
     to_check: BTreeSet<(EntryId, Key)>,
     timers: BTreeSet<(Time, Place)>,
+    /// The connections whose end is among the inputs of this turn.
+    ending: BTreeSet<u64>,
     arrivals: u64,
     /// The number of waiters in queues, and their memory.
     queued: u64,
@@ -152,14 +157,31 @@ impl Waiters {
         (self.queued, self.queues.len() as u64)
     }
 
+    /// Looks ahead for the connections that end within these inputs, so that none of them begins a
+    /// blocking command in the inputs before its end.
+    pub fn look_ahead(&mut self, inputs: &[Input]) {
+        self.ending.clear();
+        for input in inputs {
+            if let Input::Unblock(connection, Unblock::Close) | Input::ConnectionClosed { connection } = input {
+                self.ending.insert(*connection);
+            }
+        }
+    }
+
     /// If a request may block, adds its waiter and returns the first attempt. The connection sends
-    /// no further request before the reply.
+    /// no further request before the reply. `is_behind` tells whether an earlier one has none yet.
     #[inline]
-    pub fn add(&mut self, ticket: Ticket, request: &Request, claim: &Claim) -> Option<Request> {
+    pub fn add(
+        &mut self,
+        ticket: Ticket,
+        request: &Request,
+        claim: &Claim,
+        is_behind: impl FnOnce() -> bool,
+    ) -> Option<Request> {
         let (call, timeout) = claim.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
-        let competes =
-            call.is_write() && call.keys().iter().any(|it| self.queues.contains_key(&it.0));
+        let competes = call.keys().iter().any(|it| self.queues.contains_key(&it.0));
+        let is_delayed = call.is_write() && (competes || is_behind());
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
@@ -171,10 +193,14 @@ impl Waiters {
             timer: None,
             ending: Unblock::Timeout,
             queries: Vec::new(),
-            starts_in: if competes { DELAYED_START } else { 1 },
+            starts_in: if is_delayed { DELAYED_START } else { 1 },
             was_busy: false,
         };
-        Some(self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt())
+        let attempt = self.by_connection.try_insert(ticket.connection, waiter).ok()?.attempt();
+        if self.ending.contains(&ticket.connection) {
+            self.unblock(ticket.connection, Unblock::Close);
+        }
+        Some(attempt)
     }
 
     /// Returns the request of each waiter, with the time at which it ends.
@@ -194,6 +220,13 @@ impl Waiters {
     /// Whether this is the ticket of a waiter whose client no longer wants an element.
     pub fn is_unblocked(&self, ticket: Ticket) -> bool {
         self.has(ticket) && self.by_connection[&ticket.connection].deadline == Time::ZERO
+    }
+
+    /// Whether this is the ticket of a waiter whose connection ends. No attempt may begin for it.
+    #[inline]
+    pub fn is_abandoned(&self, ticket: Ticket) -> bool {
+        let waiter = self.by_connection.get(&ticket.connection);
+        waiter.is_some_and(|waiter| waiter.ticket == ticket && waiter.ending == Unblock::Close)
     }
 
     /// Takes the reply to an attempt, which has seen the log up to `seen`. Returns the reply for the
@@ -276,7 +309,10 @@ impl Waiters {
     /// Ends the command of a connection as soon as it has no attempt under way.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
         if let Some(waiter) = self.by_connection.get_mut(&connection) {
-            (waiter.deadline, waiter.ending) = (Time::ZERO, how);
+            waiter.deadline = Time::ZERO;
+            if waiter.ending != Unblock::Close {
+                waiter.ending = how;
+            }
             waiter.set_timer(&mut self.timers, waiter.timer.and(Some(Time::ZERO)));
         }
     }
@@ -321,7 +357,9 @@ impl Waiters {
                 break;
             };
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
-            if waiter.deadline <= self.now && waiter.starts_in == 0 {
+            // Even the shortest timeout leaves time for one attempt, unless the client is gone.
+            let needs_attempt = waiter.starts_in > 0 && waiter.ending != Unblock::Close;
+            if waiter.deadline <= self.now && !needs_attempt {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);
             } else {

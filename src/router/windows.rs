@@ -146,6 +146,12 @@ impl Windows {
             && self.by_connection.get(&connection).is_some_and(|window| window.pause.is_some())
     }
 
+    /// Whether a connection has a request without a reply.
+    pub fn is_busy(&self, connection: u64) -> bool {
+        let window = self.by_connection.get(&connection);
+        window.is_some_and(|window| !window.charges.is_empty() || window.pause.is_some())
+    }
+
     /// Lets a new request begin, unless it has to be [held](Self::hold). Returns whether it may.
     #[inline]
     pub fn admit(&mut self, group: &Group, ticket: Ticket, request: &Request, claim: &Claim) -> bool {

@@ -308,7 +308,7 @@ impl Connection {
         }
         let block = self.block.as_ref().filter(|it| it.ticket == pending.ticket);
         let (error, may_wait) = match self.client.way(net, &pending) {
-            _ if block.is_some_and(|it| it.is_delayed && it.ending == Some(Unblock::Close)) => {
+            _ if block.is_some_and(|it| it.ending == Some(Unblock::Close)) => {
                 (unreachable(), false)
             }
             Way::To(shard, slot) if net.reaches(shard) => {

@@ -16,6 +16,7 @@ use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Effects, Group, Input, Ticket};
 use crate::raft::Time;
+use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::event::Push;
 use crate::request::shards::{Order, Place, ShardId};
@@ -161,8 +162,10 @@ impl Shards {
                 net.local.push(input);
             }
             Input::ConnectionClosed { connection: id } => {
-                // The last requests of a client that doesn't wait for replies are still sent.
+                // The last requests of a client that doesn't wait for replies are still sent, except
+                // for a blocking command.
                 drop(net);
+                self.connections.entry(id).and_modify(|it| it.unblock(Unblock::Close));
                 self.wake(group, id);
                 self.connections.entry(id).and_modify(|it| it.close(&mut self.ledger));
                 self.wake(group, id);

@@ -6,7 +6,7 @@ use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
 use raftcache::request::call::Unblock;
 use raftcache::request::security::{Rule, SecurityChange};
-use raftcache::request::{Answer, Call, Command, Reply, Request, Value};
+use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
 
 use crate::cluster::Cluster;
 use crate::{set, with_small_journals};
@@ -31,12 +31,17 @@ pub fn show(value: &Value) -> String {
 
 /// Sends a command as a Redis client. The time is the number of its connection.
 fn send(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
+    let asked = send_for_next_turn(cluster, node, line);
+    cluster.run_ms(1);
+    asked
+}
+
+fn send_for_next_turn(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
     let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
     let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
     let ticket = Ticket { connection: cluster.now_ms, number: 1 << 32 };
     cluster
         .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
-    cluster.run_ms(1);
     (node, ticket)
 }
 
@@ -200,4 +205,56 @@ fn the_keys_of_all_waiters_are_limited() {
     cluster.input(node, Input::Unblock(waiters[0].1.connection, Unblock::Timeout));
     assert_eq!(told(&mut cluster, waiters[0]), "nil");
     block(&mut cluster, node, &line);
+}
+
+fn hang_up(cluster: &mut Cluster, (node, ticket): Asked) {
+    cluster.input(node, Input::Unblock(ticket.connection, Unblock::Close));
+}
+
+#[test]
+fn no_attempt_begins_for_a_client_that_hangs_up_during_its_earlier_request() {
+    for role in 0..2 {
+        let (mut cluster, nodes) = three();
+        run(&mut cluster, "RPUSH q job");
+        cluster.stuck_disks.extend(nodes);
+        cluster.send(nodes[role], cluster.now_ms, set("slow", "write"));
+        let waiter = send(&mut cluster, nodes[role], "BRPOP q 0");
+        cluster.run_ms(50);
+        hang_up(&mut cluster, waiter);
+        cluster.stuck_disks.clear();
+        assert_eq!(cluster.wait_for(waiter), no_leader());
+        assert_eq!(run(&mut cluster, "LLEN q"), "1");
+    }
+}
+
+#[test]
+fn no_attempt_begins_if_the_end_of_its_connection_arrives_in_the_same_turn() {
+    let (mut cluster, [leader, ..]) = three();
+    run(&mut cluster, "RPUSH q job");
+    let waiter = send_for_next_turn(&mut cluster, leader, "BRPOP q 0");
+    hang_up(&mut cluster, waiter);
+    assert_eq!(cluster.wait_for(waiter), no_leader());
+    let (_, ticket) = send_for_next_turn(&mut cluster, leader, "BRPOP q 0");
+    cluster.input(leader, Input::ConnectionClosed { connection: ticket.connection });
+    cluster.run_ms(50);
+    assert_eq!(run(&mut cluster, "LLEN q"), "1");
+}
+
+#[test]
+fn a_queued_attempt_is_dropped_as_soon_as_its_client_hangs_up() {
+    let (mut cluster, [leader, follower, other]) = three();
+    run(&mut cluster, "RPUSH q job");
+    cluster.paused.extend([leader, other]);
+    cluster.run_until("the loss of the leader", |it| it.raft(follower).leader().is_none());
+    let waiter = send(&mut cluster, follower, "BRPOP q 0");
+    hang_up(&mut cluster, waiter);
+    cluster.run_ms(2);
+    assert_eq!(cluster.reply(waiter), Some(&no_leader()));
+    cluster.paused.clear();
+    cluster.run_ms(3000);
+    assert_eq!(run(&mut cluster, "LLEN q"), "1");
+}
+
+fn no_leader() -> Reply {
+    Reply::Error(ErrorKind::NoLeader, "no leader, not applied: retry later".to_owned())
 }

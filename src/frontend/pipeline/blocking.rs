@@ -14,8 +14,12 @@ use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
 
+const HUNG_UP: &str =
+    "the client has closed its sending side, not applied: keep it open during a blocking command";
+
 impl Pipeline {
-    /// Queues a request for the ordering thread, and notes whether messages may pass its reply.
+    /// Queues a request for the ordering thread, and notes whether messages may pass its reply. A
+    /// blocking command of a client that has hung up is refused: it could lose an element.
     #[inline]
     pub(super) fn pass_on(
         &mut self,
@@ -26,6 +30,10 @@ impl Pipeline {
     ) {
         if claim.blocking_call(&request).is_some() {
             (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
+            if self.has_hung_up {
+                let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
+                return self.set_reply(ticket, SlotReply::Reply(refusal), &mut cx.common);
+            }
         } else if changes_of(&request).is_some_and(|it| it.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);
         }
@@ -33,10 +41,10 @@ impl Pipeline {
     }
 
     /// Ends the wait of a client that may be gone, or whose connection has to end.
-    pub fn unblock_if_ending(&self, has_hung_up: bool, cx: &mut Context) {
+    pub fn unblock_if_ending(&self, cx: &mut Context) {
         // A request over HTTP may ask for the end of the connection after its reply.
         let closes = || self.is_closing && !matches!(self.codec, Some((Protocol::Http, _)));
-        if self.blocking.is_some() && (has_hung_up || cx.common.is_stopping || closes()) {
+        if self.blocking.is_some() && (self.has_hung_up || cx.common.is_stopping || closes()) {
             cx.common.unblock(cx.id, Unblock::Close);
         }
     }

@@ -98,3 +98,14 @@ fn a_client_that_has_hung_up_gets_a_delayed_reply_only_if_it_comes_soon() {
     server.assert_closes_after(&client, HANG_UP_TIMEOUT);
     server.assert_all_closed();
 }
+
+#[test]
+fn no_blocking_command_is_passed_on_for_a_client_that_has_hung_up() {
+    let mut server = Server::start();
+    let client = server.connect_resp();
+    server.ask(&client, "DEBUG SLEEP 1\r\nBRPOP jobs 0\r\nSET later 1");
+    client.hang_up();
+    server.wait(SECOND);
+    assert_eq!((server.read_to_close(&client).as_str(), server.executed), ("+OK\r\n", 0));
+    server.assert_all_closed();
+}
