@@ -1,10 +1,14 @@
 //! Estimates the size of a reply before its request begins, so that a pipeline can wait for room.
 //!
-//! The estimate goes by the state of this node, which may lag, and by what the client's earlier
-//! writes may add to it. It only paces a client, and never decides what an entry does.
+//! The estimate goes by the state of this node, by the large writes in its log, and by what the
+//! client's earlier writes may add. It only paces a client, and never decides what an entry does.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
 
 use super::Fsm;
-use super::command::growth_of;
+use super::command::{Action, Proposal, growth_of};
 use super::item::Item;
 use super::view::View;
 use crate::encoding::parse_i64;
@@ -29,6 +33,68 @@ const MAX_LISTED_KEYS: usize = 1024;
 /// The number of entries that XAUTOCLAIM returns by default.
 const CLAIMED_ENTRIES: usize = 100;
 
+/// A smaller entry can't make the reads of a pipeline large.
+const LARGE_ENTRY_BYTES: usize = 32 << 10;
+
+/// Only the newest keys of large writes are kept, because each estimate looks through all of them.
+const MAX_LARGE_WRITES: usize = 32;
+
+/// A key that an entry may make larger.
+#[derive(Debug)]
+struct LargeWrite {
+    index: u64,
+    key: Key,
+    /// The size of the entry.
+    bytes: usize,
+}
+
+/// The large writes in the log that aren't applied yet. A follower may learn of their commit a whole
+/// heartbeat after their clients, whose next reads it would take for small ones.
+#[derive(Debug, Default)]
+pub(crate) struct LargeWrites {
+    writes: VecDeque<LargeWrite>,
+    /// The index of the last entry that was looked at.
+    seen: u64,
+}
+
+impl LargeWrites {
+    /// Forgets the entries up to this index. Returns the index after which entries are new.
+    pub fn skip_applied(&mut self, applied: u64) -> u64 {
+        while self.writes.pop_front_if(|write| write.index <= applied).is_some() {}
+        self.seen.max(applied)
+    }
+
+    /// Looks at the next entry that has a command.
+    pub fn note(&mut self, index: u64, command: &Bytes) {
+        self.seen = index;
+        if command.len() >= LARGE_ENTRY_BYTES
+            && let Ok(proposal) = Proposal::decode(command.clone())
+            && let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
+        {
+            let mut note = |key: &Key| {
+                // A slice of the entry would keep all of it in memory.
+                let key = Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
+                self.writes.push_back(LargeWrite { index, key, bytes: command.len() });
+            };
+            batch.commands.iter().take(MAX_LARGE_WRITES).for_each(|it| it.each_key(&mut note));
+            self.writes.drain(..self.writes.len().saturating_sub(MAX_LARGE_WRITES));
+        }
+    }
+
+    /// The size of the largest entry that writes a key of this command, or 0.
+    fn bytes_for(&self, command: &Command) -> usize {
+        let mut bytes = 0;
+        for write in &self.writes {
+            command.each_key(&mut |key| {
+                if *key == write.key {
+                    bytes = bytes.max(write.bytes);
+                }
+            });
+        }
+        bytes
+    }
+}
+
 /// What the estimate for one request may use.
 pub(crate) struct Means<'a> {
     /// The most that the client's earlier writes may still add to a value. The estimate raises it by
@@ -37,6 +103,9 @@ pub(crate) struct Means<'a> {
     /// The rows for trying reads, which the estimate reduces. With `None`, no read is tried, and a
     /// read of a large collection counts as small.
     pub rows: Option<&'a mut usize>,
+    /// The writes of all clients that a read may see besides the state. They count only if reads are
+    /// tried, because they aren't kept up to date otherwise.
+    pub large_writes: &'a LargeWrites,
     /// Whether the state is being replaced, so that it says nothing.
     pub is_loading: bool,
 }
@@ -72,7 +141,10 @@ impl Fsm {
             Command::Call(call) => (Some(sizes.of_read(call, means.rows.as_deref_mut())), 0),
             _ => (None, 0),
         };
-        let reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*means.written_bytes));
+        let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*means.written_bytes));
+        if means.rows.is_some() && !command.is_write() {
+            reply_bytes = reply_bytes.max(means.large_writes.bytes_for(command));
+        }
         *means.written_bytes += copied_bytes + growth_of(command) as usize;
         reply_bytes
     }

@@ -64,9 +64,9 @@ pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
 };
 pub use requests::lease_reads::ReadPermit;
+pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;
 pub use requests::pending::Ticket;
-pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;

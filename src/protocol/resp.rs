@@ -387,7 +387,8 @@ impl Codec for RespCodec {
 
     fn may_listen(&self, user: Option<&User>) -> bool {
         let Some(user) = user else { return self.session.subscriptions.is_empty() };
-        let may_run = |name: &str| find_declaration(name.as_bytes()).is_some_and(|it| user.may_run(it));
+        let may_run =
+            |name: &str| find_declaration(name.as_bytes()).is_some_and(|it| user.may_run(it));
         let [channels, patterns, shard_channels] =
             ["subscribe", "psubscribe", "ssubscribe"].map(may_run);
         self.session.subscriptions.iter().all(|(kind, name)| match kind {

@@ -189,7 +189,7 @@ impl Router {
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
-        effects.paused = self.windows.end_turn(&effects.replies);
+        effects.paused = self.windows.end_turn(group, &effects.replies);
         self.bundles.split(&mut effects.replies);
         effects.messages = std::mem::take(&mut clients.messages);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
@@ -222,7 +222,7 @@ impl Router {
 
     /// Begins the held requests for which their connections have room again.
     fn release_held(&mut self, now: Now) {
-        for released in self.windows.release(&self.group, now.time) {
+        for released in self.windows.release(&mut self.group, now.time) {
             match released {
                 Released::Begins(PendingRequest { ticket, request, claim, .. }) => {
                     self.on_request(now, ticket, request, claim);
@@ -257,7 +257,10 @@ impl Router {
         }
         let ReadPermit::Granted(view) = *permit else { return None };
         let is_behind = self.clients.queue.has(connection) || self.forwarding.has(connection);
-        if is_behind || self.windows.is_paused(connection) || !self.shards.lets_pass(connection, batch) {
+        if is_behind
+            || self.windows.is_paused(connection)
+            || !self.shards.lets_pass(connection, batch)
+        {
             return None;
         }
         self.group.try_serve_read(view, connection, batch, claim)
@@ -289,7 +292,7 @@ impl Router {
                 let is_behind = || self.windows.is_busy(ticket.connection);
                 let attempt = self.clients.waiters.add(ticket, &request, &claim, is_behind);
                 let request = attempt.unwrap_or(request);
-                if self.windows.admit(&self.group, ticket, &request, &claim) {
+                if self.windows.admit(&mut self.group, ticket, &request, &claim) {
                     self.on_request(now, ticket, request, claim);
                 } else {
                     let deadline = now.time + self.group.config().request_timeout;

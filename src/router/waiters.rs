@@ -162,7 +162,9 @@ impl Waiters {
     pub fn look_ahead(&mut self, inputs: &[Input]) {
         self.ending.clear();
         for input in inputs {
-            if let Input::Unblock(connection, Unblock::Close) | Input::ConnectionClosed { connection } = input {
+            if let Input::Unblock(connection, Unblock::Close)
+            | Input::ConnectionClosed { connection } = input
+            {
                 self.ending.insert(*connection);
             }
         }

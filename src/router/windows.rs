@@ -9,6 +9,10 @@
 //! A pause names the first held request. The front end stops decoding, and *resumes* the connection
 //! once the client has taken the replies before that request. Then the next window begins. If these
 //! replies turn out to be small, it begins as soon as they are made.
+//!
+//! An estimate can be wrong, because other clients write too. So replies are also counted as they are
+//! made. If they exceed their estimates by a whole window, the reads that still wait in the group are
+//! taken back and held.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -67,6 +71,8 @@ struct Window {
     charged_bytes: usize,
     /// The most that its writes may add to a value, beyond the state that this node has applied.
     written_bytes: usize,
+    /// By how much the replies have exceeded their estimates, since no request was under way.
+    excess_bytes: usize,
     pause: Option<Box<Pause>>,
 }
 
@@ -87,7 +93,14 @@ struct Totals {
 
 impl Totals {
     /// Charges a request to its window, unless that is full. Returns whether it has.
-    fn charge(&mut self, group: &Group, window: &mut Window, ticket: Ticket, request: &Request, claim: &Claim) -> bool {
+    fn charge(
+        &mut self,
+        group: &mut Group,
+        window: &mut Window,
+        ticket: Ticket,
+        request: &Request,
+        claim: &Claim,
+    ) -> bool {
         let is_scarce = self.charged_bytes >= ALL_WINDOWS_BYTES;
         if window.charged_bytes >= if is_scarce { NARROW_WINDOW_BYTES } else { WINDOW_BYTES } {
             return false;
@@ -96,11 +109,15 @@ impl Totals {
         if is_first && window.written_bytes > 0 && group.has_applied_all_of(ticket.connection) {
             window.written_bytes = 0;
         }
+        if is_first {
+            window.excess_bytes = 0;
+        }
         let mut bytes = 0;
         if let Request::Run { batch, .. } = request {
             // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
             let tries = !is_first || window.pause.is_some();
-            let granted = group.config().short_rows().saturating_sub(self.tried_rows / TRIALS_PER_TURN);
+            let granted =
+                group.config().short_rows().saturating_sub(self.tried_rows / TRIALS_PER_TURN);
             let mut left = granted;
             let rows = tries.then_some(&mut left);
             bytes = group.forecast_reply(batch, &mut window.written_bytes, rows).min(WINDOW_BYTES);
@@ -134,6 +151,8 @@ pub struct Windows {
     paused_count: usize,
     /// The paused connections whose next window can begin.
     due: BTreeSet<u64>,
+    /// The connections whose replies have exceeded their estimates by a window in this turn.
+    overrun: BTreeSet<u64>,
     /// The pauses that have begun in this turn.
     new_pauses: Vec<Ticket>,
 }
@@ -154,7 +173,13 @@ impl Windows {
 
     /// Lets a new request begin, unless it has to be [held](Self::hold). Returns whether it may.
     #[inline]
-    pub fn admit(&mut self, group: &Group, ticket: Ticket, request: &Request, claim: &Claim) -> bool {
+    pub fn admit(
+        &mut self,
+        group: &mut Group,
+        ticket: Ticket,
+        request: &Request,
+        claim: &Claim,
+    ) -> bool {
         if ticket.connection >= Ticket::CATCH_UP {
             return true;
         }
@@ -187,7 +212,7 @@ impl Windows {
     }
 
     /// Removes the requests of the windows that begin now, each connection's in order.
-    pub fn release(&mut self, group: &Group, now: Time) -> Vec<Released> {
+    pub fn release(&mut self, group: &mut Group, now: Time) -> Vec<Released> {
         let mut released = Vec::new();
         while let Some(connection) = self.due.pop_first() {
             let window = self.by_connection.get_mut(&connection).expect("a closed one isn't due");
@@ -197,9 +222,9 @@ impl Windows {
             }
             let failure = pause.failure.take();
             let mut held = std::mem::take(&mut pause.held);
-            while let Some(pending) =
-                held.pop_front_if(|next| self.totals.charge(group, window, next.ticket, &next.request, &next.claim))
-            {
+            while let Some(pending) = held.pop_front_if(|next| {
+                self.totals.charge(group, window, next.ticket, &next.request, &next.claim)
+            }) {
                 // Otherwise each window of a pipeline would wait a whole timeout for a leader.
                 let is_overdue = pending.deadline <= now && changes_of(&pending.request).is_none();
                 released.push(match &failure {
@@ -219,10 +244,32 @@ impl Windows {
     }
 
     /// Ends a turn with these replies. Returns the pauses that have begun in it.
-    pub fn end_turn(&mut self, replies: &[(Ticket, Reply)]) -> Vec<Ticket> {
+    pub fn end_turn(&mut self, group: &mut Group, replies: &[(Ticket, Reply)]) -> Vec<Ticket> {
         self.totals.tried_rows = 0;
         replies.iter().for_each(|(ticket, reply)| self.on_reply(*ticket, reply));
+        while let Some(connection) = self.overrun.pop_first() {
+            self.take_back_reads(group, connection);
+        }
         std::mem::take(&mut self.new_pauses)
+    }
+
+    /// Holds the last reads of a connection again, as far as they still wait in the group.
+    fn take_back_reads(&mut self, group: &mut Group, connection: u64) {
+        let window = self.by_connection.get_mut(&connection).expect("it has just got a reply");
+        let excess_bytes = std::mem::take(&mut window.excess_bytes);
+        let numbers = window.charges.iter().rev().map(|charge| charge.number);
+        let reads = group.take_back_last_reads(connection, numbers);
+        let Some(first) = reads.first() else { return };
+        self.new_pauses.push(first.ticket);
+        for Charge { bytes, .. } in window.charges.drain(window.charges.len() - reads.len()..) {
+            window.charged_bytes -= bytes;
+            self.totals.charged_bytes -= bytes;
+        }
+        self.paused_count += usize::from(window.pause.is_none());
+        let pause = window.pause.get_or_insert_default();
+        pause.untaken_bytes += excess_bytes;
+        pause.is_resumed = false;
+        reads.into_iter().rev().for_each(|read| pause.held.push_front(read));
     }
 
     #[inline]
@@ -238,8 +285,17 @@ impl Windows {
         }
         window.charged_bytes -= bytes;
         self.totals.charged_bytes -= bytes;
+        // Nothing depends on the size of the last reply of a pipeline.
+        if window.charges.is_empty() && window.pause.is_none() {
+            return;
+        }
+        let reply_bytes = reply.size_bytes();
+        window.excess_bytes += reply_bytes.saturating_sub(bytes);
+        if window.excess_bytes >= WINDOW_BYTES {
+            self.overrun.insert(connection);
+        }
         let Some(pause) = &mut window.pause else { return };
-        pause.untaken_bytes += reply.size_bytes();
+        pause.untaken_bytes += reply_bytes;
         match reply {
             Reply::Error(ErrorKind::Busy, _) => pause.failure = Some(reply.clone()),
             Reply::Error(ErrorKind::NoLeader | ErrorKind::Unknown, _) => {

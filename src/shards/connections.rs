@@ -321,7 +321,14 @@ impl Connection {
                 let (request, claim) = (pending.request.clone(), pending.claim.clone());
                 let (number, pending) =
                     (net.send(stream, shard, request, claim).number, Some(pending));
-                self.sent.push_back(Sent { number, shard, slot, pending, refusal: None, is_paused: false });
+                self.sent.push_back(Sent {
+                    number,
+                    shard,
+                    slot,
+                    pending,
+                    refusal: None,
+                    is_paused: false,
+                });
                 (self.lane, self.unanswered) = (Some(lane), self.unanswered + 1);
                 return None;
             }

@@ -116,7 +116,9 @@ impl Host {
 
     /// Tells a guest that a request is paused. Returns false if the request isn't of a guest.
     pub fn pause(&self, net: &mut Net, ticket: Ticket) -> bool {
-        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else { return false };
+        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else {
+            return false;
+        };
         net.tunnels.push((tunnel, Tunnel::Paused(Ticket { connection, ..ticket })));
         true
     }

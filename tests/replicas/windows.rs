@@ -120,14 +120,44 @@ fn small_replies_from_a_large_collection_cause_no_pause() {
     assert!(cluster.held.is_empty());
 }
 
-/// The estimate can't know that another client's write comes between it and the reads.
 #[test]
-fn one_turn_makes_few_replies_even_if_the_estimate_was_wrong() {
+fn a_follower_expects_a_large_value_before_it_has_heard_of_its_commit() {
     let mut cluster = start();
-    let (leader, large) = (cluster.roles()[0], "x".repeat(VALUE_BYTES));
-    cluster.send(leader, 2, Request::run(call(&format!("HSET new field {large}"))));
-    let reads = vec![Request::run(call("HGET new field")); 60];
-    let requests = [vec![increment("counter")], reads, vec![Request::run(call("HDEL new field"))]];
+    let [leader, follower, _] = cluster.roles();
+    cluster.call(leader, 2, set("new", &"x".repeat(VALUE_BYTES)));
+    let requests = [vec![increment("counter")], vec![get("new"); 40]].concat();
+    let asked = send_all(&mut cluster, follower, requests);
+    let replies = take_slowly(&mut cluster, &asked);
+    assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+}
+
+/// Has another client make the hash `new` large, in a way that no estimate foresees.
+fn surprise(cluster: &mut Cluster, leader: NodeId) {
+    let [from, to] = ["hash", "new"].map(Key::new);
+    cluster.send(leader, 2, Request::run(Command::Copy { from, to, replace: true }));
+}
+
+#[test]
+fn reads_are_paused_when_their_replies_turn_out_to_be_large() {
+    let mut cluster = start();
+    let leader = cluster.roles()[0];
+    surprise(&mut cluster, leader);
+    let reads = vec![Request::run(call("HGET new large")); 100];
+    let asked = send_all(&mut cluster, leader, [vec![increment("counter")], reads].concat());
+    cluster.run_ms(100);
+    assert!(untaken_bytes(&cluster) < 17 << 20);
+    let (made, held) = asked.split_at(asked.iter().position(|it| *it == cluster.held[0]).unwrap());
+    made.iter().for_each(|&asked| drop(cluster.wait_for(asked)));
+    assert!(take_slowly(&mut cluster, held).iter().all(|it| it.size_bytes() > VALUE_BYTES));
+}
+
+#[test]
+fn one_turn_makes_few_replies_even_if_a_later_write_is_in_the_log() {
+    let mut cluster = start();
+    let leader = cluster.roles()[0];
+    surprise(&mut cluster, leader);
+    let reads = vec![Request::run(call("HGET new large")); 60];
+    let requests = [vec![increment("counter")], reads, vec![Request::run(call("HDEL new large"))]];
     let asked = send_all(&mut cluster, leader, requests.concat());
     cluster.run_until("the last write", |cluster| cluster.replies.contains_key(&asked[61]));
     assert!(untaken_bytes(&cluster) < 17 << 20);

@@ -82,7 +82,7 @@ const FOLDERS: [(&str, &str); 7] = [
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
          members/tasks members/lag integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
          capacity/victims capacity/admission requests/streams time/ticks requests/apply requests/scripts requests/prepare group status \
-         requests/lease_reads requests/submit",
+         requests/lease_reads requests/pacing requests/submit",
     ),
     (
         "router",

@@ -9,6 +9,7 @@ pub(crate) mod deadlines;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
 pub(super) mod long_calls;
+pub(super) mod pacing;
 pub(crate) mod pending;
 pub(super) mod prepare;
 pub(super) mod reads;

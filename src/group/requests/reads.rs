@@ -12,7 +12,7 @@
 //!
 //! The reads of one connection are served in order.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::pending::{EarliestDeadline, PendingRequest, Ticket};
 use crate::acl::Claim;
@@ -205,10 +205,19 @@ impl Reads {
         let taken = self.take(|read| read.deadline <= now);
         // Later reads may have waited for these.
         self.log_time_checked_at = EntryId::ZERO;
-        let waiting = self.for_read_index.iter().chain(self.for_entry.values());
-        let waiting = waiting.chain(self.for_log_time.values()).chain(self.ready.values());
-        self.due = waiting.map(|read| read.deadline).collect();
+        self.due = self.iter().map(|read| read.deadline).collect();
         taken
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &Read> {
+        let waiting = self.for_read_index.iter().chain(self.for_entry.values());
+        waiting.chain(self.for_log_time.values()).chain(self.ready.values())
+    }
+
+    /// The numbers of the reads of a connection.
+    pub fn numbers_of(&self, connection: u64) -> BTreeSet<u64> {
+        let own = self.iter().filter(|read| read.ticket.connection == connection);
+        own.map(|read| read.ticket.number).collect()
     }
 
     /// Removes the matching reads.

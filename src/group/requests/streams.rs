@@ -12,6 +12,7 @@ use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
+use crate::fsm::reply_forecast::LargeWrites;
 use crate::group::core::Core;
 use crate::group::effects::Outcome;
 use crate::group::time::log_clock::Now;
@@ -51,6 +52,7 @@ impl Stream {
 pub struct Streams {
     pub reads: Reads,
     pub long_calls: LongCalls,
+    pub large_writes: LargeWrites,
     /// The last read whose read index is confirmed and applied.
     pub confirmed: Option<ReadId>,
     /// The streams by their numbers. A stream that is missing here is idle or closed.

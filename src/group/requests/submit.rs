@@ -8,7 +8,6 @@ use super::writes::PendingWrite;
 use crate::acl::{Calls, Users};
 use crate::format::Format;
 use crate::fsm::forecast::Cost;
-use crate::fsm::reply_forecast::Means;
 use crate::fsm::{Action, Origin, Proposal, preview};
 use crate::group::auth::key_rotation;
 use crate::group::capacity::admission::{check_log, explain};
@@ -168,23 +167,6 @@ impl Group {
         reads.sort_by_key(|read| read.ticket);
         reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
         reads.into_iter().map(Read::into_request).collect()
-    }
-
-    /// Whether this node has applied all that a stream has written or seen.
-    pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
-        let stream = self.streams.active.get(&connection);
-        stream.is_none_or(|stream| stream.last_write <= self.core.applied)
-    }
-
-    /// Estimates the size of the reply to a batch. [`Means`] explains the last two arguments.
-    pub(crate) fn forecast_reply(
-        &self,
-        batch: &Batch,
-        written_bytes: &mut usize,
-        rows: Option<&mut usize>,
-    ) -> usize {
-        let is_loading = self.core.raft.is_loading();
-        self.core.fsm.forecast_reply(batch, Means { written_bytes, rows, is_loading })
     }
 
     /// Makes this node learn of the leader's first commit at once, not with the next heartbeat.

@@ -5,6 +5,7 @@ use raftcache::request::{Command, ErrorKind, Key, Reply, Request, SecurityChange
 use super::connections::{Raw, Resp, basic, codes, http, login};
 use super::{admin, assert_has, closed_cluster, closed_node};
 use crate::support::processes::Node;
+use crate::support::resp_client::RespClient;
 
 /// Sends a read, a write, or a request that the node answers itself, by its number.
 type Connection = Box<dyn FnMut(usize) -> String>;
@@ -121,4 +122,25 @@ fn administration_needs_its_category() {
         let response = http(node, "DELETE /api/v1/node/none", &basic("app:pw"));
         assert_eq!(codes(&response) == "403", is_denied);
     }
+}
+
+#[test]
+fn every_node_closes_the_monitors_and_trackers_of_a_user_that_is_turned_off() {
+    let cluster = closed_cluster(&["--io-threads=2"]);
+    let mut admin = admin(&cluster.nodes[0]);
+    admin.expect("ACL SETUSER app on >pw ~* +@all => +OK; ACL SETUSER other on >pw +@all => +OK");
+    let mut listeners = Vec::new();
+    for node in &cluster.nodes {
+        let [mut target, mut tracker, mut monitor] = ["other", "app", "app"].map(|user| {
+            let mut client = RespClient::to(&node.address);
+            client.ask(&["HELLO", "3", "AUTH", user, "pw"]);
+            client
+        });
+        let id = target.ask(&["CLIENT", "ID"]).integer().unwrap().to_string();
+        let tracking = tracker.ask(&["CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", &id]);
+        assert_eq!([tracking.text(), monitor.ask(&["MONITOR"]).text()], ["+OK"; 2]);
+        listeners.extend([target, tracker, monitor]);
+    }
+    admin.expect("ACL SETUSER app off => +OK; SET private 1 => +OK");
+    assert!(listeners.iter_mut().all(RespClient::is_closed));
 }

@@ -31,6 +31,23 @@ fn wait_for_no_channels(client: &mut RespClient) {
 }
 
 #[test]
+fn a_large_message_for_many_patterns_takes_its_memory_once() {
+    let cluster = Cluster::one(&["--io-threads=2"]);
+    let [mut publisher, mut greedy, mut modest] = connect(&cluster, [0; 3]);
+    (1..=100).for_each(|stars| drop(greedy.ask(&["PSUBSCRIBE", &"*".repeat(stars)])));
+    modest.ask(&["HELLO", "3"]);
+    modest.ask(&["PSUBSCRIBE", "n*"]);
+    let payload = "x".repeat(4 << 20);
+    assert_eq!(publisher.ask(&["PUBLISH", "news", &payload]).integer(), Some(101));
+    assert!(modest.receive().text() == format!(">[$pmessage $n* $news ${payload}]"));
+    eventually("the subscriber with 400 MiB of messages is closed", || {
+        let info = publisher.ask(&["INFO", "stats"]).text();
+        info.contains("evicted_clients:1").then_some(()).ok_or(info)
+    });
+    assert!(cluster.nodes[0].peak_resident_bytes() < 200 << 20);
+}
+
+#[test]
 fn the_commands_have_the_replies_of_redis_and_count_all_nodes() {
     let cluster = Cluster::of(3, &[]);
     let mut clients = connect(&cluster, [0, 1, 2, 0]);

@@ -1,0 +1,72 @@
+//! What the router needs of the group to pace a pipeline: the likely size of a reply, and a way to
+//! take back reads whose replies turn out to be larger.
+
+use super::pending::{PendingRequest, Ticket};
+use super::reads::Read;
+use crate::fsm::reply_forecast::Means;
+use crate::group::group::Group;
+use crate::raft::{Index, Payload};
+use crate::request::{Batch, Consistency, Request};
+
+impl Group {
+    /// Whether this node has applied all that a stream has written or seen.
+    pub(crate) fn has_applied_all_of(&self, connection: u64) -> bool {
+        let stream = self.streams.active.get(&connection);
+        stream.is_none_or(|stream| stream.last_write <= self.core.applied)
+    }
+
+    /// Estimates the size of the reply to a batch. [`Means`] explains the last two arguments.
+    #[inline]
+    pub(crate) fn forecast_reply(
+        &mut self,
+        batch: &Batch,
+        written_bytes: &mut usize,
+        rows: Option<&mut usize>,
+    ) -> usize {
+        let is_loading = self.core.raft.is_loading();
+        if rows.is_some() && !is_loading && !batch.is_write() {
+            self.find_large_writes();
+        }
+        let large_writes = &self.streams.large_writes;
+        self.core.fsm.forecast_reply(batch, Means { written_bytes, rows, large_writes, is_loading })
+    }
+
+    /// Looks at the entries that have joined the log since the last call, and aren't applied yet.
+    fn find_large_writes(&mut self) {
+        let (raft, large_writes) = (&self.core.raft, &mut self.streams.large_writes);
+        let applied = self.core.applied.index.0;
+        let seen = large_writes.skip_applied(applied);
+        if seen >= raft.last().index.0 {
+            return;
+        }
+        for entry in raft.entries_after(Index(seen)) {
+            if let Payload::Command(command) = &entry.payload {
+                large_writes.note(entry.id.index.0, command);
+            }
+        }
+    }
+
+    /// Removes the reads that wait here at the end of a stream, and returns them in order. `numbers`
+    /// are those of the stream's requests without a reply, the newest first. A read before any other
+    /// request stays, because that may take effect at any time.
+    pub(crate) fn take_back_last_reads(
+        &mut self,
+        connection: u64,
+        numbers: impl Iterator<Item = u64>,
+    ) -> Vec<PendingRequest> {
+        let waiting = self.streams.reads.numbers_of(connection);
+        let Some(first) = numbers.take_while(|number| waiting.contains(number)).last() else {
+            return Vec::new();
+        };
+        let taken = Ticket { connection, number: first }..=Ticket { connection, number: u64::MAX };
+        let mut reads = self.streams.reads.take(|read| taken.contains(&read.ticket));
+        reads.sort_by_key(|read| read.ticket);
+        reads.iter().for_each(|read| self.streams.forget_read(&self.core, read.ticket));
+        let into_request = |Read { ticket, batch, claim, read_id, deadline, .. }| {
+            let consistency = read_id.map_or(Consistency::Stale, |_| Consistency::Linearizable);
+            let request = Request::Run { batch, consistency, session: None };
+            PendingRequest::new(ticket, request, claim, deadline)
+        };
+        reads.into_iter().map(into_request).collect()
+    }
+}
