@@ -360,3 +360,54 @@ impl Connection {
 fn lacks_script(answer: &Answer) -> bool {
     matches!(answer, Answer::Value(Value::Error(text)) if text == NO_SCRIPT)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::Claim;
+    use crate::group::Input;
+
+    fn ticket(number: u64) -> Ticket {
+        Ticket { connection: 1, number }
+    }
+
+    fn request(number: u64) -> PendingRequest {
+        PendingRequest::new(ticket(number), Request::OpenSession, Claim::default(), Time::MAX)
+    }
+
+    #[test]
+    fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
+        let (mut connection, mut ledger) = (Connection::default(), Ledger::default());
+        let net = Rc::new(RefCell::new(Net::default()));
+        connection.adopt(&mut ledger, &net.borrow(), request(0));
+        connection.add(&mut ledger, Time::ZERO, request(1));
+        let large = Reply::Error(ErrorKind::Invalid, "x".repeat(UNTAKEN_BYTES));
+        connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, large);
+        (0..2).for_each(|_| connection.advance(&mut ledger, &net, Some("no shard")));
+        assert_eq!((&ledger.paused[..], connection.waiting.len()), (&[ticket(1)][..], 1));
+        connection.resume(&mut net.borrow_mut(), ticket(1));
+        connection.advance(&mut ledger, &net, Some("no shard"));
+        assert!(connection.waiting.is_empty());
+    }
+
+    /// After a refusal, the client and the paused shard would wait for each other.
+    #[test]
+    fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
+        for is_refused in [false, true] {
+            let (mut connection, mut ledger) = (Connection::default(), Ledger::default());
+            let net = Rc::new(RefCell::new(Net::default()));
+            (0..2).for_each(|number| connection.adopt(&mut ledger, &net.borrow(), request(number)));
+            connection.lane = Some(Lane::Slots(0));
+            assert!(connection.on_paused(&mut ledger, 1));
+            connection.advance(&mut ledger, &net, None);
+            assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());
+            if is_refused {
+                connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, elsewhere());
+            } else {
+                connection.resume(&mut net.borrow_mut(), ticket(1));
+            }
+            connection.advance(&mut ledger, &net, None);
+            assert!(matches!(net.borrow().local[..], [Input::Resume(at)] if at == ticket(1)));
+        }
+    }
+}
