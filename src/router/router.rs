@@ -5,6 +5,7 @@
 //! process were then paused, the turn could serve a read as of a time before it arrived, under a
 //! lease that has expired since.
 
+mod from_clients;
 mod from_peers;
 
 use std::sync::Arc;
@@ -20,15 +21,13 @@ use super::patience::{self, Patience};
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::Waiters;
-use super::windows::{Released, Windows};
+use super::windows::Windows;
 use crate::acl::Claim;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
-use crate::request::call::Unblock;
-use crate::request::call::pubsub::changes_of;
 use crate::request::event::Event;
 use crate::request::sentinel::Directory;
 use crate::request::{
@@ -220,19 +219,6 @@ impl Router {
         self.subscribers.take_events(events);
     }
 
-    /// Begins the held requests for which their connections have room again.
-    fn release_held(&mut self, now: Now) {
-        for released in self.windows.release(&mut self.group, now.time) {
-            match released {
-                Released::Begins(PendingRequest { ticket, request, claim, .. }) => {
-                    self.on_request(now, ticket, request, claim);
-                }
-                Released::Fails(ticket, error) => self.clients.reply(&self.group, ticket, error),
-            }
-            self.clients.take_outputs(&mut self.group);
-        }
-    }
-
     /// Submits the removals of the subscriptions that have ended.
     fn remove_subscriptions(&mut self, now: Now) {
         while let Some((ticket, request)) = self.subscribers.next_removal(&self.group, now.time) {
@@ -289,15 +275,7 @@ impl Router {
     fn step(&mut self, now: Now, input: Input) {
         match input {
             Input::Request { ticket, request, claim } => {
-                let is_behind = || self.windows.is_busy(ticket.connection);
-                let attempt = self.clients.waiters.add(ticket, &request, &claim, is_behind);
-                let request = attempt.unwrap_or(request);
-                if self.windows.admit(&mut self.group, ticket, &request, &claim) {
-                    self.on_request(now, ticket, request, claim);
-                } else {
-                    let deadline = now.time + self.group.config().request_timeout;
-                    self.windows.hold(PendingRequest::new(ticket, request, claim, deadline));
-                }
+                self.on_arrival(now, ticket, request, claim)
             }
             Input::Resume(ticket) => self.windows.resume(ticket),
             Input::Unblock(connection, how) => self.unblock(connection, how),
@@ -328,46 +306,6 @@ impl Router {
             _ => self.group.step(now, input),
         }
         self.clients.take_outputs(&mut self.group);
-    }
-
-    /// Ends the blocking command of a connection. If that ends too, a queued attempt is dropped.
-    fn unblock(&mut self, connection: u64, how: Unblock) {
-        let Clients { waiters, queue, .. } = &mut self.clients;
-        waiters.unblock(connection, how);
-        if queue.has(connection) {
-            for attempt in queue.take(|pending| waiters.is_abandoned(pending.ticket)) {
-                self.clients.reply(&self.group, attempt.ticket, no_leader());
-            }
-        }
-    }
-
-    /// Handles a request from a client of this node.
-    fn on_request(&mut self, now: Now, ticket: Ticket, request: Request, claim: Claim) {
-        if self.clients.waiters.is_abandoned(ticket) {
-            return self.clients.reply(&self.group, ticket, no_leader());
-        }
-        if let Some(changes) = changes_of(&request) {
-            let own = self.subscribers.change(&self.group, now.time, ticket, changes);
-            let Some((ticket, request)) = own else { return };
-            return self.accept(now, ticket, request, Claim::OF_NODE, Duration::MAX);
-        }
-        // Every node answers these itself, even without a leader. During a long entry, `Usage`
-        // waits in the queue, which moves only while a leader is known.
-        let reply = match request {
-            Request::Ping => Reply::Pong,
-            Request::Status => Reply::Status(Box::new(self.status(now))),
-            Request::Members => Reply::Members(self.group.members()),
-            Request::Problems => Reply::Problems(self.monitor.all_problems(
-                &self.group,
-                &self.clients.peers,
-                now.time,
-            )),
-            Request::Version => Reply::Version(Box::new(self.group.version())),
-            Request::Usage(key) if !self.group.fsm().is_applying() => self.group.usage(now, &key),
-            Request::Login { .. } | Request::Security => unreachable!("the front end answers it"),
-            _ => return self.accept(now, ticket, request, claim, Duration::MAX),
-        };
-        self.clients.reply(&self.group, ticket, reply);
     }
 
     /// Checks a request and sets its deadline, by the client's `timeout` or by this node's. Then

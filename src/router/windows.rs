@@ -83,7 +83,7 @@ impl Window {
     }
 }
 
-/// What all windows draw on.
+/// The totals of all windows.
 #[derive(Debug, Default)]
 struct Totals {
     charged_bytes: usize,
