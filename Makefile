@@ -21,6 +21,8 @@ SETTINGS  = NODES=$(NODES) HOST=$(HOST) PORT_BASE=$(PORT_BASE) PEER_BASE=$(PEER_
             SHARDS=$(SHARDS) CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' OVERRIDES='$(MAKEOVERRIDES)'
 # The benchmark is a package of its own, so that its dependencies stay out of the product.
 COMPARISON = --manifest-path tools/bench/Cargo.toml --target-dir '$(TARGET)'
+# So is the soak, which shares no code with the product.
+SOAK       = --manifest-path tools/soak/Cargo.toml --target-dir '$(TARGET)'
 # The client for etcd needs protoc and its include files.
 PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/protobuf/descriptor.proto" 2>/dev/null)
 # The tests that need speed share one build. Unless a mutant is chosen, no rule is broken.
@@ -35,7 +37,8 @@ LAST      = $(shell expr $(NODES) - 1)
 ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($(PORT_BASE) + i)); done)
 
 .PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
-        clean clean-data check lint fix bench bench-build instructions sim mutants clients upgrades verify
+        clean clean-data check lint fix bench bench-build instructions sim mutants soak clients upgrades \
+        verify
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -93,6 +96,13 @@ sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
 	$(SIM) every_mutant -- --nocapture --test-threads=1
 
+# The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
+soak: PROFILE = release
+soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1
+	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
+	$(CARGO) build --locked $(SOAK)
+	@CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
+
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)
 
@@ -102,10 +112,12 @@ upgrades: ## run this version beside the last release, or beside RELEASE=a436f22
 
 check: lint test ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)
+	$(CARGO) test --locked $(SOAK)
 
 verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) mutants
+	$(MAKE) soak MINUTES=5 SHARDS=1
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
 	$(MAKE) upgrades RELEASE=a436f22
@@ -119,15 +131,18 @@ verify: ## run the long checks that .ci/run leaves out
 lint: ## check only format, lints and documentation
 	$(CARGO) fmt --check
 	$(CARGO) fmt --check --manifest-path tools/bench/Cargo.toml
+	$(CARGO) fmt --check --manifest-path tools/soak/Cargo.toml
 	$(CARGO) clippy --locked --all-targets -- -D warnings
 	$(CARGO) clippy --locked --lib --no-default-features -- -D warnings
 	$(CARGO) clippy --locked --all-targets $(COMPARISON) -- -D warnings
+	$(CARGO) clippy --locked --all-targets $(SOAK) -- -D warnings
 	RUSTDOCFLAGS='-D warnings' $(CARGO) doc --locked --no-deps
 
 fix: ## format the code, and fix what the lints can fix
 	$(CARGO) clippy --locked --all-targets --fix --allow-dirty --allow-staged
 	$(CARGO) fmt
 	$(CARGO) fmt --manifest-path tools/bench/Cargo.toml
+	$(CARGO) fmt --manifest-path tools/soak/Cargo.toml
 
 bench-build:
 	@$(MAKE) --no-print-directory build PROFILE=release

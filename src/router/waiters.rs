@@ -239,7 +239,9 @@ impl Waiters {
             waiter.set_timer(&mut self.timers, Some(self.now));
             return None;
         }
-        waiter.starts_in = 0;
+        // If an empty read has timed out, the earlier requests may still be under way.
+        let starts_again = waiter.starts_in > 0 && self.now < waiter.deadline;
+        waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
         let is_queued = !waiter.queries.is_empty();
         if let Reply::Answers(answers) = &mut reply
             && answers.len() == 2

@@ -59,7 +59,7 @@ struct Pause {
     untaken_bytes: usize,
     /// Whether the front end has resumed the connection at the first held request.
     is_resumed: bool,
-    /// The error for overdue requests, if the cluster has failed to serve one of the last window.
+    /// The error for overdue requests, if the cluster has failed to serve the last one.
     failure: Option<Reply>,
 }
 
@@ -217,10 +217,11 @@ impl Windows {
         while let Some(connection) = self.due.pop_first() {
             let window = self.by_connection.get_mut(&connection).expect("a closed one isn't due");
             let pause = window.pause.as_mut().expect("only a paused connection is due");
+            // After a wait for the client, the failure is old, and isn't why requests are overdue.
+            let failure = pause.failure.take().filter(|_| pause.untaken_bytes < UNTAKEN_BYTES);
             if std::mem::take(&mut pause.is_resumed) {
                 pause.untaken_bytes = 0;
             }
-            let failure = pause.failure.take();
             let mut held = std::mem::take(&mut pause.held);
             while let Some(pending) = held.pop_front_if(|next| {
                 self.totals.charge(group, window, next.ticket, &next.request, &next.claim)
@@ -301,7 +302,7 @@ impl Windows {
             Reply::Error(ErrorKind::NoLeader | ErrorKind::Unknown, _) => {
                 pause.failure = Some(Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned()));
             }
-            _ => {}
+            _ => pause.failure = None,
         }
         if window.can_go_on() {
             self.due.insert(connection);

@@ -16,6 +16,8 @@ struct Guest {
     is_leaving: bool,
     /// The connection of each of its streams.
     connections: BTreeMap<u64, u64>,
+    /// The request at which each of its streams was last paused.
+    pauses: BTreeMap<u64, Ticket>,
 }
 
 /// All guests.
@@ -73,8 +75,13 @@ impl Host {
                 net.tunnels.push((tunnel, Tunnel::Leaving));
                 let all = guest.connections.values();
                 net.local.extend(all.map(|&it| Input::Unblock(it, Unblock::Close)));
+                let pauses = std::mem::take(&mut guest.pauses);
+                net.local.extend(pauses.into_values().map(Input::Resume));
             }
-            Tunnel::End(stream) => net.local.extend(guest.connections.remove(&stream).map(close)),
+            Tunnel::End(stream) => {
+                guest.pauses.remove(&stream);
+                net.local.extend(guest.connections.remove(&stream).map(close));
+            }
             Tunnel::Closed => {
                 net.local.extend(guest.connections.values().map(|&it| close(it)));
                 self.guests.remove(&tunnel);
@@ -115,11 +122,18 @@ impl Host {
     }
 
     /// Tells a guest that a request is paused. Returns false if the request isn't of a guest.
-    pub fn pause(&self, net: &mut Net, ticket: Ticket) -> bool {
-        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else {
-            return false;
-        };
-        net.tunnels.push((tunnel, Tunnel::Paused(Ticket { connection, ..ticket })));
+    ///
+    /// A guest that leaves opens no other tunnel before its writes have ended. So its requests go on
+    /// at once, or one slow client would cut all others of that node off from this shard.
+    pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
+        let Some(&(tunnel, stream)) = self.origins.get(&ticket.connection) else { return false };
+        match self.guests.get_mut(&tunnel).filter(|guest| !guest.is_leaving) {
+            Some(guest) => {
+                guest.pauses.insert(stream, ticket);
+                net.tunnels.push((tunnel, Tunnel::Paused(Ticket { connection: stream, ..ticket })));
+            }
+            None => net.local.push(Input::Resume(ticket)),
+        }
         true
     }
 
@@ -155,6 +169,23 @@ mod tests {
     use super::*;
     use crate::acl::Claim;
     use crate::request::Request;
+
+    #[test]
+    fn the_requests_of_a_guest_that_leaves_wait_for_no_client() {
+        let (mut host, mut net) = (Host { serves: true, ..Host::default() }, Net::default());
+        let ticket = Ticket { connection: 7, number: 0 };
+        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
+        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
+        let Some(Input::Request { ticket, .. }) = net.local.pop() else { panic!("no request") };
+        let resumes =
+            |net: &Net| net.local.iter().filter(|it| matches!(it, Input::Resume(_))).count();
+        host.pause(&mut net, ticket);
+        assert_eq!(resumes(&net), 0);
+        host.on_tunnel(&mut net, 1, Tunnel::Leaving);
+        assert_eq!(resumes(&net), 1);
+        host.pause(&mut net, Ticket { number: 5, ..ticket });
+        assert_eq!(resumes(&net), 2);
+    }
 
     #[test]
     fn a_subscriber_with_too_many_messages_ends_before_they_fill_its_tunnel() {

@@ -308,3 +308,18 @@ fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
     let asked = cluster.send(leader, 1, call("LLEN jobs"));
     assert_eq!(told(&mut cluster, asked), "1");
 }
+
+#[test]
+fn a_pop_behind_a_write_that_outlasts_the_timeout_still_waits_for_it() {
+    let (mut cluster, [leader, ..]) = three(Format::NEWEST);
+    cluster.stuck_workers = true;
+    cluster.send(leader, 100, call(&format!("RPUSH jobs{}", " x".repeat(500))));
+    let pop = Call::parse(0, &["BLPOP", "jobs", "0"]).unwrap();
+    let claim = Claim { calls: Calls::One(pop.declaration()), ..Claim::default() };
+    let ticket = Ticket { connection: 100, number: 1 << 32 };
+    cluster
+        .input(leader, Input::Request { ticket, request: Request::run(Command::Call(pop)), claim });
+    cluster.run_ms(TIMEOUT_MS + 500);
+    cluster.stuck_workers = false;
+    assert_eq!(told(&mut cluster, (leader, ticket)), "jobs x");
+}
