@@ -401,6 +401,16 @@ mutants! {
     WaiterOnlyPeeks,
     /// A blocking command times out while an attempt is under way.
     TimeoutIgnoresAttempt,
+    /// A committed write gets an unknown outcome at its deadline on the leader.
+    CommittedWriteExpires,
+    /// A forwarded write gets an unknown outcome although this node has its committed entry.
+    CommittedForwardExpires,
+    /// A committed forwarded write keeps waiting for an entry that this node will never apply.
+    CommittedForwardWaitsForEver,
+    /// A follower ignores that the leader calls its write committed.
+    CommitNoticeIgnored,
+    /// A busy leader lets a write wait until its deadline, so no time is left for BUSY or a commit.
+    BusyOnlyAtDeadline,
     /// A request goes to a new leader while an earlier one of its connection has no outcome yet.
     ForwardOvertaken,
     /// A forwarded request is sent again after a later one of its connection has taken effect.
@@ -417,6 +427,44 @@ mutants! {
     SnapshotBeforeFormatMark,
     /// A node that can't read the cluster's format becomes a member.
     OldNodeAdmitted,
+
+    // Clients: their replies, their pushes, and their end.
+    /// All requests of a pipeline begin at once, however large their replies will be.
+    WindowNeverFull,
+    /// A write enters the log while earlier reads of its connection are held.
+    WriteOvertakesHeldReads,
+    /// A paused connection goes on although its client hasn't taken its replies.
+    PauseIgnoresClient,
+    /// The estimate of a reply ignores the earlier writes of its pipeline.
+    OwnWritesUnforeseen,
+    /// The estimate of a reply ignores the large entries that aren't applied yet.
+    LargeWritesUnforeseen,
+    /// Reads go on although their replies are far larger than their estimates.
+    ExcessRepliesUncounted,
+    /// One turn makes the replies of all reads before a write, whatever their size.
+    TurnRepliesUnlimited,
+    /// Requests that wait between shards go on although their client takes no replies.
+    ShardsIgnoreClient,
+    /// A request that a shard has paused is resumed without asking its client.
+    TunnelResumesAtOnce,
+    /// A large message is copied for each pattern that matches.
+    MessageCopiedPerPattern,
+    /// A tunnel gets copies of all messages for a subscriber, whatever their size.
+    TunnelMessagesUnlimited,
+    /// A turn makes any amount of invalidations.
+    InvalidationsUnlimited,
+    /// The invalidations that wait for replies have no limit for the whole node.
+    HeldInvalidationsUnlimited,
+    /// A change of the users checks only subscribers, and neither monitors nor trackers.
+    PushesOutliveLogin,
+    /// A monitor gets lines from a front end that has newer users than its own.
+    MonitorAheadOfUsers,
+    /// The target of a REDIRECT stays open when its tracker loses its right.
+    RedirectOutlivesTracker,
+    /// The front end passes on the blocking command of a client that has hung up.
+    BlockingAfterHangUp,
+    /// The router makes an attempt for a waiter whose connection ends.
+    AttemptAfterHangUp,
 }
 
 impl FromStr for Mutant {

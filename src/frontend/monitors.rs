@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::common::Common;
 use super::sockets::Wake;
+use crate::mutants::{self, Mutant};
 use crate::protocol::node_context::{MAX_MONITORS, NodeContext};
 use crate::request::{Batch, Command};
 
@@ -76,6 +77,9 @@ impl Monitors {
 
     /// Notes that a front end has taken over this many changes of the users.
     pub fn note_users(&self, changes: u64) {
+        if mutants::on(Mutant::MonitorAheadOfUsers) {
+            return;
+        }
         self.changes_of_users.fetch_max(changes, Relaxed);
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::client::Client;
 use super::context::Context;
 use crate::acl::{User, Users};
+use crate::mutants::{self, Mutant};
 use crate::protocol::Codec;
 use crate::protocol::resp::find_declaration;
 
@@ -28,6 +29,9 @@ impl<'a> Change<'a> {
     /// Whether a client gets pushes to which it has no right after the change.
     pub fn revokes(self, client: &Client, codec: &dyn Codec) -> bool {
         let user = self.user_of(client);
+        if mutants::on(Mutant::PushesOutliveLogin) {
+            return !codec.may_listen(user);
+        }
         let may_monitor = || user.is_some_and(|user| may_run(user, "monitor"));
         !codec.may_listen(user)
             || (client.is_monitor && !may_monitor())
@@ -52,6 +56,9 @@ impl<'a> Change<'a> {
     /// whole node, before it takes over the new users. So whichever hears of the change first closes
     /// the target, before a later invalidation can reach it.
     pub fn close_targets(self, cx: &mut Context) {
+        if mutants::on(Mutant::RedirectOutlivesTracker) {
+            return;
+        }
         let own_changes = cx.common.logins.changes;
         // Each target comes with whether one of its trackers has lost its right.
         let mut targets = BTreeMap::<u64, bool>::new();

@@ -137,7 +137,10 @@ impl SentForwards {
             return Vec::new();
         }
         let is_late = |sent: &SentForward| sent.pending.deadline <= now && !sent.is_committed;
-        if self.iter().any(|sent| sent.is_traced && is_late(sent)) {
+        let reads_log = self.iter().any(|sent| sent.is_traced && is_late(sent));
+        let reads_log =
+            if mutants::on(Mutant::CommittedForwardExpires) { false } else { reads_log };
+        if reads_log {
             for id in committed {
                 self.sent.entry(id).and_modify(|sent| sent.is_committed = true);
             }
@@ -151,6 +154,9 @@ impl SentForwards {
     /// Lets the deadlines of the committed writes count again, because this node may never apply
     /// their entries.
     pub fn restore_deadlines(&mut self) {
+        if mutants::on(Mutant::CommittedForwardWaitsForEver) {
+            return;
+        }
         for sent in self.sent.values_mut().filter(|sent| sent.is_committed) {
             sent.is_committed = false;
             self.due.note(sent.pending.deadline);
@@ -159,6 +165,9 @@ impl SentForwards {
 
     /// Lets a request that was sent to this leader wait at least until this time.
     pub fn postpone(&mut self, leader: NodeId, id: u64, deadline: Time) {
+        if mutants::on(Mutant::CommitNoticeIgnored) {
+            return;
+        }
         if let Some(sent) = self.sent.get_mut(&id).filter(|sent| sent.path.leader == leader) {
             sent.pending.deadline = sent.pending.deadline.max(deadline);
         }

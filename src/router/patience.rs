@@ -17,6 +17,7 @@ use crate::format::Format;
 use crate::group::Group;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::PendingRequest;
+use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 
 /// The queue is checked this many times per request timeout, because a check visits each request.
@@ -27,6 +28,9 @@ const ATTEMPT_WAIT: Duration = Duration::from_millis(50);
 
 /// The time at which a leader gives up on a request that has waited for it since `since`.
 pub fn gives_up_at(since: Time, deadline: Time) -> Time {
+    if mutants::on(Mutant::BusyOnlyAtDeadline) {
+        return deadline;
+    }
     since + deadline.since(since) * 3 / 4
 }
 

@@ -15,6 +15,7 @@ use std::mem;
 
 use bytes::Bytes;
 
+use crate::mutants::{self, Mutant};
 use crate::request::event::{Event, Push, put_bulk};
 use crate::request::key::HIDDEN;
 use crate::request::tracking::{Mode, Note, Tracked, Writer};
@@ -240,6 +241,8 @@ impl Trackers {
             }
         }
         let is_scarce = self.held_bytes > MAX_ALL_HELD_BYTES;
+        let is_scarce =
+            if mutants::on(Mutant::HeldInvalidationsUnlimited) { false } else { is_scarce };
         for (bytes, connection) in holders {
             if is_scarce || bytes > MAX_HELD_BYTES {
                 closed.push(connection);
@@ -336,6 +339,9 @@ impl Trackers {
                 (!keys.is_empty()).then(|| encode_keys(&keys))
             };
             let Some(shared) = without(None) else { continue };
+            if mutants::on(Mutant::InvalidationsUnlimited) {
+                self.turn_bytes = 0;
+            }
             self.turn_bytes += shared.len();
             for &connection in connections {
                 if self.turn_bytes > MAX_TURN_BYTES {

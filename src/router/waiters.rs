@@ -227,6 +227,9 @@ impl Waiters {
     /// Whether this is the ticket of a waiter whose connection ends. No attempt may begin for it.
     #[inline]
     pub fn is_abandoned(&self, ticket: Ticket) -> bool {
+        if mutants::on(Mutant::AttemptAfterHangUp) {
+            return false;
+        }
         let waiter = self.by_connection.get(&ticket.connection);
         waiter.is_some_and(|waiter| waiter.ticket == ticket && waiter.ending == Unblock::Close)
     }
@@ -363,6 +366,11 @@ impl Waiters {
             let waiter = self.by_connection.get_mut(&connection).expect("a timer has a waiter");
             // Even the shortest timeout leaves time for one attempt, unless the client is gone.
             let needs_attempt = waiter.starts_in > 0 && waiter.ending != Unblock::Close;
+            let needs_attempt = if mutants::on(Mutant::AttemptAfterHangUp) {
+                waiter.starts_in > 0
+            } else {
+                needs_attempt
+            };
             if waiter.deadline <= self.now && !needs_attempt {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);

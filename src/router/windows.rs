@@ -22,6 +22,7 @@ use hashbrown::HashMap;
 use crate::acl::Claim;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::{Group, Ticket};
+use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
@@ -78,6 +79,9 @@ struct Window {
 
 impl Window {
     fn can_go_on(&self) -> bool {
+        if mutants::on(Mutant::PauseIgnoresClient) {
+            return self.charges.is_empty() && self.pause.is_some();
+        }
         let has_room = |pause: &Pause| pause.is_resumed || pause.untaken_bytes < UNTAKEN_BYTES;
         self.charges.is_empty() && self.pause.as_deref().is_some_and(has_room)
     }
@@ -112,6 +116,9 @@ impl Totals {
         if is_first {
             window.excess_bytes = 0;
         }
+        if mutants::on(Mutant::OwnWritesUnforeseen) {
+            window.written_bytes = 0;
+        }
         let mut bytes = 0;
         if let Request::Run { batch, .. } = request {
             // Trying a read doubles its work, which a client without a pipeline shouldn't pay.
@@ -125,6 +132,9 @@ impl Totals {
         }
         // Nothing follows a blocking command, and it would narrow the other windows while it waits.
         if bytes > 0 && claim.blocking_call(request).is_some() {
+            bytes = 0;
+        }
+        if mutants::on(Mutant::WindowNeverFull) {
             bytes = 0;
         }
         window.charges.push_back(Charge { number: ticket.number, bytes });
@@ -184,6 +194,12 @@ impl Windows {
             return true;
         }
         let window = self.by_connection.entry(ticket.connection).or_default();
+        if mutants::on(Mutant::WriteOvertakesHeldReads)
+            && window.pause.is_some()
+            && matches!(request, Request::Run { batch, .. } if batch.is_write())
+        {
+            return true;
+        }
         window.pause.is_none() && self.totals.charge(group, window, ticket, request, claim)
     }
 
@@ -258,6 +274,9 @@ impl Windows {
     fn take_back_reads(&mut self, group: &mut Group, connection: u64) {
         let window = self.by_connection.get_mut(&connection).expect("it has just got a reply");
         let excess_bytes = std::mem::take(&mut window.excess_bytes);
+        if mutants::on(Mutant::ExcessRepliesUncounted) {
+            return;
+        }
         let numbers = window.charges.iter().rev().map(|charge| charge.number);
         let reads = group.take_back_last_reads(connection, numbers);
         let Some(first) = reads.first() else { return };

@@ -143,6 +143,9 @@ impl Connection {
         let Some(sent) = self.place_of(number).map(|place| &mut self.sent[place]) else {
             return false;
         };
+        if mutants::on(Mutant::TunnelResumesAtOnce) {
+            return false;
+        }
         sent.is_paused = true;
         ledger.paused.extend(sent.pending.as_ref().map(|pending| pending.ticket));
         true
@@ -170,6 +173,9 @@ impl Connection {
     }
 
     fn count_reply(&mut self, reply: &Reply) {
+        if mutants::on(Mutant::ShardsIgnoreClient) {
+            return;
+        }
         if !self.waiting.is_empty() {
             self.untaken_bytes += reply.size_bytes();
         }

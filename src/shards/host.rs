@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::net::{Net, Pulse};
 use crate::group::{Input, Ticket, Tunnel};
+use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::Reply;
 use crate::request::call::Unblock;
@@ -144,6 +145,9 @@ impl Host {
         for connection in push.to.iter() {
             let Some(&(tunnel, stream)) = self.origins.get(connection) else { continue };
             let bytes = self.pushed_bytes.entry(*connection).or_default();
+            if mutants::on(Mutant::TunnelMessagesUnlimited) {
+                *bytes = 0;
+            }
             let was_open = *bytes <= MAX_PUSHED_BYTES;
             *bytes += push.resp3.len() + push.tail.len();
             if *bytes <= MAX_PUSHED_BYTES {

@@ -9,6 +9,7 @@ use crate::frontend::common::Common;
 use crate::frontend::context::Context;
 use crate::frontend::replies::SlotReply;
 use crate::group::{Input, Ticket};
+use crate::mutants::{self, Mutant};
 use crate::protocol::Protocol;
 use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
@@ -30,6 +31,9 @@ impl Pipeline {
     ) {
         if claim.blocking_call(&request).is_some() {
             (self.blocking, cx.client().is_blocked) = (Some(ticket.number), true);
+            if mutants::on(Mutant::BlockingAfterHangUp) {
+                return cx.common.inputs.push(Input::Request { ticket, request, claim });
+            }
             if self.has_hung_up {
                 let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
                 return self.set_reply(ticket, SlotReply::Reply(refusal), &mut cx.common);

@@ -11,6 +11,7 @@ use super::pending::Ticket;
 use crate::fsm::Origin;
 use crate::group::core::Core;
 use crate::group::group::Group;
+use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Payload, Raft, Time};
 use crate::request::{ErrorKind, Reply};
 
@@ -28,6 +29,9 @@ pub(super) fn leads_with_majority(core: &Core, now: Time) -> bool {
 /// Whether an entry that is not applied yet is committed. Its index alone doesn't tell, because an
 /// entry of another leader may have replaced it.
 pub(super) fn is_committed(raft: &Raft, entry: EntryId) -> bool {
+    if mutants::on(Mutant::CommittedWriteExpires) {
+        return false;
+    }
     entry.index <= raft.commit()
         && raft.entries_after(entry.index.prev()).next().is_some_and(|found| found.id == entry)
 }

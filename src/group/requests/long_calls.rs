@@ -92,6 +92,9 @@ impl LongCalls {
 
     /// Counts a reply that this turn has made.
     pub fn note_reply(&mut self, bytes: usize) {
+        if mutants::on(Mutant::TurnRepliesUnlimited) {
+            return;
+        }
         self.reply_bytes_in_turn += bytes;
     }
 

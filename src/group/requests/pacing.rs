@@ -5,6 +5,7 @@ use super::pending::{PendingRequest, Ticket};
 use super::reads::Read;
 use crate::fsm::reply_forecast::Means;
 use crate::group::group::Group;
+use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Payload};
 use crate::request::{Batch, Consistency, Request};
 
@@ -33,6 +34,9 @@ impl Group {
 
     /// Looks at the entries that have joined the log since the last call, and aren't applied yet.
     fn find_large_writes(&mut self) {
+        if mutants::on(Mutant::LargeWritesUnforeseen) {
+            return;
+        }
         let (raft, large_writes) = (&self.core.raft, &mut self.streams.large_writes);
         let applied = self.core.applied.index.0;
         let seen = large_writes.skip_applied(applied);
