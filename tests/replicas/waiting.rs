@@ -310,7 +310,7 @@ fn a_client_that_hangs_up_at_a_follower_of_a_busy_leader_takes_no_job() {
 }
 
 #[test]
-fn a_pop_behind_a_write_that_outlasts_the_timeout_still_waits_for_it() {
+fn a_pop_behind_a_write_that_outlasts_the_timeout_gets_its_element() {
     let (mut cluster, [leader, ..]) = three(Format::NEWEST);
     cluster.stuck_workers = true;
     cluster.send(leader, 100, call(&format!("RPUSH jobs{}", " x".repeat(500))));

@@ -81,13 +81,14 @@ const FOLDERS: [(&str, &str); 7] = [
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
          members/tasks members/lag integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
-         capacity/victims capacity/admission requests/streams time/ticks requests/apply requests/scripts requests/prepare group status \
+         capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
+         requests/apply requests/scripts requests/prepare group status requests/committed \
          requests/lease_reads requests/pacing requests/submit",
     ),
     (
         "router",
         "bundles peers path problems monitor queue windows waiters trackers forward_ids receipts clients audiences \
-         subscribers sentinel forward router",
+         subscribers sentinel forward patience router",
     ),
     (
         "frontend",

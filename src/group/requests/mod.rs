@@ -5,6 +5,7 @@
 
 pub(super) mod apply;
 pub(super) mod await_durable;
+pub(super) mod committed;
 pub(crate) mod deadlines;
 pub(super) mod large_entry;
 pub(super) mod lease_reads;
