@@ -278,8 +278,8 @@ struct Search {
 }
 
 impl Search {
-    /// Returns the next step. The keys found so far take `bytes`. After the first step this node is
-    /// recent enough, so stale reads are enough for the others.
+    /// Returns the next step. The keys found so far take `bytes`. Each step is as consistent as the
+    /// first, because it may go to another shard.
     fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> Step {
         let (db, pattern) = (self.db, self.pattern.clone());
         let scan = Command::Scan { db, cursor, count: KEYS_PER_STEP, pattern };
@@ -291,7 +291,7 @@ impl Search {
                     out.error("ERR too many keys for one reply, use SCAN")
                 }
                 _ if *cursor == 0 => out.list(&self.found),
-                sum => return Some(self.step(*cursor, sum, Consistency::Stale)),
+                sum => return Some(self.step(*cursor, sum, consistency)),
             }
             None
         };
@@ -306,7 +306,7 @@ fn random_step(db: u8, cursor: u64, random: u64, wrapped: bool, consistency: Con
         let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
         if names.is_empty() && !(*cursor == 0 && wrapped) {
             let wrapped = wrapped || *cursor == 0;
-            return Some(random_step(db, *cursor, random, wrapped, Consistency::Stale));
+            return Some(random_step(db, *cursor, random, wrapped, consistency));
         }
         write_random(answer, random, out);
         None

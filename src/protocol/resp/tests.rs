@@ -434,7 +434,7 @@ fn keys_scans_the_database_in_steps() {
         panic!("the scan has to continue")
     };
     assert!(matches!(batch.commands[..], [Command::Scan { cursor: 9, .. }]));
-    assert_eq!(consistency, Consistency::Stale, "stale reads are enough after the first step");
+    assert_eq!(consistency, Consistency::Linearizable, "the next step may go to another shard");
     assert!(output.is_empty() && codec.awaits_reply());
     assert_eq!(encode(&mut codec, &names(0, "b")), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
     assert!(!codec.awaits_reply());
