@@ -13,12 +13,11 @@ use super::gate::Logins;
 use super::limits::ClientLimits;
 use super::metrics::Metrics;
 use super::pause::ClientPause;
-use crate::group::{Counts, Input};
+use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
 use crate::request::call::Unblock;
-use crate::request::event::Push;
 use crate::request::{Answer, Reply};
 use crate::tls::Tls;
 
@@ -41,7 +40,7 @@ pub struct Common {
     /// Connections for which something has happened since the last round.
     pub woken: Vec<u64>,
     /// Messages of other connections, which the next round delivers.
-    pub pushes: Vec<Push>,
+    pub pushes: Vec<SharedPush>,
     /// The clients.
     pub clients: ByConnection<Client>,
     /// Clients that wait for something that may take long, such as WAIT or the end of a pause.
@@ -115,11 +114,11 @@ impl Common {
 
     /// Makes the next round send a client an encoded message.
     pub fn push(&mut self, id: u64, message: Bytes) {
-        self.pushes.push(Push {
+        self.pushes.push(SharedPush {
             to: [id].into(),
             resp2: message.clone(),
             resp3: message,
-            ..Push::default()
+            ..SharedPush::default()
         });
         self.woken.push(id);
     }

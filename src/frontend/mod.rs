@@ -98,10 +98,9 @@ pub use sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSock
 pub use worker::{Job, Worker};
 
 use crate::acl::Users;
-use crate::group::{Input, Ticket};
+use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::http::HttpSettings;
 use crate::request::Reply;
-use crate::request::event::Push;
 use crate::tls::Tls;
 use client::Client;
 use common::Common;
@@ -121,7 +120,7 @@ pub enum Output {
     Replies(Vec<(Ticket, Reply)>),
     /// Encoded messages. They follow the replies to all requests that are decoded by now, except
     /// for one that blocks or unsubscribes. A connection that is closed or closing ignores them.
-    Push(Push),
+    Push(SharedPush),
     /// This request waits until the client has taken the replies before it. The front end then says so
     /// with [`Input::Resume`], and decodes nothing of that client until the request has its reply.
     Paused(Ticket),

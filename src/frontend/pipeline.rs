@@ -23,11 +23,10 @@ use super::replies::{ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
 use crate::group::requests::pending::reads_of;
-use crate::group::{ReadPermit, Ticket};
+use crate::group::{ReadPermit, SharedPush, Ticket};
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
-use crate::request::event::Push;
 use crate::request::{Command, Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
@@ -247,7 +246,7 @@ impl Pipeline {
     }
 
     /// Sends messages behind the replies to all decoded requests, but not behind a blocked one.
-    pub fn push(&mut self, push: &Push, is_blocked: impl FnOnce() -> bool) {
+    pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
         let Some(resp3) = self.codec.as_ref().and_then(|it| it.1.pushes_resp3()) else { return };
         let message = if resp3 { &push.resp3 } else { &push.resp2 };
         while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}

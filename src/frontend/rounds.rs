@@ -12,11 +12,10 @@ use super::replies::SlotReply;
 use super::revocation::Change;
 use super::shared::Shared;
 use crate::acl::Users;
-use crate::group::{Input, Ticket};
+use crate::group::{Input, SharedPush, Ticket};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
 use crate::request::Reply;
-use crate::request::event::Push;
 
 /// Maximum number of sockets that are closed in one round.
 pub const CLOSES_PER_ROUND: usize = 128;
@@ -88,7 +87,7 @@ impl Connections {
         cx.shared.monitors.note_users(common.logins.changes);
     }
 
-    pub fn push(&mut self, push: &Push, common: &mut Common) {
+    pub fn push(&mut self, push: &SharedPush, common: &mut Common) {
         for id in push.to.iter() {
             let Some(connection) = self.open.get_mut(id) else { continue };
             connection.pipeline.push(push, || common.blocked.contains(id));

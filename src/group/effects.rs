@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::auth::key_holders::KeyReport;
 use super::integrity::evidence::Run;
 use super::messages::{Peer, PeerMessage, Probe};
+use super::pushes::SharedPush;
 use super::requests::long_calls::Work;
 use super::requests::pending::{PendingRequest, Ticket};
 use super::snapshots::jobs::{SnapshotJob, SnapshotReport};
@@ -13,7 +14,6 @@ use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
-use crate::request::event::Push;
 use crate::request::tracking::Note;
 use crate::request::{MemoryLimit, Reply, Request};
 
@@ -153,7 +153,7 @@ impl CanWait {
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Messages for clients. A connection has to be given them before the replies of this turn.
-    pub pushes: Vec<Push>,
+    pub pushes: Vec<SharedPush>,
     /// The connections of clients that have to be closed.
     pub closed: Vec<u64>,
     /// The requests that wait, with all later ones of their connections, until the client has taken

@@ -23,7 +23,7 @@
 //! | [`integrity`] | noticing a wrong state, an old copy of a disk, or a clone |
 //! | `auth/` | node keys, and the password that a node was started with |
 //! | `core` | the state that all these parts share |
-//! | `effects`, `messages`, `config` | the inputs and effects of a turn, messages between nodes, settings |
+//! | `effects`, `pushes`, `messages`, `config` | the inputs and effects of a turn, messages for clients and between nodes, settings |
 //!
 //! A folder has both plain data that `core` holds, and rules that work on `core`. So the order of
 //! imports is one of files, not of folders; `tests/repository/tidy.rs` lists it.
@@ -40,6 +40,7 @@ mod group;
 pub mod integrity;
 mod members;
 mod messages;
+mod pushes;
 pub(crate) mod requests;
 mod snapshots;
 mod status;
@@ -63,6 +64,7 @@ pub use integrity::evidence::{Acknowledged, Evidence, Report, Run};
 pub use messages::{
     Author, Forward, Inquiry, LeaderReply, MemoryReport, Peer, PeerMessage, Probe, StateMessage,
 };
+pub use pushes::SharedPush;
 pub use requests::lease_reads::ReadPermit;
 pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;

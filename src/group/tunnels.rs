@@ -1,9 +1,9 @@
 //! What travels between shards. The group only lends these types to its inputs and effects.
 
+use super::pushes::SharedPush;
 use super::requests::pending::Ticket;
 use crate::acl::Claim;
 use crate::request::call::Unblock;
-use crate::request::event::Push;
 use crate::request::shards::ShardId;
 use crate::request::{Reply, Request};
 
@@ -31,7 +31,7 @@ pub enum Tunnel {
     /// The reply to a request.
     Reply(Ticket, Reply),
     /// Messages for subscribers.
-    Push(Push),
+    Push(SharedPush),
     /// This request waits until its client has taken the replies before it. The caller answers this
     /// itself for a guest whose program doesn't read format 4.
     Paused(Ticket),

@@ -57,22 +57,8 @@ pub struct Push {
     pub resp2: Bytes,
     /// The bytes for those that speak RESP3.
     pub resp3: Bytes,
-    /// The bytes that follow either of these, unless that is empty. All pushes of a large message
-    /// share them, whatever their pattern and their protocol.
-    pub tail: Bytes,
     /// The request whose change of subscriptions has taken effect at this place among the messages.
     pub confirms: Option<u64>,
-}
-
-impl Push {
-    /// The whole bytes for a connection that speaks RESP3, or RESP2. This copies the tail.
-    pub fn joined(&self, is_resp3: bool) -> Bytes {
-        let head = if is_resp3 { &self.resp3 } else { &self.resp2 };
-        if head.is_empty() || self.tail.is_empty() {
-            return head.clone();
-        }
-        [&head[..], &self.tail].concat().into()
-    }
 }
 
 /// Appends a string to the bytes of a [`Push`].

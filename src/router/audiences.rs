@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::group::SharedPush;
 use crate::mutants::{self, Mutant};
 use crate::request::call::pubsub::{Topic, TopicKind};
-use crate::request::event::{Push, put_bulk};
+use crate::request::event::put_bulk;
 use crate::request::glob::Pattern;
 
 /// No further message joins a push of this size.
@@ -25,7 +26,7 @@ const BYTES_PER_STEP: usize = 256;
 #[derive(Debug, Default)]
 pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; 3]);
 
-/// The messages for one topic, with the fields of their [`Push`].
+/// The messages for one topic, with the fields of their [`SharedPush`].
 struct Frames<'a> {
     to: &'a BTreeSet<u64>,
     resp2: Vec<u8>,
@@ -101,8 +102,8 @@ impl<'a> Delivery<'a> {
         steps + bytes / BYTES_PER_STEP
     }
 
-    pub fn into_pushes(self) -> impl Iterator<Item = Push> {
-        self.frames.into_iter().map(|Frames { to, resp2, resp3, tail }| Push {
+    pub fn into_pushes(self) -> impl Iterator<Item = SharedPush> {
+        self.frames.into_iter().map(|Frames { to, resp2, resp3, tail }| SharedPush {
             confirms: None,
             to: to.iter().copied().collect(),
             resp2: resp2.into(),

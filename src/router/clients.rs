@@ -10,9 +10,8 @@ use super::trackers::Trackers;
 use super::waiters::Waiters;
 use crate::format::Format;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
-use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, Ticket};
+use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Ticket};
 use crate::raft::{EntryId, NodeId, Time};
-use crate::request::event::Push;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
 /// The requests that wait in the router, and the replies and messages of this turn.
@@ -25,7 +24,7 @@ pub struct Clients {
     pub receipts: Receipts,
     pub peers: Peers,
     pub replies: Vec<(Ticket, Reply)>,
-    pub pushes: Vec<Push>,
+    pub pushes: Vec<SharedPush>,
     /// The connections that have to be closed.
     pub closed: Vec<u64>,
     pub messages: Vec<(NodeId, PeerMessage)>,

@@ -11,10 +11,9 @@ use std::time::Duration;
 use super::audiences::Audiences;
 use super::clients::Clients;
 use super::monitor::Monitor;
-use crate::group::Group;
+use crate::group::{Group, SharedPush};
 use crate::raft::{NodeId, Time};
 use crate::request::Severity;
-use crate::request::event::Push;
 use crate::request::sentinel::{Directory, Listed, SWITCH_CHANNEL, host_and_port};
 
 /// The time between two looks at the members.
@@ -58,7 +57,7 @@ impl Sentinel {
         for (_, text, earlier) in self.switches.extract_if(.., |it| it.0 <= now) {
             pushes.extend(encode(audiences, SWITCH_CHANNEL, &text).map(|push| {
                 let to = push.to.iter().copied().filter(|id| earlier.contains(id)).collect();
-                Push { to, ..push }
+                SharedPush { to, ..push }
             }));
         }
         // The clients of a node that was away have moved already, so it follows them silently.
@@ -105,7 +104,7 @@ impl Sentinel {
 }
 
 /// Makes the pushes of a message for the present subscribers.
-fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = Push> {
+fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = SharedPush> {
     let mut delivery = audiences.begin_delivery();
     delivery.add(channel.as_bytes(), text.as_bytes(), false);
     delivery.into_pushes()

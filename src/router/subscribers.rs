@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use super::audiences::Audiences;
 use super::clients::Clients;
-use crate::group::{Group, Ticket};
+use crate::group::{Group, SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::call::pubsub::{Changes, Owner, Topic, is_replicated, request_to_end};
-use crate::request::event::{Event, Push, SubscriberCounts};
+use crate::request::event::{Event, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 
 /// The stream of the requests that change subscriptions.
@@ -309,7 +309,7 @@ impl Subscribers {
                     if let Some(pending) = self.pending.remove(&sequence) {
                         let Ticket { connection, number } = pending.ticket;
                         let (to, confirms) = ([connection].into(), Some(number));
-                        clients.pushes.push(Push { to, confirms, ..Push::default() });
+                        clients.pushes.push(SharedPush { to, confirms, ..SharedPush::default() });
                         self.finish(pending, Reply::Done);
                     }
                 }

@@ -15,8 +15,9 @@ use std::mem;
 
 use bytes::Bytes;
 
+use crate::group::SharedPush;
 use crate::mutants::{self, Mutant};
-use crate::request::event::{Event, Push, put_bulk};
+use crate::request::event::{Event, put_bulk};
 use crate::request::key::HIDDEN;
 use crate::request::tracking::{Mode, Note, Tracked, Writer};
 
@@ -63,12 +64,12 @@ fn encode_keys(keys: &[&Bytes]) -> Bytes {
 }
 
 /// Makes the push of an invalidation for a connection.
-fn push_of(to: u64, keys: KeyList) -> Push {
+fn push_of(to: u64, keys: KeyList) -> SharedPush {
     let (resp2, resp3) = match keys {
         Some(_) => (RESP2_HEAD.into(), RESP3_HEAD.into()),
         None => (format!("{RESP2_HEAD}$-1\r\n").into(), format!("{RESP3_HEAD}_\r\n").into()),
     };
-    Push { to: [to].into(), resp2, resp3, tail: keys.unwrap_or_default(), confirms: None }
+    SharedPush { to: [to].into(), resp2, resp3, tail: keys.unwrap_or_default(), confirms: None }
 }
 
 /// The size that an invalidation counts while it waits.
@@ -215,7 +216,7 @@ impl Trackers {
     pub fn send(
         &mut self,
         is_subscriber: impl Fn(u64) -> bool,
-        pushes: &mut Vec<Push>,
+        pushes: &mut Vec<SharedPush>,
         closed: &mut Vec<u64>,
     ) {
         let mut holders = Vec::new();
@@ -228,12 +229,17 @@ impl Trackers {
                 pushes.push(match mode.redirect {
                     Some(target) if !self.targets.contains(&target) => {
                         let broken = format!(">2\r\n$21\r\ntracking-redir-broken\r\n:{target}\r\n");
-                        Push { to: [connection].into(), resp3: broken.into(), ..Push::default() }
+                        SharedPush {
+                            to: [connection].into(),
+                            resp3: broken.into(),
+                            ..SharedPush::default()
+                        }
                     }
                     Some(target) if is_subscriber(target) => push_of(target, keys),
-                    target => {
-                        Push { resp2: Bytes::new(), ..push_of(target.unwrap_or(connection), keys) }
-                    }
+                    target => SharedPush {
+                        resp2: Bytes::new(),
+                        ..push_of(target.unwrap_or(connection), keys)
+                    },
                 });
             }
             if *held_bytes > SCARCE_HELD_BYTES {

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use super::net::{Net, Pulse};
-use crate::group::{Input, Ticket, Tunnel};
+use crate::group::{Input, SharedPush, Ticket, Tunnel};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::Reply;
 use crate::request::call::Unblock;
-use crate::request::event::{MAX_PUSHED_BYTES, Push};
+use crate::request::event::MAX_PUSHED_BYTES;
 
 #[derive(Debug, Default)]
 struct Guest {
@@ -140,7 +140,7 @@ impl Host {
 
     /// Sends messages once to each guest that has a receiver. A tunnel carries copies, so a receiver
     /// that gets more at once than its node would keep for it is closed here already.
-    pub fn push(&mut self, net: &mut Net, push: &Push) {
+    pub fn push(&mut self, net: &mut Net, push: &SharedPush) {
         let mut streams = BTreeMap::<_, Vec<_>>::new();
         for connection in push.to.iter() {
             let Some(&(tunnel, stream)) = self.origins.get(connection) else { continue };
@@ -157,7 +157,7 @@ impl Host {
             }
         }
         for (tunnel, to) in streams {
-            net.tunnels.push((tunnel, Tunnel::Push(Push { to: to.into(), ..push.clone() })));
+            net.tunnels.push((tunnel, Tunnel::Push(SharedPush { to: to.into(), ..push.clone() })));
         }
     }
 
@@ -198,7 +198,7 @@ mod tests {
         host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
         host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
         let to = host.origins.keys().copied().collect();
-        let push = Push { to, tail: vec![0; 10 << 20].into(), ..Push::default() };
+        let push = SharedPush { to, tail: vec![0; 10 << 20].into(), ..SharedPush::default() };
         (0..100).for_each(|_| host.push(&mut net, &push));
         assert_eq!(net.tunnels.len(), 4);
         assert!(net.tunnels[3] == (1, Tunnel::End(7)));

@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use crate::acl::{Calls, Claim};
 use crate::group::requests::pending::{OUTCOME_UNKNOWN, is_one_entry, is_retryable};
-use crate::group::{Group, Input, Ticket, Tunnel};
+use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
 use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
-use crate::request::event::Push;
 use crate::request::shards::{ELSEWHERE, ShardId, Standing};
 use crate::request::{Consistency, ErrorKind, Reply, Request};
 
@@ -106,7 +105,7 @@ pub struct Net {
     pub tunnels: Vec<(u64, Tunnel)>,
     /// What has arrived for the streams of this node.
     pub replies: Vec<(Ticket, Reply)>,
-    pub pushes: Vec<Push>,
+    pub pushes: Vec<SharedPush>,
     pub closed: Vec<u64>,
     /// The requests that a shard has paused, each after that shard.
     pub paused: Vec<(ShardId, Ticket)>,

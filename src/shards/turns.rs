@@ -14,11 +14,10 @@ use super::task::{Cx, Task, poll};
 use crate::acl::Claim;
 use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
-use crate::group::{Effects, Group, Input, Ticket};
+use crate::group::{Effects, Group, Input, SharedPush, Ticket};
 use crate::raft::Time;
 use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
-use crate::request::event::Push;
 use crate::request::shards::{Order, Place, ShardId};
 use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
 
@@ -46,7 +45,7 @@ pub struct Shards {
     host: Host,
     connections: BTreeMap<u64, Connection>,
     ledger: Ledger,
-    pushes: Vec<Push>,
+    pushes: Vec<SharedPush>,
     tasks: BTreeMap<u64, (Duty, Task<()>)>,
     reports: Reports,
     /// The inputs for the router.

@@ -74,7 +74,7 @@ const FOLDERS: [(&str, &str); 7] = [
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
-         requests/pending requests/long_calls snapshots/jobs messages tunnels effects capacity/key_usage capacity/eviction \
+         requests/pending requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay core \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \

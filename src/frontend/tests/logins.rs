@@ -6,7 +6,7 @@ use crate::format::Format;
 use crate::frontend::connection::LOGIN_TIMEOUT;
 use crate::frontend::gate::FAILED_LOGIN_DELAY;
 use crate::frontend::{ClientLimits, Output};
-use crate::request::event::Push;
+use crate::group::SharedPush;
 use crate::request::security::Rule;
 use crate::request::{Availability, Reply, SecurityChange};
 
@@ -85,7 +85,7 @@ fn a_url_with_a_password_reaches_no_reply_and_no_replica() {
 /// Pushes a message to the client with this number. Returns whether it has got anything.
 fn is_pushed(server: &mut Server, client: &End, id: u64) -> bool {
     let resp3 = ">1\r\n+private\r\n".into();
-    server.deliver(Output::Push(Push { to: [id].into(), resp3, ..Push::default() }));
+    server.deliver(Output::Push(SharedPush { to: [id].into(), resp3, ..SharedPush::default() }));
     !server.read_all(client).is_empty()
 }
 

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::fake::{End, Server};
 use crate::frontend::{ClientLimits, Output};
-use crate::group::Input;
+use crate::group::{Input, SharedPush};
 use crate::request::Reply;
-use crate::request::event::Push;
 
 const MESSAGE: &str = ">1\r\n+news\r\n";
 
@@ -15,11 +14,11 @@ fn push(connection: u64) -> Output {
 }
 
 fn push_of(connection: u64, message: bytes::Bytes) -> Output {
-    Output::Push(Push {
+    Output::Push(SharedPush {
         to: [connection].into(),
         resp2: message.clone(),
         resp3: message,
-        ..Push::default()
+        ..SharedPush::default()
     })
 }
 
@@ -179,7 +178,12 @@ fn the_tail_of_a_message_follows_its_head_and_is_sent_without_a_copy() {
     let tail = bytes::Bytes::from(vec![b'x'; 2 << 20]);
     for head in ["", "head"] {
         let (resp2, tail) = (head.into(), tail.clone());
-        server.deliver(Output::Push(Push { to: [1].into(), resp2, tail, ..Push::default() }));
+        server.deliver(Output::Push(SharedPush {
+            to: [1].into(),
+            resp2,
+            tail,
+            ..SharedPush::default()
+        }));
     }
     server.settle();
     assert!(!tail.is_unique(), "the unsent part is a copy");

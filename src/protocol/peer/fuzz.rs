@@ -12,10 +12,9 @@ mod tests {
     use super::super::*;
     use crate::encoding::Wire;
     use crate::format::Program;
-    use crate::group::{KeyRing, NodeKey, Peer, Ticket, Tunnel};
+    use crate::group::{KeyRing, NodeKey, Peer, SharedPush, Ticket, Tunnel};
     use crate::raft::{ClusterId, NodeId};
     use crate::request::Request;
-    use crate::request::event::Push;
     use crate::request::shards::{Change, Map, Order, SLOTS, Shard, Slots};
 
     fn ring(rng: &mut SmallRng) -> KeyRing {
@@ -169,7 +168,9 @@ mod tests {
         let map = Map { shards: vec![shard], moving: Some(Default::default()), ..Map::default() };
         let ticket = Ticket { connection: rng.random(), number: rng.random() };
         let request = Tunnel::Request(ticket, Change::Map(1, map).into(), Default::default());
-        for event in [request, Tunnel::Push(Push { to: [1, 2].into(), ..Push::default() })] {
+        for event in
+            [request, Tunnel::Push(SharedPush { to: [1, 2].into(), ..SharedPush::default() })]
+        {
             let (mut good, decode) = (Vec::new(), |it: &[u8]| decode_tunnel(&mut it.into(), 1000));
             encode_tunnel(&event, 1000, &mut good);
             assert_eq!(decode(&good[..rng.random_range(0..good.len())]), Ok(None));

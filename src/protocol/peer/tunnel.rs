@@ -4,13 +4,13 @@
 //! frame | length u32 | crc u32 | kind u8 | fields, as in the table below |
 //! ```
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BytesMut};
 
 use super::PeerError;
 use super::frames::{FRAME_HEAD_BYTES, decode_claim, encode_claim};
 use crate::acl::Claim;
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
-use crate::group::{Ticket, Tunnel};
+use crate::group::{SharedPush, Ticket, Tunnel};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
 use crate::request::call::Unblock;
 use crate::request::event::Push;
@@ -38,20 +38,17 @@ wire_enum! { Unblock, "unknown end of a blocking command";
 
 wire_structs! {
     Ticket { connection, number }
+    Push { to, resp2, resp3, confirms }
 }
 
 /// The tail travels as a part of the bytes for each protocol.
-impl Wire for Push {
+impl Wire for SharedPush {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        self.to.encode(buffer);
-        self.joined(false).encode(buffer);
-        self.joined(true).encode(buffer);
-        self.confirms.encode(buffer);
+        Push::from(self).encode(buffer);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (to, resp2, resp3) = Wire::decode(reader)?;
-        Ok(Self { to, resp2, resp3, tail: Bytes::new(), confirms: Wire::decode(reader)? })
+        Push::decode(reader).map(Self::from)
     }
 }
 

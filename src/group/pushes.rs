@@ -1,0 +1,48 @@
+//! The messages that a turn has for clients.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::request::event::Push;
+
+/// A [`Push`] whose bytes may end with a part that it shares with others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SharedPush {
+    /// The numbers of the connections that get it.
+    pub to: Arc<[u64]>,
+    /// The first bytes for those that speak RESP2, if they get any.
+    pub resp2: Bytes,
+    /// The first bytes for those that speak RESP3.
+    pub resp3: Bytes,
+    /// The bytes that follow either of these, unless that is empty. All pushes of a large message
+    /// share them, whatever their pattern and their protocol.
+    pub tail: Bytes,
+    /// The request whose change of subscriptions has taken effect at this place among the messages.
+    pub confirms: Option<u64>,
+}
+
+impl SharedPush {
+    /// The whole bytes for a connection that speaks RESP3, or RESP2. This copies the tail.
+    pub fn joined(&self, is_resp3: bool) -> Bytes {
+        let head = if is_resp3 { &self.resp3 } else { &self.resp2 };
+        if head.is_empty() || self.tail.is_empty() {
+            return head.clone();
+        }
+        [&head[..], &self.tail].concat().into()
+    }
+}
+
+impl From<&SharedPush> for Push {
+    fn from(push: &SharedPush) -> Self {
+        let (resp2, resp3) = (push.joined(false), push.joined(true));
+        Self { to: push.to.clone(), resp2, resp3, confirms: push.confirms }
+    }
+}
+
+impl From<Push> for SharedPush {
+    fn from(Push { to, resp2, resp3, confirms }: Push) -> Self {
+        Self { to, resp2, resp3, tail: Bytes::new(), confirms }
+    }
+}
