@@ -17,7 +17,8 @@ use crate::group::time::log_clock::Now;
 use crate::request::shards::{Change, Order};
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
-const TOO_LONG_TO_TRY: &str = "the result may not fit into memory, and measuring it takes too long, \
+/// With its first word, clients of Redis get this text in place of their usual one.
+const TOO_LONG_TO_TRY: &str = "OOM the result may not fit, and measuring it takes too long, \
     not applied: raise --max-memory-bytes or --request-timeout-ms";
 
 /// A write that waits no longer.

@@ -194,14 +194,13 @@ pub(super) fn write_error(reply: &Reply, out: &mut Writer<'_>) {
         }
         ErrorKind::NoLeader | ErrorKind::NotServing => "CLUSTERDOWN",
         ErrorKind::Unknown => "UNKNOWN",
-        ErrorKind::OutOfMemory => {
-            return out.error(OUT_OF_MEMORY);
-        }
+        ErrorKind::OutOfMemory if reason.starts_with("OOM ") => return out.error(reason),
+        ErrorKind::OutOfMemory => return out.error(OUT_OF_MEMORY),
         ErrorKind::NoAuth | ErrorKind::WrongPassword | ErrorKind::NoPermission => {
             return out.error(&kind.with_word(reason));
         }
         ErrorKind::DiskFull => "MISCONF",
-        ErrorKind::Busy => return out.error("BUSY try again"),
+        ErrorKind::Busy => "BUSY",
         ErrorKind::Invalid | ErrorKind::SessionExpired | ErrorKind::Refused => "ERR",
     };
     out.error(&format!("{word} {reason}"));

@@ -503,7 +503,8 @@ fn errors_say_whether_the_request_was_applied() {
             "-OOM command not allowed when used memory > 'maxmemory'.\r\n",
         ),
         (ErrorKind::DiskFull, "disk full, not applied", "-MISCONF disk full, not applied\r\n"),
-        (ErrorKind::Busy, "x", "-BUSY try again\r\n"),
+        (ErrorKind::Busy, "x", "-BUSY x\r\n"),
+        (ErrorKind::OutOfMemory, "OOM x", "-OOM x\r\n"),
         (ErrorKind::Invalid, "5 bytes", "-ERR 5 bytes\r\n"),
     ];
     for (kind, reason, expected) in table {
