@@ -85,6 +85,7 @@
 //! | [`snapshots`] | installing a snapshot on a follower |
 //! | [`core`] | the state that a node keeps whatever its role |
 //! | [`log`](mod@log) [`durability`] | the log in memory, and how much of it is durable |
+//! | `room` | whether more commands fit on the disk and into memory |
 //! | [`reads`] [`lease`] | reads without log entries |
 //! | [`quorum`] | what a majority has reached or decided |
 //! | [`entry`] [`message`] [`membership`] [`config`] [`time`] | the data types |
@@ -129,6 +130,7 @@ pub mod raft;
 pub mod reads;
 pub mod ready;
 pub mod replication;
+mod room;
 pub mod snapshots;
 pub mod status;
 pub mod time;

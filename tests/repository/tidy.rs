@@ -80,7 +80,8 @@ const FOLDERS: [(&str, &str); 7] = [
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
-         members/tasks members/lag integrity/state_check snapshots/take snapshots/backups snapshots/transfer \
+         members/tasks members/lag integrity/state_check snapshots/take snapshots/backups \
+         snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
          requests/apply requests/scripts requests/prepare group status requests/committed \
          requests/lease_reads requests/pacing requests/submit",

@@ -13,7 +13,7 @@
 //! | another voter; before format 4, its own commit index | a second | It lets the others campaign first |
 //! | another voter | a second as a new leader, otherwise three | It hands over leadership |
 //! | its leader | half of the request timeout | It isn't ready, and reports that as a problem |
-//! | its leader as above, and its own commit index | the time that a snapshot would take | It requests one; see `snapshots/transfer.rs` |
+//! | its leader as above, and its own commit index | the time that a snapshot would take | It requests one; see `snapshots/skip.rs` |
 //!
 //! None of this changes a vote.
 

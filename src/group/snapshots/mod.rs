@@ -6,5 +6,6 @@
 pub(super) mod backups;
 pub(super) mod jobs;
 pub(super) mod replay;
+mod skip;
 pub(super) mod take;
 pub(super) mod transfer;

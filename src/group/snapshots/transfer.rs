@@ -12,9 +12,7 @@
 //! - *Loading:* if so, the node drops its keys and loads the new ones, a few pieces per turn. So it
 //!   never holds both. Another thread would take them from its own pool of the allocator, whose
 //!   memory later writes couldn't reuse.
-//! - *Skipping:* a follower may have all entries, but apply them too slowly. Once one has waited for
-//!   as long as a snapshot would take, the follower requests a snapshot that covers it. Otherwise it
-//!   could fall behind by hours with a few megabytes of entries, and its next start would take as long.
+//! - *Skipping:* a follower that applies entries too slowly requests a snapshot; see `skip`.
 //! - *Refusing:* after a snapshot didn't fit on the disk, the node ignores offers for a while, and
 //!   twice as long each time. Otherwise the leader would fill that disk again and again.
 
@@ -25,9 +23,8 @@ use bytes::Bytes;
 
 use super::backups::Backups;
 use super::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
-use super::replay::loading_time;
+use super::skip::Skip;
 use super::take::OwnSnapshots;
-use crate::format::Format;
 use crate::fsm::Restore;
 use crate::group::core::Core;
 use crate::group::integrity::state_check::Agreement;
@@ -49,12 +46,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long offers are refused after the first snapshot that didn't fit on the disk.
 const FIRST_REFUSAL: Duration = Duration::from_secs(2);
-
-/// A follower skips its backlog if an entry has waited this long, plus the time of a snapshot.
-const SKIP_AFTER: Duration = Duration::from_secs(5);
-
-/// A snapshot is written, sent, checked and loaded. Each step takes about as long as the last.
-const STEPS_OF_TRANSFER: u32 = 4;
 
 /// A snapshot that this leader sends to a follower. It doesn't change as long as its file can be
 /// read, even if messages get lost. If each newer snapshot replaced it, a follower might never get
@@ -114,10 +105,7 @@ pub struct Snapshots {
     sending: BTreeMap<NodeId, Sending>,
     receiving: Option<Receiving>,
     refusal: Option<Refusal>,
-    /// The index up to which this follower wants to skip its backlog at least, if it does.
-    skip_to: Option<Index>,
-    /// The time from which it may request a snapshot for that again.
-    request_at: Time,
+    skip: Skip,
     /// The state of the snapshot that is being loaded; `None` also after a piece was invalid.
     loading: Option<Box<Restore>>,
 }
@@ -159,38 +147,10 @@ impl Snapshots {
     }
 
     /// Requests a snapshot if that is quicker than applying this follower's backlog.
-    ///
-    /// Only a node that is far behind its leader takes over that snapshot. If the leader shares the
-    /// backlog, little is gained, and all followers would be loading at once. Before format 4 a node
-    /// may not know that yet, so it asks anyway, and the offer tells it how far the leader is.
     pub fn skip_backlog(&mut self, core: &mut Core, now: Time, lag: &Lag) {
-        if mutants::on(Mutant::BacklogNeverSkipped) {
-            return;
-        }
-        let is_behind = lag.is_behind_leader();
-        let is_behind = if mutants::on(Mutant::SharedBacklogSkipped) { true } else { is_behind };
-        if self.receiving.is_some() {
-            // The transfer is worth finishing unless this node has nearly caught up by itself.
-            self.skip_to.take_if(|_| !is_behind);
-            return;
-        }
-        self.skip_to = None;
-        let Some((since, waited)) = lag.overdue(core, now) else { return };
-        let Some(leader) = core.raft.leader().filter(|_| !core.leads) else { return };
-        let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
-        // A former leader has writes of its own clients in the backlog. A snapshot would hide their
-        // results, and with them the elements that they pop.
-        let owes_results = core.writes.has_own();
-        let owes_results =
-            if mutants::on(Mutant::PendingWritesSkipped) { false } else { owes_results };
-        if !is_quicker || owes_results || since <= core.applied.index || core.raft.is_loading() {
-            return;
-        }
-        self.skip_to = is_behind.then_some(since);
-        let asks = is_behind || core.fsm.format() < Format::V4;
-        if asks && now >= self.request_at && !self.refuses_offers(now) {
-            self.request_at = now + RESEND_DELAY;
-            core.send(leader, PeerMessage::Snapshot(SnapshotMessage::RequestSnapshot { since }));
+        match self.receiving {
+            Some(_) => self.skip.continue_transfer(lag),
+            None => self.skip.advance(core, now, lag, !self.refuses_offers(now)),
         }
     }
 
@@ -313,7 +273,7 @@ impl Snapshots {
         match message {
             SnapshotMessage::Offer { last, size_bytes } => {
                 // The state is to be replaced by one that has at least this index.
-                let since = if is_wrong { Some(core.applied.index) } else { self.skip_to };
+                let since = if is_wrong { Some(core.applied.index) } else { self.skip.target };
                 let is_needed = needs_offered(core, now.time, from, last, since);
                 if is_needed && !self.refuses_offers(now.time) {
                     self.receive(core, now.time, from, SnapshotInfo { last, size_bytes });
@@ -456,10 +416,10 @@ impl Snapshots {
                 let term = receiving.filter(|_| !core.raft.is_loading()).map(|it| it.term);
                 let is_taken_over = term.is_some_and(|term| {
                     core.raft.snapshot_received(now.time, term, meta.clone())
-                        || (self.skip_to.is_some() && core.raft.skip_to_snapshot(meta))
+                        || (self.skip.target.is_some() && core.raft.skip_to_snapshot(meta))
                 });
                 if is_taken_over {
-                    self.skip_to = None;
+                    self.skip.target = None;
                     self.own.newest = Some(SnapshotInfo { last, size_bytes });
                     self.loading = Some(restore);
                     core.raft.set_loading(now.time, true);

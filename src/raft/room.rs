@@ -1,0 +1,75 @@
+//! Whether a node has room for more commands, on its disk and in memory.
+//!
+//! This is a part of [`Core`]. A leader without room refuses proposals, and a follower drops the
+//! commands of an append. Both still accept the entries that consensus itself needs.
+
+use super::core::Core;
+use super::entry::{Entry, Index, Payload};
+use crate::mutants::{self, Mutant};
+
+impl Core {
+    /// Whether the disk has room for clients' writes. A full disk still has some for terms,
+    /// votes, no-ops and membership changes.
+    pub fn has_room(&self) -> bool {
+        self.room_bytes == u64::MAX
+    }
+
+    /// Number of bytes of commands that can be appended now.
+    ///
+    /// On a full disk, commands can use only the space that the journal reports. The rest is
+    /// reserved for terms, votes, no-ops and membership changes. A node that can't apply
+    /// entries keeps them in memory, so it accepts no more than the log may hold there.
+    pub fn room_for_commands(&self) -> usize {
+        let disk = match self.has_room() {
+            true => usize::MAX,
+            false => usize::try_from(self.room_bytes)
+                .unwrap_or(usize::MAX)
+                .saturating_sub(self.unsynced_bytes()),
+        };
+        let limit = match (self.is_loading, self.suspended) {
+            (true, _) => self.config.log_tail_bytes,
+            (_, true) => self.config.log_limit_bytes(),
+            _ => return disk,
+        };
+        disk.min(limit.saturating_sub(self.log.bytes()))
+    }
+
+    /// The first command that doesn't fit on the disk, unless it is committed. It was appended
+    /// before the disk was known to be full, and all later writes wait behind it, even votes.
+    pub fn oversized_entry(&self) -> Option<Index> {
+        let mut bytes = 0;
+        let mut unsynced = self.log.iter_from(self.durability.durable_index().next());
+        let first = unsynced.find(|entry| {
+            if matches!(entry.payload, Payload::Command(_)) {
+                bytes += entry.size() as u64;
+            }
+            bytes > self.room_bytes
+        });
+        first.map(|entry| entry.id.index).filter(|&index| index > self.commit())
+    }
+
+    /// Whether the disk is so far behind that it should get no more commands.
+    pub fn disk_lags(&self) -> bool {
+        self.durability.in_flight_bytes() > self.config.disk_lag_bytes
+    }
+
+    /// Whether the log in memory has more than `limit_bytes`, and will shrink as entries are applied.
+    ///
+    /// Uncommitted entries alone don't count. They can't leave memory before the leader commits an
+    /// entry of its term, for which it may need this node to accept more.
+    pub(super) fn backlog_exceeds(&self, limit_bytes: usize) -> bool {
+        if mutants::on(Mutant::FollowerBacklogUnbounded) {
+            return false;
+        }
+        let can_shrink = self.applied().index < self.commit();
+        let can_shrink = if mutants::on(Mutant::UncommittedIsBacklog) { true } else { can_shrink };
+        self.log.bytes() > limit_bytes && can_shrink
+    }
+
+    /// Number of bytes of entries that are not yet on the disk, issued or not.
+    fn unsynced_bytes(&self) -> usize {
+        let first = self.durability.issued_index().next();
+        let next: usize = self.log.iter_from(first).map(Entry::size).sum();
+        self.durability.in_flight_bytes() + next
+    }
+}
