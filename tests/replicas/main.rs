@@ -454,11 +454,14 @@ fn many_expired_keys_are_removed_quickly_without_writes() {
 fn keys_with_the_same_deadline_expire_together() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.leader().unwrap();
-    let keys = || (0..3 * MAX_EXPIRED_PER_ENTRY).map(|i| Key::new(i.to_string()));
+    let keys = || (0..70 * MAX_EXPIRED_PER_ENTRY).map(|i| Key::new(i.to_string()));
     let (value, expiry) = (Bytes::from("v"), Expiry::AfterMs(100));
     let set =
         |key| Command::Set { key, value: value.clone(), expiry, condition: Condition::Always };
     cluster.call(leader, 1, together(keys().map(set).collect()));
+    // This key takes up the ticks that the batch has earned, so that one round isn't enough.
+    cluster.call(leader, 1, set_for("early", "v", Expiry::AfterMs(1)));
+    cluster.run_ms(80);
     let mut were_hidden = false;
     while cluster.nodes[&leader].router.group().fsm().keys() > 0 {
         let reply = cluster.call(leader, 1, together(keys().map(Command::Exists).collect()));
