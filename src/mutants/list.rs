@@ -1,0 +1,439 @@
+//! The list of all mutants, each with the rule that it breaks.
+
+/// Declares the mutants. Their names are those in the list, and their rules are the doc comments.
+macro_rules! mutants {
+    ($($(#[doc = $rule:literal])+ $mutant:ident,)+) => {
+        /// A rule that is broken on purpose. The comments say what goes wrong.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Mutant {
+            $($(#[doc = $rule])+ $mutant,)+
+        }
+
+        /// All mutants.
+        pub const ALL: &[Mutant] = &[$(Mutant::$mutant),+];
+
+        impl Mutant {
+            /// The name, as used in `RAFTCACHE_MUTANT`.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Self::$mutant => stringify!($mutant),)+
+                }
+            }
+
+            /// A description of what goes wrong.
+            pub fn rule(self) -> &'static str {
+                match self {
+                    $(Self::$mutant => concat!($($rule),+).trim_ascii(),)+
+                }
+            }
+        }
+    };
+}
+
+mutants! {
+    // Consensus: what must be durable first.
+    /// A follower acknowledges entries before its disk holds them.
+    AckBeforeDurable,
+    /// A leader counts itself for a commit before its own disk holds the entry.
+    LeaderCountsUnsynced,
+    /// A voter sends its vote before its disk holds it.
+    VoteBeforeDurable,
+    /// A candidate requests votes before its disk holds its own term and vote.
+    CampaignBeforeDurable,
+    /// A disk write that completes late makes entries count as durable that were replaced
+    /// meanwhile.
+    LateCompletionVouches,
+    /// A follower acknowledges an installed snapshot before the journal lists it.
+    SnapshotAckBeforeBase,
+    /// A node that has lost a part of its log still counts with the entries that it had
+    /// acknowledged.
+    RolledBackDiskCounts,
+    /// A node takes part although an earlier run has acknowledged entries that its disk lacks.
+    LostDiskUnnoticed,
+    /// A node votes after its start before a majority has told what it had acknowledged.
+    VoteBeforeEvidence,
+    /// A disk counts as lost because a later leader has replaced its uncommitted entries.
+    ReplacedTailIsLoss,
+    /// A second process with the identity of a member is admitted although the first one answers.
+    SecondRunAdmitted,
+
+    // Founding.
+    /// The nodes of a list found a cluster although a member of another one calls them.
+    FoundingIgnoresCalls,
+    /// A restored node founds a cluster although a member of another one answers.
+    RestoreIgnoresCluster,
+    /// A restored node forgets that it has seen another cluster with a leader.
+    RestoreForgetsLeader,
+    /// A restored node doesn't wait for a silent address.
+    RestoreIgnoresSilence,
+    /// A restored node founds a cluster before the others with its backup have chosen it.
+    RestoreWithoutAgreement,
+    /// `cached recover` takes a directory that is known to be an old copy.
+    OldCopyRecovered,
+
+    // Consensus: elections.
+    /// A restarted voter votes at once, although it may have promised a leader not to.
+    NoPromiseAtStart,
+    /// A voter votes for another node, although it has promised its leader not to.
+    VoteAgainstPromise,
+    /// A voter takes back its promise when the connection to its leader closes.
+    ClosedLinkEndsPromise,
+    /// In a failover, a node tries again without regard to how long disks need for a vote.
+    RetryIgnoresDisk,
+    /// A voter grants a pre-vote, although it hears from a leader.
+    PreVoteAgainstPromise,
+    /// A voter votes for a candidate whose log is less up to date.
+    VoteForShorterLog,
+    /// A voter compares the lengths of logs, but not the terms of their last entries.
+    VoteByLengthAlone,
+    /// A voter votes for several candidates in one term.
+    VoteForEverybody,
+    /// A candidate counts its own vote twice, in place of another voter's.
+    OwnVoteTwice,
+    /// Half of an even number of voters counts as a majority.
+    HalfIsMajority,
+    /// A node accepts messages from the leader of an earlier term.
+    OldLeaderObeyed,
+
+    // Consensus: the log.
+    /// A leader commits an entry of an earlier term by counting copies (Figure 8 of the Raft
+    /// paper).
+    CommitOldTermByCounting,
+    /// A follower keeps its own entry where the leader's log has another one.
+    KeepConflictingTail,
+    /// A late append without new entries cuts off the entries behind it.
+    TruncateOnStaleAppend,
+    /// A follower takes an append that starts before its snapshot for a conflict.
+    PrevBelowSnapshotConflicts,
+    /// A heartbeat commits entries that may differ from the leader's.
+    HeartbeatCommitUnbounded,
+    /// An append commits entries behind it that may differ from the leader's.
+    AppendCommitUnbounded,
+    /// A lost append is never sent again.
+    LostAppendNotResent,
+    /// A snapshot that covers less than the committed entries replaces the log.
+    OlderSnapshotInstalled,
+    /// A follower requests a snapshot again at once, although it didn't fit on its disk.
+    SnapshotNeverRefused,
+    /// A follower accepts entries however many it has yet to apply.
+    FollowerBacklogUnbounded,
+    /// A follower refuses entries because uncommitted ones fill its memory, so none is ever committed.
+    UncommittedIsBacklog,
+    /// A slow follower takes over a snapshot although it has applied later entries meanwhile.
+    SkipToOlderSnapshot,
+    /// A slow follower takes over a snapshot whose last entry its journal lacks.
+    SkipBeyondJournal,
+    /// A slow follower applies its whole backlog, however much quicker a snapshot would be.
+    BacklogNeverSkipped,
+    /// A follower drops its keys for a snapshot although its leader is hardly ahead of it.
+    SharedBacklogSkipped,
+    /// A former leader skips a backlog in which writes of its clients wait for their results.
+    PendingWritesSkipped,
+
+    // Consensus: membership.
+    /// A learner counts for the leader's majority.
+    LearnerCounted,
+    /// A leader changes the members before an entry of its own term is committed.
+    ChangeBeforeOwnCommit,
+    /// A leader changes the members while another change is not committed yet.
+    TwoChangesAtOnce,
+    /// A node uses a new configuration when it is applied, not when it is appended.
+    MembershipAtApply,
+    /// A member that is being removed counts in place of one that stays.
+    RemovedCounted,
+    /// A voter is removed if the remaining ones respond, whether or not their disks store anything.
+    RemovalWithoutEmptyEntry,
+    /// A node may set its data aside although the other voters are no majority.
+    RebuildWithoutMajority,
+    /// A damaged node repairs itself although another voter doesn't store.
+    RepairBesideFault,
+    /// A removed node repairs itself into the place of the member with its name.
+    RepairByName,
+    /// A name or address that fits several members selects the first one.
+    AmbiguousMemberTaken,
+    /// A node without `--id` joins beside the lost member at its address.
+    LostMemberStays,
+    /// A node that was removed before it had caught up is added again.
+    RemovedNodeAdmitted,
+    /// A removed node learns of its removal only from the log.
+    RemovedNodeNotTold,
+    /// A node takes the place of a member with its name as soon as that is silent.
+    NameTakenAtOnce,
+    /// A member that responds again is still replaced by the node with its name.
+    ReturnedMemberReplaced,
+    /// A member is replaced before the new one has caught up.
+    ReplacedBeforeCatchUp,
+    /// A node is ready before it is a committed voter.
+    ReadyBeforeVoter,
+    /// A voter that stores nothing counts towards the tolerated failures.
+    HangingDiskCounts,
+    /// A living member is removed before its replacement is promoted, and a dead one after that.
+    ReplacedInWrongOrder,
+    /// A leadership transfer that fails is never given up.
+    TransferForEver,
+
+    // Reads.
+    /// The lease counts from when a heartbeat was answered, not from when it was sent.
+    LeaseFromAnswer,
+    /// The lease lasts longer than the promises that it relies on.
+    LeaseOutlivesPromise,
+    /// After the election timeout has grown, a leader takes earlier promises for longer ones.
+    LeaseFromShorterPromises,
+    /// A leader keeps its lease after it has asked another node to start an election.
+    LeaseAfterTimeoutNow,
+    /// A leader serves reads without a lease, even if no node has answered it for a while.
+    LeaseFromNobody,
+    /// A node judges requests by the time of the previous turn, as if it had read the clock before
+    /// they arrived.
+    StaleClock,
+    /// A read is served before the entries that it must see are applied.
+    ReadBeforeApply,
+    /// A read is confirmed by heartbeats that were sent before it arrived.
+    ReadRoundReused,
+    /// A new leader serves reads before it has committed an entry of its own term.
+    ReadsBeforeFirstCommit,
+    /// A node serves linearizable reads from its own state, without a read index.
+    ReadsAskNobody,
+    /// A backup begins before its node has applied all that is committed.
+    BackupWithoutReadIndex,
+    /// A read that is served between turns waits neither for writes of its connection nor for log
+    /// time.
+    ReadsWaitForNothing,
+
+    // Snapshots.
+    /// Only the size of the journal starts a snapshot, however long its entries take.
+    WorkStartsNoSnapshot,
+    /// A snapshot lacks the deadlines of keys.
+    SnapshotWithoutTtls,
+    /// A snapshot lacks the members of the cluster.
+    SnapshotWithoutMembership,
+    /// A snapshot contains the members of a later index than its own.
+    SnapshotWithLaterMembership,
+    /// A snapshot lacks the sessions.
+    SnapshotWithoutSessions,
+    /// A snapshot lacks the log time.
+    SnapshotWithoutLogTime,
+    /// The sessions in a snapshot are not restored.
+    SessionsNotRestored,
+    /// A write replaces a value before the snapshot that is being taken contains the old one.
+    VisitAfterWrite,
+    /// A call takes a tree out of the store although a snapshot still needs it.
+    NeededTreeLent,
+    /// The result of a job counts although a snapshot has replaced the state to which it belonged.
+    StaleJobAccepted,
+    /// Segments and older snapshots are deleted before the journal lists the new snapshot.
+    LogCutBeforeSnapshot,
+    /// The disk skips the sync of a snapshot file before it gets its name.
+    SnapshotNotSynced,
+    /// The disk skips the sync of the directory after a snapshot file got its name.
+    SnapshotNameNotSynced,
+
+    // The journal.
+    /// A batch with entries repeats the term and vote of the previous batch.
+    TermAfterEntries,
+    /// The disk skips every sync of a file.
+    SyncSkipped,
+    /// The disk reports success for a sync that failed.
+    SyncErrorIgnored,
+    /// The disk skips the sync of the directory after a segment got its name.
+    SegmentNameNotSynced,
+    /// The mark of a batch is written before the batch is synced.
+    MarkBeforeSync,
+    /// The header of a new segment lacks the vote.
+    VoteLostWithSegment,
+    /// Recovery uses the records of a batch that lacks its seal.
+    TornTailAccepted,
+    /// Recovery doesn't check the checksums of records.
+    CrcUnchecked,
+    /// Recovery doesn't check that a record follows the previous one.
+    ChainUnchecked,
+    /// Recovery takes damage in the middle of the log for its end.
+    DamageIsTheEnd,
+    /// Recovery takes zeros for the end of the log, even where a mark says that batches were
+    /// synced.
+    ZerosAreTheEnd,
+    /// A member whose journal is missing starts with an empty one, and votes.
+    EmptyDiskVotes,
+
+    // The state machine, log time, and state hashes.
+    /// A write that is sent again in its session is executed again.
+    RetryAppliedTwice,
+    /// A write in an unknown session is executed.
+    ExpiredSessionExecuted,
+    /// A user with too many sessions pushes out those of other users.
+    SessionsOfOthersEvicted,
+    /// A login is valid again when its user is turned on again.
+    EndedLoginReturns,
+    /// A newcomer serves keys before it knows the cluster's users.
+    KeysBeforeUsers,
+    /// A key past its deadline is served until it is removed.
+    ExpiredKeyServed,
+    /// A chain goes on after it has met a collection, so GETDEL deletes a list.
+    ChainPassesCollection,
+    /// A step of an import runs at any position, so one that is sent again is applied twice.
+    ImportStepRepeated,
+    /// Keys expire while an import follows its source, which may have renewed them.
+    FollowedKeysExpire,
+    /// A shard applies a write to a slot that it doesn't serve, because it trusts the sender's map.
+    MovingSlotWritten,
+    /// A shard answers a read of a slot that it doesn't serve.
+    MovingSlotRead,
+    /// The target of a move stores a piece of an earlier move.
+    LatePieceAccepted,
+    /// A map takes effect in the first shard, although another one came before it.
+    MapReplacesAnyRevision,
+    /// A script begins although a map in the log before it isn't applied.
+    ScriptIgnoresPendingMap,
+    /// The source of a move keeps the keys, so they return with their slot.
+    MovedKeysStay,
+    /// The target of a move gives out versions below those of the source.
+    VersionsNotRaised,
+    /// A move carries no sessions, so a repeated write runs again at the target.
+    SessionsNotMoved,
+    /// A refused request is sent again after a later one for its slot has taken effect.
+    RefusedRequestOvertaken,
+    /// Keys expire by the clock of each node, not by log time.
+    ExpiryByLocalClock,
+    /// A new leader stamps entries with its own clock, even if that is behind the log.
+    LogTimeGoesBack,
+    /// After a restart, a node guesses log time from its wall clock alone.
+    ClockNoteIgnored,
+    /// A new leader with two guesses of log time that differ doesn't wait for a third.
+    NoThirdGuess,
+    /// The offset between log time and the wall clocks is never corrected.
+    OffsetNeverChanges,
+    /// A clock that has gone back, or isn't synchronised, counts at once.
+    DoubtedClocksCount,
+    /// An absolute deadline is accepted although the cluster's time is known to be wrong.
+    DeadlineByWrongTime,
+    /// A snapshot gets its name although its items differ from the state hash.
+    DamagedItemsWritten,
+    /// A node serves reads while it loads the keys of a snapshot.
+    ReadsWhileLoading,
+    /// A node keeps uncommitted entries that its full disk can't store, so its votes wait too.
+    OversizedEntryKept,
+    /// A script doesn't see the writes that are in the log but not applied.
+    ScriptMissesPendingWrites,
+    /// The next script sees the writes of one that has ended without effect.
+    DiscardedScriptIsSeen,
+    /// Nodes never compare their state hashes, because the messages about them get lost.
+    StateHashIgnored,
+
+    // The ceiling of memory, and the leader's backlog.
+    /// The bound of a copy or a stored result ignores what pending writes add to its sources.
+    BoundMissesPendingWrites,
+    /// A write is admitted as if the pending writes added nothing.
+    PendingGrowthIgnored,
+    /// A stored result is admitted without a trial although its bound doesn't fit.
+    ResultNotTried,
+    /// The reserve counts from the present size of the data set, so it never ends.
+    ReserveGrantedAnew,
+    /// A victim is spared whenever it was written meanwhile.
+    BusyKeyNeverEvicted,
+    /// A busy key is evicted although a pending write has taken its deadline away.
+    PersistedKeyEvicted,
+    /// Live keys are evicted while expired ones still take memory.
+    LiveKeysEvictedForDead,
+    /// No ticks are proposed while writes are under way.
+    NoTicksBetweenWrites,
+    /// The leader proposes writes however much work waits to be applied.
+    BacklogUnbounded,
+    /// A connection keeps its place in the queue for as long as it has requests there.
+    PipelineKeepsItsPlace,
+
+    // Requests and their outcomes.
+    /// A write is answered when it is proposed, not when it is applied.
+    ReplyBeforeApply,
+    /// A write is answered when any entry is applied at its index, even that of another leader.
+    OutcomeByIndexAlone,
+    /// A client is told that its write was not applied, although the outcome is unknown.
+    UnknownCalledRefused,
+    /// A request is never answered after its deadline.
+    LateNeverAnswered,
+    /// A request is forwarded to the leader twice, and executed twice.
+    ForwardedTwice,
+    /// The messages of one turn reach their subscribers in reverse order.
+    MessagesReversed,
+    /// A subscriber gets a message twice.
+    MessageDeliveredTwice,
+    /// Subscribers stay connected although their node has skipped entries.
+    SilentGap,
+    /// The subscriptions of a process that has ended are never deleted.
+    DeadRunSubscribes,
+    /// A node that doesn't lead forwards a forwarded request again.
+    ForwardedOn,
+    /// A forwarded request is executed in a later term than it was sent in.
+    ForwardTermIgnored,
+    /// A forwarded write of unknown outcome is sent to the next leader again.
+    ForwardRetriesUnknown,
+    /// A forwarded write is sent again although a snapshot may have hidden its entry.
+    ResentAfterSnapshot,
+    /// A blocking pop returns an element and leaves it in its key.
+    WaiterOnlyPeeks,
+    /// A blocking command times out while an attempt is under way.
+    TimeoutIgnoresAttempt,
+    /// A committed write gets an unknown outcome at its deadline on the leader.
+    CommittedWriteExpires,
+    /// A forwarded write gets an unknown outcome although this node has its committed entry.
+    CommittedForwardExpires,
+    /// A committed forwarded write keeps waiting for an entry that this node will never apply.
+    CommittedForwardWaitsForEver,
+    /// A follower ignores that the leader calls its write committed.
+    CommitNoticeIgnored,
+    /// A busy leader lets a write wait until its deadline, so no time is left for BUSY or a commit.
+    BusyOnlyAtDeadline,
+    /// A request goes to a new leader while an earlier one of its connection has no outcome yet.
+    ForwardOvertaken,
+    /// A forwarded request is sent again after a later one of its connection has taken effect.
+    ResentOutOfOrder,
+    /// A forwarded request that arrives late is executed although an inquiry has led to its refusal.
+    ExecutedAfterRefusal,
+    /// The leader writes the entry that raises the cluster format before all members can read it.
+    NewRecordTooEarly,
+    /// A node writes snapshots in its own newest format instead of the cluster's.
+    NewSnapshotTooEarly,
+    /// A node stores the entry that raises the cluster format without marking its identity.
+    EntryBeforeFormatMark,
+    /// A node stores a snapshot of a higher format without marking its identity.
+    SnapshotBeforeFormatMark,
+    /// A node that can't read the cluster's format becomes a member.
+    OldNodeAdmitted,
+
+    // Clients: their replies, their pushes, and their end.
+    /// All requests of a pipeline begin at once, however large their replies will be.
+    WindowNeverFull,
+    /// A write enters the log while earlier reads of its connection are held.
+    WriteOvertakesHeldReads,
+    /// A paused connection goes on although its client hasn't taken its replies.
+    PauseIgnoresClient,
+    /// The estimate of a reply ignores the earlier writes of its pipeline.
+    OwnWritesUnforeseen,
+    /// The estimate of a reply ignores the large entries that aren't applied yet.
+    LargeWritesUnforeseen,
+    /// Reads go on although their replies are far larger than their estimates.
+    ExcessRepliesUncounted,
+    /// One turn makes the replies of all reads before a write, whatever their size.
+    TurnRepliesUnlimited,
+    /// Requests that wait between shards go on although their client takes no replies.
+    ShardsIgnoreClient,
+    /// A request that a shard has paused is resumed without asking its client.
+    TunnelResumesAtOnce,
+    /// A large message is copied for each pattern that matches.
+    MessageCopiedPerPattern,
+    /// A tunnel gets copies of all messages for a subscriber, whatever their size.
+    TunnelMessagesUnlimited,
+    /// A turn makes any amount of invalidations.
+    InvalidationsUnlimited,
+    /// The invalidations that wait for replies have no limit for the whole node.
+    HeldInvalidationsUnlimited,
+    /// A change of the users checks only subscribers, and neither monitors nor trackers.
+    PushesOutliveLogin,
+    /// A monitor gets lines from a front end that has newer users than its own.
+    MonitorAheadOfUsers,
+    /// The target of a REDIRECT stays open when its tracker loses its right.
+    RedirectOutlivesTracker,
+    /// The front end passes on the blocking command of a client that has hung up.
+    BlockingAfterHangUp,
+    /// The router makes an attempt for a waiter whose connection ends.
+    AttemptAfterHangUp,
+}
