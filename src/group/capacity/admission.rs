@@ -129,11 +129,11 @@ pub fn check_disks(core: &Core, now: Now) -> Result<(), Refusal> {
 }
 
 /// Checks that the log has room for the entry of a write, on the disks and in memory.
-pub fn check_log(core: &Core, now: Now, word_bytes: u64) -> Result<(), Refusal> {
+pub fn check_log(core: &Core, now: Now, growth_bytes: u64) -> Result<(), Refusal> {
     check_disks(core, now)?;
-    // A write takes about as many bytes in the log as its words add to the data set, but no more
-    // than a batch may have.
-    let unapplied_bytes = core.writes.entry_bytes() + word_bytes.min(MAX_ENTRY_BYTES) as usize;
+    // A write takes about as many bytes in the log as it adds to the data set, but no more than a
+    // batch may have.
+    let unapplied_bytes = core.writes.entry_bytes() + growth_bytes.min(MAX_ENTRY_BYTES) as usize;
     if unapplied_bytes > core.config.max_pending_bytes && !core.writes.is_empty() {
         return Err((ErrorKind::Busy, "too many pending writes, not applied: retry later"));
     }

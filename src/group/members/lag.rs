@@ -193,10 +193,11 @@ impl Lag {
         if self.tell_at.is_some_and(|at| now < at) || core.fsm.format() < Format::V4 {
             return;
         }
-        let others = core.other_members();
-        self.tell_at = (!others.is_empty()).then(|| now + TELL_INTERVAL);
-        if core.fault.is_none() && !core.raft.is_loading() && !core.raft.is_removed() {
-            for node in others {
+        let has_others = core.raft.membership().iter().any(|(node, _)| node != core.raft.id());
+        self.tell_at = has_others.then(|| now + TELL_INTERVAL);
+        let is_sound = core.fault.is_none() && !core.raft.is_loading() && !core.raft.is_removed();
+        if has_others && is_sound {
+            for node in core.other_members() {
                 core.send(node, PeerMessage::Applied(core.applied.index));
             }
         }

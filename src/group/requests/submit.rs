@@ -249,7 +249,7 @@ impl Group {
     ) -> Option<EntryId> {
         let write = Write { ticket: pending.ticket, deadline: pending.deadline, origin, cost };
         let action = self.start_unless_write(now, pending)?;
-        if let Err((kind, reason)) = check_log(&self.core, now, action.growth_bytes()) {
+        if let Err((kind, reason)) = check_log(&self.core, now, cost.growth.likely_bytes) {
             self.core.refuse(write.ticket, kind, reason);
             return None;
         }

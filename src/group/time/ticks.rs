@@ -114,6 +114,9 @@ pub fn tick(core: &mut Core, reads: &Reads, now: Now) {
     let newest_stamp = unapplied_stamp_ms(core);
     let awaited = reads.earliest_stamp_ms().filter(|&stamp| stamp > newest_stamp);
     let is_key_due = next_tick_ms(core).is_some_and(|due| due <= log_time);
+    if awaited.is_none() && !is_key_due {
+        return;
+    }
     let has_waited = now.time.since(core.clock.ticked_at) >= tick_interval(core, now);
     let has_room = core.raft.majority_has_room(now.time);
     // Writes may wait for the memory of the expired keys.
