@@ -33,7 +33,7 @@ use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
 /// of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;
 
-/// The most that a script may add while it counts as draining a queue.
+/// The most that a script which drains a queue may add besides its jobs.
 const MAX_NOTES_BYTES: i64 = 4096;
 
 /// Stands for the entry of the running script, which has no index yet.
@@ -83,13 +83,16 @@ pub struct Changes {
     takes_something: bool,
     /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
     plain_bytes: i64,
+    /// The memory that single commands have freed.
+    freed_bytes: i64,
 }
 
 impl Changes {
     /// Whether the script helps to drain a queue: it moves or removes something, and adds no more
-    /// than a worker's lock and notes take.
+    /// than a worker's lock and notes take. It may put what it has removed into a sorted set, which
+    /// stores a member twice.
     pub(crate) fn drains(&self) -> bool {
-        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES
+        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES + 2 * self.freed_bytes
     }
 
     /// The cost of an entry that makes these changes.
@@ -260,6 +263,7 @@ impl Preview {
         self.changes.peak_bytes =
             self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
         self.changes.work_bytes += work_bytes;
+        self.changes.freed_bytes -= added_bytes.min(0);
         let may_use_reserve = batch.commands.iter().any(uses_reserve);
         if !may_use_reserve {
             self.changes.plain_bytes += added_bytes;

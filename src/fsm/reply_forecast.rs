@@ -141,8 +141,9 @@ impl Fsm {
             Command::Call(call) => (Some(sizes.of_read(call, means.rows.as_deref_mut())), 0),
             _ => (None, 0),
         };
+        let returns_data = reply_bytes.is_some();
         let mut reply_bytes = reply_bytes.map_or(0, |bytes| bytes.max(*means.written_bytes));
-        if means.rows.is_some() && !command.is_write() {
+        if means.rows.is_some() && returns_data {
             reply_bytes = reply_bytes.max(means.large_writes.bytes_for(command));
         }
         *means.written_bytes += copied_bytes + growth_of(command) as usize;

@@ -184,6 +184,16 @@ fn a_full_cache_takes_a_small_result_of_large_sources_and_evicts_for_a_large_one
     assert!(used_bytes(&cluster) <= LIMIT_BYTES && peak_bytes(&cluster) <= CEILING_BYTES);
 }
 
+#[test]
+fn many_pending_writes_to_one_key_evict_nothing_and_are_not_refused() {
+    for policy in POLICIES {
+        let mut cluster = limited(policy);
+        done(&mut cluster, pages(70));
+        assert_eq!(done(&mut cluster, vec![set("one", &"v".repeat(100_000)); 30]), 30);
+        assert_eq!(evicted(&cluster), 0, "{policy:?}");
+    }
+}
+
 /// A consumer that keeps acknowledging changes the stream's version although all producers wait.
 #[test]
 fn a_key_that_is_written_all_the_time_is_evicted() {
@@ -303,6 +313,7 @@ fn drain(cluster: &mut Cluster) {
         call("XREADGROUP GROUP g worker STREAMS events >"),
         call("XAUTOCLAIM events g other 0 0"),
         eval(script),
+        eval("for i = 1, 9 do redis.call('ZADD', 'reserved', 1, redis.call('LPOP', 'jobs')) end"),
         Request::run(Command::Rename { from, to, replace: true }),
         Request::run(Command::Expire {
             key: Key::new("working"),

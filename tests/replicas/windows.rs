@@ -3,7 +3,7 @@
 use raftcache::format::Format;
 use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
-use raftcache::request::{Call, Command, ErrorKind, Key, Reply, Request};
+use raftcache::request::{Call, Command, ErrorKind, Expiry, Key, Reply, Request};
 
 use crate::cluster::Cluster;
 use crate::{error, get, increment, set, together, value};
@@ -122,13 +122,17 @@ fn small_replies_from_a_large_collection_cause_no_pause() {
 
 #[test]
 fn a_follower_expects_a_large_value_before_it_has_heard_of_its_commit() {
-    let mut cluster = start();
-    let [leader, follower, _] = cluster.roles();
-    cluster.call(leader, 2, set("new", &"x".repeat(VALUE_BYTES)));
-    let requests = [vec![increment("counter")], vec![get("new"); 40]].concat();
-    let asked = send_all(&mut cluster, follower, requests);
-    let replies = take_slowly(&mut cluster, &asked);
-    assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+    let (key, expiry) = (Key::new("new"), Expiry::AfterMs(100_000));
+    let get_and_expire = together(vec![Command::Get(key.clone()), Command::Expire { key, expiry }]);
+    for read in [get("new"), get_and_expire] {
+        let mut cluster = start();
+        let [leader, follower, _] = cluster.roles();
+        cluster.call(leader, 2, set("new", &"x".repeat(VALUE_BYTES)));
+        let requests = [vec![increment("counter")], vec![read; 40]].concat();
+        let asked = send_all(&mut cluster, follower, requests);
+        let replies = take_slowly(&mut cluster, &asked);
+        assert!(replies[1..].iter().all(|reply| reply.size_bytes() > VALUE_BYTES));
+    }
 }
 
 /// Has another client make the hash `new` large, in a way that no estimate foresees.

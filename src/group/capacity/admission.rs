@@ -86,9 +86,10 @@ pub fn judge_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> V
         }
         let likely_total_bytes = used_bytes + pending.likely_bytes + likely_bytes;
         if !can_evict && likely_total_bytes > limit_bytes {
-            // The pending writes may store keys that the policy can evict.
-            let may_get_victims = victims::is_allowed(core) && core.backlog.adds_data();
-            return wait_or_refuse(may_get_victims || victims::is_any_due(core));
+            // The pending writes may only overwrite keys, or store some that the policy can evict.
+            let may_help = used_bytes + likely_bytes <= limit_bytes || victims::is_allowed(core);
+            let awaits_writes = may_help && core.backlog.adds_data();
+            return wait_or_refuse(awaits_writes || victims::is_any_due(core));
         }
         if !can_evict && likely_total_bytes + core.backlog.result_bytes() > limit_bytes {
             return Verdict::WaitForMemory;

@@ -1,9 +1,10 @@
 //! When the leader evicts keys. [`eviction`](super::eviction) says which ones.
 //!
-//! Victims are chosen until the data set would be within its limit without them, counting the likely
-//! growth of the pending writes and of one that waits. A write chooses a few victims itself, and each
-//! turn chooses more. The entries that delete them, up to some hundred keys each, are proposed at the
-//! end of the turn at the latest.
+//! Victims are chosen until the data set would be within its limit without them, with room for the
+//! next write and for one that waits. The pending writes count only once they are applied, because
+//! they may all overwrite one key. A write chooses a few victims itself, and each turn chooses more.
+//! The entries that delete them, up to some hundred keys each, are proposed at the end of the turn at
+//! the latest.
 
 use super::eviction::MAX_VICTIMS_PER_ENTRY;
 use crate::fsm::Action;
@@ -42,14 +43,13 @@ pub fn is_any_due(core: &Core) -> bool {
     core.fsm.next_deadline_ms().is_some_and(|due| due <= core.fsm.log_time_ms())
 }
 
-/// Whether the data set can grow by this many bytes within its limit, by the likely estimates.
+/// Whether the data set can grow by this many bytes within its limit, once the victims are gone.
 fn fits(core: &Core, growth_bytes: u64) -> bool {
     let limit_bytes = core.config.memory.bytes.saturating_add(core.evictions.victim_bytes);
-    let pending_bytes = core.backlog.growth().likely_bytes + core.backlog.wanted_bytes.unwrap_or(0);
-    core.fsm.fits(growth_bytes, pending_bytes, limit_bytes)
+    core.fsm.fits(growth_bytes, core.backlog.wanted_bytes.unwrap_or(0), limit_bytes)
 }
 
-/// Whether the data set is at its limit, or will be after the pending and the waiting writes.
+/// Whether the data set is at its limit, or would be after the write that waits.
 pub fn is_short_of_memory(core: &Core) -> bool {
     !fits(core, 1)
 }

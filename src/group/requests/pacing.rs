@@ -7,7 +7,7 @@ use crate::fsm::reply_forecast::Means;
 use crate::group::group::Group;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Payload};
-use crate::request::{Batch, Consistency, Request};
+use crate::request::{Batch, Command, Consistency, Request};
 
 impl Group {
     /// Whether this node has applied all that a stream has written or seen.
@@ -25,7 +25,7 @@ impl Group {
         rows: Option<&mut usize>,
     ) -> usize {
         let is_loading = self.core.raft.is_loading();
-        if rows.is_some() && !is_loading && !batch.is_write() {
+        if rows.is_some() && !is_loading && batch.commands.iter().any(may_return_data) {
             self.find_large_writes();
         }
         let large_writes = &self.streams.large_writes;
@@ -72,5 +72,14 @@ impl Group {
             PendingRequest::new(ticket, request, claim, deadline)
         };
         reads.into_iter().map(into_request).collect()
+    }
+}
+
+/// Whether the reply to a command may have the content of a key, as those to GETEX and LPOP have.
+fn may_return_data(command: &Command) -> bool {
+    match command {
+        Command::Set { .. } => false,
+        Command::Call(call) => call.keys().iter().any(|(_, access)| access.reads()),
+        _ => true,
     }
 }
