@@ -308,8 +308,8 @@ impl Forecast {
             let max_bytes = word_bytes + result_bytes + moved_bytes;
             let mut added = Growth { likely_bytes, max_bytes };
             if result_bytes > 0 || named_bytes > 0 {
-                // A result is hardly larger than the work of making it.
-                let made_bytes = result_bytes.max(named_bytes).min(visit_bytes);
+                // A result is expected to be as large as the part of its sources that is visited.
+                let made_bytes = named_bytes.min(visit_bytes).max(visit_bytes / VISIT_FACTOR);
                 added.likely_bytes += made_bytes.saturating_sub(self.size(fsm, key).likely_bytes);
             }
             let key_hash = hash_of(key);
@@ -364,7 +364,9 @@ impl Forecast {
         if visited_rows == 0 && named_bytes == 0 {
             return 0;
         }
-        let keys = || call.keys().iter().map(|(key, _)| key);
+        // The key that gets a result isn't visited.
+        let visited = || call.keys().iter().filter(|&&(_, access)| access != Access::REPLACE);
+        let keys = || visited().map(|(key, _)| key);
         let key_bytes: u64 = keys().map(|key| self.size(fsm, key).likely_bytes).sum();
         let most_bytes = (visited_rows * ROW_COST_BYTES) as u64;
         let by_size = |bytes: u64| bytes.saturating_mul(VISIT_FACTOR).min(most_bytes);
@@ -374,8 +376,8 @@ impl Forecast {
             return bound_bytes;
         }
         // A worker may have a collection of an entry that is applied in part.
-        let is_lent = |key| fsm.find(key).is_some_and(|item| item.is_lent());
-        if fsm.is_applying() && (call.reads_other_keys() || keys().any(is_lent)) {
+        let is_lent = |(key, _): &(Key, Access)| fsm.find(key).is_some_and(|item| item.is_lent());
+        if fsm.is_applying() && (call.reads_other_keys() || call.keys().iter().any(is_lent)) {
             return bound_bytes;
         }
         let view = View::new(&fsm.store, fsm.log_time_ms, fsm.wall_offset_ms);

@@ -139,3 +139,17 @@ fn the_bounds_of_a_pipeline_on_one_key_do_not_grow() {
         }
     }
 }
+
+#[test]
+fn small_results_of_a_large_source_stay_short_in_a_pipeline() {
+    let mut node = node();
+    node.run(1, call(&format!("ZADD z {}", many("# member#", 20_000))));
+    let (mut forecast, batch) = (Forecast::default(), Batch::of(call("ZRANGESTORE top z 0 9")));
+    // The first one comes when the turn has no rows left for measuring.
+    forecast.cost(&node.fsm, &batch, Measuring::NEVER);
+    for index in 10..110 {
+        forecast.on_proposed(index);
+        let cost = forecast.cost(&node.fsm, &batch, Measuring { above_bytes: 10_000, rows: 100 });
+        assert!(cost.work_bytes < 10_000, "{cost:?}");
+    }
+}
