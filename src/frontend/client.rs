@@ -28,6 +28,8 @@ pub struct Client {
     pub description: ClientDescription,
     /// Whether it has sent MONITOR.
     pub is_monitor: bool,
+    /// Whether lines for it as a monitor wait until the node has caught up.
+    pub awaits_catch_up: bool,
     /// The login of the client.
     pub gate: Gate,
     /// Whether CLIENT KILL has named the client, so that the next round closes its connection.
@@ -49,6 +51,7 @@ impl Client {
             buffers: Buffers::default(),
             description: ClientDescription::default(),
             is_monitor: false,
+            awaits_catch_up: false,
             gate: Gate::default(),
             is_killed: false,
         }

@@ -288,7 +288,7 @@ impl<S: Sockets> Frontend<S> {
             }
         }
         // This follows the outputs, so that a monitor whose login has just ended gets no lines.
-        shared.monitors.fetch(&mut cx.common);
+        shared.monitors.fetch(&mut cx.common, || cx.host.is_caught_up());
         for push in std::mem::take(&mut cx.common.pushes) {
             self.connections.push(&push, &mut cx.common);
         }

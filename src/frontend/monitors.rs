@@ -1,6 +1,9 @@
 //! MONITOR: a line for each command that a client of this node sends.
 //!
 //! Any front end adds lines, and the front end of a monitor fetches them before each round.
+//!
+//! A line may show a command from after the end of the monitor's login, which a follower doesn't know
+//! yet. So lines wait until the node has caught up, as a linearizable read does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::common::Common;
 use super::sockets::Wake;
+use crate::group::Input;
 use crate::mutants::{self, Mutant};
 use crate::protocol::node_context::{MAX_MONITORS, NodeContext};
 use crate::request::{Batch, Command};
@@ -22,13 +26,29 @@ const MAX_UNFETCHED_BYTES: usize = 32 << 20;
 /// A line shows about this many bytes of a command. Quoting a large value would hold up the node.
 const SHOWN_BYTES: usize = 16 << 10;
 
+/// The lines of a monitor that aren't fetched yet.
+struct Lines {
+    /// The lines for which the node is catching up.
+    waiting: Vec<u8>,
+    /// The lines that have come since.
+    new: Vec<u8>,
+    /// Wakes the front end of the monitor.
+    wake: Wake,
+}
+
+impl Lines {
+    fn are_too_many(&self) -> bool {
+        self.waiting.len() + self.new.len() > MAX_UNFETCHED_BYTES
+    }
+}
+
 /// The monitors of a node.
 #[derive(Default)]
 pub struct Monitors {
     /// Whether there is any. This is all that a command reads while there is none.
     are_any: AtomicBool,
-    /// For each connection: the lines that aren't fetched yet, and how to wake its front end.
-    lines: Mutex<BTreeMap<u64, (Vec<u8>, Wake)>>,
+    /// The lines of each monitor, by its connection.
+    lines: Mutex<BTreeMap<u64, Lines>>,
     /// The highest number of changes of the users that any front end has taken over.
     changes_of_users: AtomicU64,
 }
@@ -44,7 +64,10 @@ impl Monitors {
         let mut lines = self.lines.lock();
         match wake {
             Some(_) if lines.len() == MAX_MONITORS => {}
-            Some(wake) => _ = lines.entry(id).or_insert((Vec::new(), wake.clone())),
+            Some(wake) => {
+                let empty = Lines { waiting: Vec::new(), new: Vec::new(), wake: wake.clone() };
+                lines.entry(id).or_insert(empty);
+            }
             None => _ = lines.remove(&id),
         }
         self.are_any.store(!lines.is_empty(), Relaxed);
@@ -66,11 +89,11 @@ impl Monitors {
         }
         line.extend(b"\r\n");
         let mut all = self.lines.lock();
-        for (lines, wake) in all.values_mut().filter(|it| it.0.len() <= MAX_UNFETCHED_BYTES) {
-            if lines.is_empty() {
-                wake();
+        for lines in all.values_mut().filter(|lines| !lines.are_too_many()) {
+            if lines.new.is_empty() {
+                (lines.wake)();
             }
-            lines.extend(&line);
+            lines.new.extend(&line);
         }
         line.len() * all.len()
     }
@@ -85,18 +108,38 @@ impl Monitors {
 
     /// Pushes their lines to the monitors of one front end. If another front end has newer users, the
     /// lines wait, because they may show commands from after the end of a monitor's login.
-    pub fn fetch(&self, common: &mut Common) {
-        if self.are_any() {
-            let mut all = self.lines.lock();
-            if common.logins.changes < self.changes_of_users.load(Relaxed) {
-                return;
+    pub fn fetch(&self, common: &mut Common, is_caught_up: impl Fn() -> bool) {
+        if !self.are_any() {
+            return;
+        }
+        let mut all = self.lines.lock();
+        if common.logins.changes < self.changes_of_users.load(Relaxed) {
+            return;
+        }
+        for (&id, lines) in all.iter_mut() {
+            if lines.are_too_many() {
+                common.kill(id);
+                continue;
             }
-            for (id, (lines, _)) in all.iter_mut() {
-                if lines.len() > MAX_UNFETCHED_BYTES {
-                    common.kill(*id);
-                } else if !lines.is_empty() && common.clients.contains_key(id) {
-                    common.push(*id, std::mem::take(lines).into());
+            let Some(client) = common.clients.get_mut(&id) else { continue };
+            if client.awaits_catch_up {
+                continue;
+            }
+            let mut due = std::mem::take(&mut lines.waiting);
+            if !lines.new.is_empty() {
+                let is_current = is_caught_up();
+                let is_current =
+                    if mutants::on(Mutant::MonitorAheadOfLog) { true } else { is_current };
+                if is_current {
+                    due.extend(std::mem::take(&mut lines.new));
+                } else {
+                    lines.waiting = std::mem::take(&mut lines.new);
+                    client.awaits_catch_up = true;
+                    common.inputs.push(Input::CatchUp { connection: id });
                 }
+            }
+            if !due.is_empty() {
+                common.push(id, due.into());
             }
         }
     }

@@ -113,6 +113,7 @@ impl Connections {
         for (ticket, mut reply) in replies {
             if ticket.connection == Ticket::CATCH_UP {
                 if let Some(client) = common.clients.get_mut(&ticket.number) {
+                    client.awaits_catch_up = false;
                     client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
                     common.woken.push(ticket.number);
                 }

@@ -430,6 +430,8 @@ mutants! {
     PushesOutliveLogin,
     /// A monitor gets lines from a front end that has newer users than its own.
     MonitorAheadOfUsers,
+    /// A follower shows a monitor commands before it has caught up with the changes of users.
+    MonitorAheadOfLog,
     /// The target of a REDIRECT stays open when its tracker loses its right.
     RedirectOutlivesTracker,
     /// The front end passes on the blocking command of a client that has hung up.

@@ -286,7 +286,8 @@ fn no_live_key_is_evicted_while_expired_ones_are_left() {
     let mut cluster = limited(EvictionPolicy::AllKeysRandom);
     let [leader, ..] = cluster.roles();
     let short = (0..8000).map(|n| command(set_for(&n.to_string(), "v", Expiry::AfterMs(1000))));
-    done(&mut cluster, pages(20).chain([together(short.collect())]));
+    let live = (0..2000).map(|n| command(set(&format!("live{n}"), "v")));
+    done(&mut cluster, [together(live.collect()), together(short.collect())]);
     // This round takes up the ticks that the transaction has earned.
     done(&mut cluster, [set_for("early", "v", Expiry::AfterMs(1))]);
     cluster.run_ms(100);

@@ -145,6 +145,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::BacklogUnbounded, "replicas", "backlog::"),
     (Mutant::PipelineKeepsItsPlace, "replicas", "backlog::"),
     (Mutant::PendingWritesSkipped, "replicas", "a_former_leader_skips"),
+    (Mutant::MonitorAheadOfLog, "end_to_end", "a_monitor_at_a_follower"),
     (Mutant::OversizedEntryKept, "replicas", "one_large_write"),
     (Mutant::ScriptMissesPendingWrites, "replicas", "scripts"),
     (Mutant::DiscardedScriptIsSeen, "replicas", "scripts"),

@@ -1,5 +1,9 @@
 //! A change of rights counts at once, on every node and open connection.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
 use raftcache::request::{Command, ErrorKind, Key, Reply, Request, SecurityChange};
 
 use super::connections::{Raw, Resp, basic, codes, http, login};
@@ -143,4 +147,24 @@ fn every_node_closes_the_monitors_and_trackers_of_a_user_that_is_turned_off() {
     }
     admin.expect("ACL SETUSER app off => +OK; SET private 1 => +OK");
     assert!(listeners.iter_mut().all(RespClient::is_closed));
+}
+
+/// A follower passes on the reply to a change before it has applied the change itself.
+#[test]
+fn a_monitor_at_a_follower_sees_nothing_that_follows_the_end_of_its_login() {
+    let cluster = closed_cluster(&[]);
+    for node in cluster.nodes.iter().cycle().take(9) {
+        let mut admin = admin(node);
+        admin.expect("ACL SETUSER app on >pw ~* +@all => +OK");
+        let mut monitor = TcpStream::connect(&node.address).unwrap();
+        monitor.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        monitor.write_all(b"HELLO 2 AUTH app pw\r\nMONITOR\r\n").unwrap();
+        let mut lines = BufReader::new(monitor).lines().map_while(Result::ok);
+        assert!(lines.any(|line| line == "+OK"));
+        admin.expect("SET public 1 => +OK");
+        assert!(lines.any(|line| line.contains("public")));
+        admin.expect("ACL SETUSER app off => +OK");
+        admin.expect("SET private 1 => +OK");
+        assert_eq!(lines.find(|line| line.contains("private")), None);
+    }
 }
