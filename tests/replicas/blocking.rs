@@ -37,9 +37,13 @@ fn send(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
 }
 
 fn send_for_next_turn(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
+    let ticket = Ticket { connection: cluster.now_ms, number: 1 << 32 };
+    send_with_ticket(cluster, node, ticket, line)
+}
+
+pub fn send_with_ticket(cluster: &mut Cluster, node: NodeId, ticket: Ticket, line: &str) -> Asked {
     let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
     let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
-    let ticket = Ticket { connection: cluster.now_ms, number: 1 << 32 };
     cluster
         .input(node, Input::Request { ticket, request: Request::run(Command::Call(call)), claim });
     (node, ticket)

@@ -1,13 +1,12 @@
 //! What becomes of requests that wait for a busy leader. Here the workers are stuck for as long as a
 //! test likes, so a long entry or a script stands for any backlog.
 
-use raftcache::acl::{Calls, Claim};
 use raftcache::format::Format;
 use raftcache::group::{Input, PeerMessage, StateMessage, Ticket};
 use raftcache::raft::{Index, NodeId};
 use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request};
 
-use crate::blocking::show;
+use crate::blocking::{send_with_ticket, show};
 use crate::cluster::Cluster;
 use crate::collections::call;
 use crate::{error, get, increment, value};
@@ -55,12 +54,7 @@ fn behind_script(
 }
 
 fn send_blocking(cluster: &mut Cluster, node: NodeId, line: &str) -> Asked {
-    let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
-    let claim = Claim { calls: Calls::One(call.declaration()), ..Claim::default() };
-    let ticket = Ticket { connection: 100, number: 1 };
-    let request = Request::run(Command::Call(call));
-    cluster.input(node, Input::Request { ticket, request, claim });
-    (node, ticket)
+    send_with_ticket(cluster, node, Ticket { connection: 100, number: 1 }, line)
 }
 
 fn told(cluster: &mut Cluster, asked: Asked) -> String {
@@ -314,11 +308,8 @@ fn a_pop_behind_a_write_that_outlasts_the_timeout_gets_its_element() {
     let (mut cluster, [leader, ..]) = three(Format::NEWEST);
     cluster.stuck_workers = true;
     cluster.send(leader, 100, call(&format!("RPUSH jobs{}", " x".repeat(500))));
-    let pop = Call::parse(0, &["BLPOP", "jobs", "0"]).unwrap();
-    let claim = Claim { calls: Calls::One(pop.declaration()), ..Claim::default() };
     let ticket = Ticket { connection: 100, number: 1 << 32 };
-    cluster
-        .input(leader, Input::Request { ticket, request: Request::run(Command::Call(pop)), claim });
+    send_with_ticket(&mut cluster, leader, ticket, "BLPOP jobs 0");
     cluster.run_ms(TIMEOUT_MS + 500);
     cluster.stuck_workers = false;
     assert_eq!(told(&mut cluster, (leader, ticket)), "jobs x");
