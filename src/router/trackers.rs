@@ -223,7 +223,7 @@ impl Trackers {
         while let Some(connection) = self.touched.pop_first() {
             let Some(tracker) = self.all.get_mut(&connection) else { continue };
             let Tracker { mode, replied, held, held_bytes, .. } = tracker;
-            while let Some((_, keys)) = held.pop_front_if(|it| it.0 <= *replied) {
+            while let Some((_, keys)) = held.pop_front_if(|(read, _)| *read <= *replied) {
                 *held_bytes -= held_size(&keys);
                 self.held_bytes -= held_size(&keys);
                 pushes.push(match mode.redirect {

@@ -182,8 +182,8 @@ impl Waiters {
     ) -> Option<Request> {
         let (call, timeout) = claim.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
-        let competes = call.keys().iter().any(|it| self.queues.contains_key(&it.0));
-        let is_delayed = call.is_write() && (competes || is_behind());
+        let competes = || call.keys().iter().any(|it| self.queues.contains_key(&it.0));
+        let is_delayed = call.is_write() && (competes() || is_behind());
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
