@@ -2,6 +2,38 @@
 //!
 //! Our own code uses today's paths. A public item that moves gets a line here.
 
+pub mod fsm {
+    pub use crate::fsm::costs::{estimate, preview};
+    pub use crate::fsm::data::{expiry, form, hash, hasher, heap, item, key_hash, slots, walk};
+    pub use crate::fsm::entries::{limits, memory, origin};
+    pub use crate::fsm::execution::{answer_size, edit, operation};
+    pub use crate::fsm::sessions::reply;
+
+    #[doc(hidden)]
+    pub mod call {
+        pub use crate::fsm::execution::call::*;
+        pub use crate::fsm::execution::job::Job;
+    }
+
+    #[doc(hidden)]
+    pub mod command {
+        pub use crate::fsm::costs::growth::growth_bytes;
+        pub use crate::fsm::entries::command::*;
+    }
+
+    #[doc(hidden)]
+    pub mod execute {
+        pub use crate::fsm::execution::execute::*;
+        pub use crate::fsm::execution::view::View;
+    }
+
+    #[doc(hidden)]
+    pub mod store {
+        pub use crate::fsm::data::database::{Database, Totals};
+        pub use crate::fsm::data::store::*;
+    }
+}
+
 pub mod group {
     pub use crate::group::capacity::{eviction, key_usage as usage};
     pub use crate::group::integrity::state_check as agreement;

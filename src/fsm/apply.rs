@@ -11,13 +11,13 @@
 //! - Log time, the next deadline, [`Fsm::find`], [`Fsm::choose`] and the estimates for new writes
 //!   do follow the store. They decide only what a leader proposes, not what an entry does.
 
-use super::call::ROW_COST_BYTES;
-use super::command::{Action, Proposal};
-use super::execute::{COMMAND_COST_BYTES, Execution, Progress};
-use super::hasher::Hasher;
-use super::moves::Exchange;
+use super::data::hasher::Hasher;
+use super::entries::command::{Action, Proposal};
+use super::execution::call::ROW_COST_BYTES;
+use super::execution::execute::{COMMAND_COST_BYTES, Execution, Progress};
+use super::execution::job::{Job, LongCall};
 use super::sessions::SessionDecision;
-use super::{Fsm, MAX_EXPIRED_PER_ENTRY};
+use super::state::{Exchange, Fsm, MAX_EXPIRED_PER_ENTRY, Unfinished};
 use crate::encoding::Reader;
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
@@ -28,20 +28,6 @@ use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
     TOO_LARGE_TO_SEND,
 };
-
-/// An entry that is applied in part.
-#[derive(Debug)]
-pub(super) struct Unfinished {
-    pub hash_before: u64,
-    pub keys_before: u64,
-    pub memory_bytes_before: u64,
-    /// The number of recorded events that belong to earlier entries.
-    events_before: usize,
-    pub progress: Progress,
-    pub exchange: Exchange,
-    /// The write of a session whose reply has to be kept for retries.
-    record_as: Option<SessionStamp>,
-}
 
 impl Fsm {
     /// Applies a whole entry with a command. Panics if `index` isn't the next one.
@@ -153,6 +139,26 @@ impl Fsm {
         }
     }
 
+    /// Takes the job for which the entry that is applied in part has begun to wait.
+    pub fn take_job(&mut self) -> Option<Box<Job>> {
+        self.unfinished.as_mut()?.progress.long_call.as_mut()?.take_job()
+    }
+
+    /// Whether an entry can't go on before [`Fsm::finish_job`].
+    pub fn awaits_job(&self) -> bool {
+        let state = self.unfinished.as_ref().and_then(|it| it.progress.long_call.as_ref());
+        matches!(state, Some(LongCall::Running))
+    }
+
+    /// Takes back the last job after it has run. A state from a snapshot ignores it.
+    pub fn finish_job(&mut self, job: Box<Job>) {
+        if self.awaits_job()
+            && let Some(entry) = &mut self.unfinished
+        {
+            entry.progress.long_call = Some(LongCall::Finished(job));
+        }
+    }
+
     /// Starts or stops to record events.
     pub fn listen(&mut self, listens: bool) {
         let events = &mut self.store.events.0;
@@ -172,11 +178,6 @@ impl Fsm {
             Some(count) => events.drain(..count.min(events.len())).collect(),
             None => std::mem::replace(events, Vec::with_capacity(events.len().min(1024))),
         }
-    }
-
-    /// Whether an entry is applied in part.
-    pub fn is_applying(&self) -> bool {
-        self.unfinished.is_some()
     }
 
     /// The number of finished commands of the entry that is applied in part, if there is one. If

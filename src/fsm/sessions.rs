@@ -29,15 +29,15 @@
 //! memory.
 
 mod moves;
+pub mod reply;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 
-use super::SessionLimits;
-use super::hash;
-use super::reply;
+use super::data::hash;
+use super::entries::limits::SessionLimits;
 use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::mutants::{self, Mutant};

@@ -18,7 +18,7 @@
 //!          | for a tree: number of rows u32 | (length u32 | row …) … |
 //! ```
 //!
-//! The length of a name also has the [form](super::form) of its value. The item of a tree is
+//! The length of a name also has the [form](super::data::form) of its value. The item of a tree is
 //! repeated with further rows, until they add up to the totals in its value.
 //!
 //! The encoding of sessions is described at [`Sessions::encode`]. The deadline 2^64-1 means that
@@ -40,14 +40,14 @@ use bytes::{BufMut, Bytes};
 pub use export::{Export, ExportError};
 pub use restore::{Check, Restore, RestoreError};
 
-use super::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
-use super::hasher::Hasher;
-use super::item::{Item, NEVER, set_deadline};
-use super::memory::MemorySettings;
+use super::data::database::Totals;
+use super::data::hasher::Hasher;
+use super::data::item::Item;
+use super::data::walk::{Piece, SnapshotProgress, encode_item};
+use super::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
+use super::entries::memory::MemorySettings;
 use super::sessions::Sessions;
-use super::store::Totals;
-use super::walk::{Piece, SnapshotProgress};
-use super::{Fsm, contents_hash};
+use super::state::{Fsm, contents_hash};
 use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
@@ -248,16 +248,6 @@ impl Piece {
                 row.encode(buffer);
             }
         }
-    }
-}
-
-/// Appends an item in the encoding of a piece.
-pub(super) fn encode_item(buffer: &mut Vec<u8>, db: u8, item: Item) {
-    buffer.put_u8(db);
-    let start = buffer.len();
-    buffer.extend_from_slice(item.encoded());
-    if mutants::on(Mutant::SnapshotWithoutTtls) {
-        set_deadline(&mut buffer[start..], NEVER, item.version());
     }
 }
 

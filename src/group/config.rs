@@ -124,7 +124,7 @@ impl Config {
 
     /// The most rows that a query may take on the ordering thread, as an entry may.
     pub fn short_rows(&self) -> usize {
-        self.applied_bytes_per_turn / crate::fsm::call::ROW_COST_BYTES
+        self.applied_bytes_per_turn / crate::fsm::execution::call::ROW_COST_BYTES
     }
 
     /// The changes that close a new cluster with the credentials of this node.

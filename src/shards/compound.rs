@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::net::{is_elsewhere, unknown};
 use super::task::{Cx, Outcome, all, answers_of, run_all};
 use crate::format::Format;
-use crate::fsm::moves::{cursor_at, slot_at};
+use crate::fsm::sharding::moves::{cursor_at, slot_at};
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::shards::{
     Change, Order, Place, SLOTS, ShardId, Slots, Stage, elsewhere, result_of, slot_of,

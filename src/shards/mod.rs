@@ -24,7 +24,7 @@
 //! | `coordinator` | the first shard's leader spreads the map, and evens out the slots |
 //! | `turns` | the part of all this in a turn |
 //!
-//! `request/shards` has the map, and `fsm/shard.rs` and `fsm/moves.rs` apply it.
+//! `request/shards` has the map, and `fsm/sharding/shard.rs` and `fsm/sharding/moves.rs` apply it.
 //!
 #![doc = include_str!("../docs/shards.md")]
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::task::{Cx, Outcome, answers_of, refused, run_all};
 use crate::encoding::Wire;
-use crate::fsm::moves::Departure;
+use crate::fsm::sharding::moves::Departure;
 use crate::group::Group;
 use crate::request::call::scripts;
 use crate::request::call::shards::{MESSAGES, OUTBOX};

@@ -56,7 +56,7 @@ const LAYERS: [(&str, &str); 16] = [
     ("acl", "encoding request format"),
     ("lua", "encoding request acl"),
     ("raft", "encoding format"),
-    ("fsm", "encoding format collection request acl"),
+    ("fsm", "encoding format collection request acl old_paths"),
     ("wal", "encoding format raft"),
     ("group", "encoding format request acl lua raft fsm old_paths"),
     ("shards", "encoding format request acl raft fsm group"),
@@ -69,7 +69,17 @@ const LAYERS: [(&str, &str); 16] = [
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
 /// unless its files are listed.
-const FOLDERS: [(&str, &str); 7] = [
+const FOLDERS: [(&str, &str); 8] = [
+    (
+        "fsm",
+        "data/hash data/key_hash data/form data/item data/hasher data/prefetched data/heap data/expiry \
+         data/slots data/database data/walk data/store data/objects \
+         entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
+         execution/view execution/answer_size execution/job execution/execute execution/edit \
+         execution/operation execution/call execution/notify execution/import state \
+         sharding/hidden sharding/moves sharding/shard apply query snapshot \
+         costs/growth costs/estimate costs/forecast costs/preview costs/reply_forecast costs/checks",
+    ),
     ("shards", "net host task compound import route connections orders coordinator turns"),
     (
         "group",

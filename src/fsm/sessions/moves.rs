@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{Session, Sessions};
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::format::Format;
-use crate::fsm::limits::SessionLimits;
+use crate::fsm::entries::limits::SessionLimits;
 
 /// A session without its replies.
 #[derive(Debug)]

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use super::SnapshotHead;
 use crate::collection::{self, Row, Rows};
 use crate::encoding::{Malformed, Reader};
-use crate::fsm::form::Form;
-use crate::fsm::hasher::Hasher;
-use crate::fsm::item::{Item, NAME_BITS, NEVER, NewItem};
-use crate::fsm::store::Totals;
-use crate::fsm::{Fsm, Limits, MAX_TIME_MS};
+use crate::fsm::data::database::Totals;
+use crate::fsm::data::form::Form;
+use crate::fsm::data::hasher::Hasher;
+use crate::fsm::data::item::{Item, NAME_BITS, NEVER, NewItem};
+use crate::fsm::entries::command::MAX_TIME_MS;
+use crate::fsm::entries::limits::Limits;
+use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::request::key::HIDDEN;
 

@@ -2,7 +2,7 @@
 
 use super::conditions::when;
 use super::*;
-use crate::fsm::limits::GROWN_VALUE_BYTES;
+use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::{Failure, Only, Ttl};
 
 type Edit = fn(&str) -> Command;

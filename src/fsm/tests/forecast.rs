@@ -6,7 +6,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use super::calls::{any_command, call, many, node};
 use super::preview::apply_some;
 use super::*;
-use crate::fsm::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
+use crate::fsm::costs::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
 use crate::request::{Call, Many, Verb};
 use crate::templates;
 

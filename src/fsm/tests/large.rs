@@ -3,11 +3,11 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::answer_size::answers_fit;
-use super::execute::View;
 use super::parts::{apply_in_parts, proposal, summary};
 use super::random::Generator;
 use super::*;
+use crate::fsm::execution::answer_size::answers_fit;
+use crate::fsm::execution::view::View;
 use crate::request::{Many, Verb};
 
 fn many(verb: Verb, words: &[String]) -> Many {

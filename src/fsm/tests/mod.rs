@@ -22,10 +22,12 @@ mod time;
 
 use bytes::Bytes;
 
-use super::execute::Execution;
 use super::*;
-use crate::format::Secret;
-use crate::request::{Answer, Command, Condition, ErrorKind, Expiry, Failure, Item, SessionStamp};
+use crate::format::{Format, Secret};
+use crate::fsm::execution::execute::Execution;
+use crate::request::{
+    Answer, Batch, Command, Condition, ErrorKind, Expiry, Failure, Item, Key, Reply, SessionStamp,
+};
 
 /// A state machine and its log.
 struct Node {

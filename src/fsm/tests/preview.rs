@@ -4,7 +4,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::calls::{any_command, node};
 use super::*;
-use crate::fsm::preview::{Delay, Preview};
+use crate::fsm::costs::preview::{Delay, Preview};
 
 /// Applies a part of the next entry.
 pub fn apply_some(fsm: &mut Fsm, log: &[Proposal], rng: &mut SmallRng) {

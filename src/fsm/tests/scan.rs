@@ -7,9 +7,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::fsm::key_hash::{SLOTS, slot_of};
-use crate::fsm::limits::SCANNED_KEYS;
-use crate::fsm::slots::LEAF_KEYS;
+use crate::fsm::data::key_hash::{SLOTS, slot_of};
+use crate::fsm::data::slots::LEAF_KEYS;
+use crate::fsm::entries::limits::SCANNED_KEYS;
 
 fn scan(fsm: &Fsm, cursor: u64, count: u32, pattern: Option<&str>) -> (u64, Vec<Bytes>) {
     let pattern = pattern.map(|pattern| pattern.to_owned().into());

@@ -5,8 +5,8 @@ use rand::RngExt;
 use super::oracle::Oracle;
 use super::random::{Generator, assert_same, small_window};
 use super::*;
-use crate::fsm::slots::LEAF_KEYS;
-use crate::fsm::walk::Walk;
+use crate::fsm::data::slots::LEAF_KEYS;
+use crate::fsm::data::walk::Walk;
 
 /// The memory that only the current snapshot keeps.
 fn retained_bytes(fsm: &Fsm) -> u64 {

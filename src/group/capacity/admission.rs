@@ -10,7 +10,7 @@
 
 use super::victims;
 use crate::fsm::Growth;
-use crate::fsm::forecast::{Basis, Cost, Reserve};
+use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
 use crate::group::core::Core;
 use crate::group::requests::pending::NO_LEADER;
 use crate::group::time::log_clock::Now;

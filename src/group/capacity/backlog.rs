@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 
 use crate::fsm::Growth;
-use crate::fsm::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
+use crate::fsm::costs::forecast::{Basis, Cost, Forecast, Measuring, Reserve};
 use crate::group::config::Config;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Time};

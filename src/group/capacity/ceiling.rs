@@ -8,7 +8,7 @@
 //! earlier version has let it grow. The reserve then counts from the *base*: the smallest size that
 //! the data set has had since. Each node follows the base, so a failover grants no new reserve.
 
-use crate::fsm::forecast::Reserve;
+use crate::fsm::costs::forecast::Reserve;
 use crate::group::config::Config;
 use crate::mutants::{self, Mutant};
 

@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::key_usage::Usage;
 use crate::fsm::Fsm;
-use crate::fsm::item::{Item, NEVER};
+use crate::fsm::data::item::{Item, NEVER};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::shards::slot_of;

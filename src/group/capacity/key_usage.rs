@@ -11,7 +11,7 @@
 //! The number of cells follows the number of keys. The cells are in segments, which grow by linear
 //! hashing like the keys themselves, so a step moves at most one segment.
 
-use crate::fsm::key_hash::leaf_number;
+use crate::fsm::data::key_hash::leaf_number;
 use crate::raft::Time;
 
 /// The number of cells in a segment.
@@ -159,7 +159,7 @@ mod tests {
     use rand::{RngExt, SeedableRng};
 
     use super::*;
-    use crate::fsm::item::name_hash;
+    use crate::fsm::data::item::name_hash;
 
     fn key(number: u32) -> u64 {
         name_hash(&number.to_le_bytes())

@@ -21,7 +21,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::fsm::hash;
+use crate::fsm::data::hash;
 use crate::group::core::Core;
 use crate::group::messages::{PeerMessage, StateMessage};
 use crate::group::snapshots::jobs::SnapshotMessage;

@@ -3,7 +3,7 @@
 
 use super::pending::{PendingRequest, Ticket};
 use super::reads::Read;
-use crate::fsm::reply_forecast::Means;
+use crate::fsm::costs::reply_forecast::Means;
 use crate::group::group::Group;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Index, Payload};

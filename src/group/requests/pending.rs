@@ -1,7 +1,7 @@
 //! Requests without a reply: their tickets, their deadlines, and where they go next.
 
 use crate::acl::Claim;
-use crate::fsm::forecast::Cost;
+use crate::fsm::costs::forecast::Cost;
 use crate::raft::Time;
 use crate::request::{Batch, ErrorKind, Reply, Request};
 

@@ -6,11 +6,12 @@
 use super::pending::PendingRequest;
 use super::scripts::{Scripts, Tried};
 use crate::acl::Calls;
-use crate::fsm::command::growth_bytes;
-use crate::fsm::execute::COMMAND_COST_BYTES;
-use crate::fsm::forecast::{Basis, Cost, Measuring, Reserve};
+use crate::fsm::Proposal;
+use crate::fsm::costs::forecast::{Basis, Cost, Measuring, Reserve};
+use crate::fsm::costs::growth::growth_bytes;
+use crate::fsm::costs::preview;
+use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::SESSION_BYTES;
-use crate::fsm::{Proposal, preview};
 use crate::group::capacity::admission::{OUT_OF_MEMORY, Verdict, check_disks, judge, judge_memory};
 use crate::group::core::Core;
 use crate::group::time::log_clock::Now;

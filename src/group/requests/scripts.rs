@@ -1,6 +1,6 @@
 //! Runs a batch with scripts at the end of the leader's log, and makes an entry of its effects.
 //!
-//! The batch runs on the [preview](crate::fsm::preview), at one stamp. No command is proposed from its
+//! The batch runs on the [preview](crate::fsm::costs::preview), at one stamp. No command is proposed from its
 //! beginning until its entry, so the entry is applied to exactly the state that the scripts saw. A
 //! batch that only reads gets an entry too, because it may have seen uncommitted writes.
 //!
@@ -19,9 +19,9 @@ pub use trial::Tried;
 use super::long_calls::Work;
 use super::pending::{PendingRequest, Ticket};
 use crate::acl::Calls;
-use crate::fsm::command::growth_bytes;
-use crate::fsm::forecast::{Cost, Measuring, Reserve};
-use crate::fsm::preview::{Delay, Preview};
+use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
+use crate::fsm::costs::growth::growth_bytes;
+use crate::fsm::costs::preview::{Delay, Preview};
 use crate::fsm::{Action, Job, Proposal, to_wall_ms};
 use crate::group::capacity::admission::check_log;
 use crate::group::core::Core;

@@ -12,7 +12,7 @@ use super::pending::{NO_LEADER, PendingRequest, Reclaimed, Ticket, reads_of};
 use super::reads::{Read, Reads};
 use super::writes::PendingWrite;
 use crate::acl::Claim;
-use crate::fsm::reply_forecast::LargeWrites;
+use crate::fsm::costs::reply_forecast::LargeWrites;
 use crate::group::core::Core;
 use crate::group::effects::Outcome;
 use crate::group::time::log_clock::Now;

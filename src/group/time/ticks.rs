@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, ClockReading, Now};
 use crate::format::Format;
-use crate::fsm::call::ROW_COST_BYTES;
+use crate::fsm::execution::call::ROW_COST_BYTES;
 use crate::fsm::{Action, MAX_EXPIRED_PER_ENTRY};
 use crate::group::capacity::victims::{is_any_due, is_short_of_memory};
 use crate::group::core::Core;

@@ -2,7 +2,7 @@
 //!
 //! The position is a text in the hidden database, and is empty while no import is under way. Each
 //! transaction of an import begins with `IMPORT STEP old new`. It runs only if the position is
-//! `old`, so it can be sent again after a failover. `fsm/import.rs` holds that rule.
+//! `old`, so it can be sent again after a failover. `fsm/execution/import.rs` holds that rule.
 
 use bytes::Bytes;
 

@@ -15,7 +15,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use mimalloc::MiMalloc;
 
 use super::os;
-use crate::fsm::heap::BLOCK_BYTES;
+use crate::fsm::data::heap::BLOCK_BYTES;
 
 /// The size up to which a block comes from mimalloc.
 const SMALL_BYTES: usize = 1024;

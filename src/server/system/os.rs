@@ -126,7 +126,7 @@ pub fn thread_time() -> Duration {
 /// be called before the process starts other threads.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub fn return_freed_blocks() {
-    use crate::fsm::heap::BLOCK_BYTES;
+    use crate::fsm::data::heap::BLOCK_BYTES;
     let block_bytes = i32::try_from(BLOCK_BYTES).expect("a block has a few megabytes");
     for (parameter, value) in
         [(libc::M_MMAP_THRESHOLD, block_bytes), (libc::M_TRIM_THRESHOLD, 4 * block_bytes)]

@@ -94,9 +94,19 @@ functions! {
     server::run(ServerConfig) -> Result<(), StartError>;
 }
 
-/// Every public module of `group` and `server` keeps its path, even if its code moves.
+/// Every public module of `fsm`, `group` and `server` keeps its path, even if its code moves.
 #[expect(unused_imports, reason = "the check is that these paths resolve")]
 mod old_paths {
+    use raftcache::fsm::{
+        answer_size::answers_fit as _, apply as _, call::Job as _, call::ROW_COST_BYTES as _,
+        command::Proposal as _, command::growth_bytes as _, edit as _, estimate::WorkEstimate as _,
+        execute::Execution as _, execute::View as _, expiry::ExpiryIndex as _, form::Form as _,
+        hash::words as _, hasher::Hasher as _, heap::Heap as _, item::Item as _,
+        key_hash::KeyHash as _, limits::Limits as _, memory::MemorySettings as _, operation as _,
+        origin::Origin as _, preview::Preview as _, reply::encode as _, sessions::Sessions as _,
+        slots::Slots as _, snapshot::Check as _, store::Database as _, store::Store as _,
+        store::Totals as _, walk::Walk as _,
+    };
     use raftcache::group::{
         agreement::membership_hash as _, clock::Now as _, eviction::Evictions as _,
         usage::Usage as _,

@@ -5,8 +5,8 @@
 //! has the batch as the client sent it, and the reply is made when it is applied.
 
 use super::{Running, Scripts, time_limit};
-use crate::fsm::forecast::{Basis, Cost};
-use crate::fsm::preview::{self, Delay};
+use crate::fsm::costs::forecast::{Basis, Cost};
+use crate::fsm::costs::preview::{self, Delay};
 use crate::group::core::Core;
 use crate::group::requests::pending::Ticket;
 use crate::group::time::log_clock::Now;

@@ -1,0 +1,20 @@
+//! What a request will cost, before it is proposed or run: memory, work, and the size of its reply.
+//!
+//! This folder reads the state and never changes it. Its results decide only what a node proposes,
+//! and when; `group::capacity` has those rules.
+//!
+//! | file | content |
+//! |---|---|
+//! | [`growth`] | the memory that a write adds, judged by its words alone |
+//! | [`estimate`] | the bytes of strings that a batch changes |
+//! | `forecast` | the memory and the work that a write needs after the pending ones |
+//! | [`preview`] | the keys at the end of the leader's log, on which scripts and trials run |
+//! | `reply_forecast` | the likely size of a reply, by which a pipeline is paced |
+//! | `checks` | comparing these costs with the limits |
+
+mod checks;
+pub mod estimate;
+pub(crate) mod forecast;
+pub mod growth;
+pub mod preview;
+pub(crate) mod reply_forecast;

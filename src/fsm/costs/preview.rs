@@ -1,0 +1,432 @@
+//! The preview: the keys as they will be once the leader's whole log is applied.
+//!
+//! A script has to see the writes before it, but waiting for their commit would cost each script a
+//! sync of its own. So the leader executes them in advance, on a scratch store into which their keys
+//! are copied. The script's commands run there too, with the same code that later applies them. So
+//! does the *trial* of a batch whose growth has no bound that fits into memory.
+//!
+//! Invariant: once `unknown_until` is applied, no entry between the last applied one and `seen`
+//! changes a key that isn't in `keys`. Such a key is read from the real store. A key that is in
+//! `keys` has its value after `seen` in the scratch store, unless it is *unknown*: then the effect of
+//! an entry wasn't predicted, and a script that needs the key waits until that entry is applied.
+//!
+//! Nothing expires in the scratch store. That changes no result, because commands don't see what has
+//! expired.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+
+use super::forecast::{Basis, Cost, Reserve};
+use super::growth::Growth;
+use crate::fsm::data::store::Store;
+use crate::fsm::entries::command::{Action, Proposal};
+use crate::fsm::entries::import_step::step_of;
+use crate::fsm::execution::call::ROW_COST_BYTES;
+use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution, Progress};
+use crate::fsm::execution::job::{Job, LongCall};
+use crate::fsm::execution::view::{Use, Uses, View};
+use crate::fsm::state::Fsm;
+use crate::mutants::{self, Mutant};
+use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
+
+/// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
+/// of a busy collection.
+const MAX_AGE_ENTRIES: u64 = 4096;
+
+/// The most that a script which drains a queue may add besides its jobs.
+const MAX_NOTES_BYTES: i64 = 4096;
+
+/// Stands for the entry of the running script, which has no index yet.
+const RUNNING: u64 = u64::MAX;
+
+/// The reason why a batch has no reply yet. [`Preview::run`] has to be called again with it.
+#[derive(Debug)]
+pub enum Delay {
+    /// An entry has to be applied first, or a job to come back.
+    Wait,
+    /// The batch has done as much work as one call may.
+    Pause,
+    /// A worker has to run this job.
+    Job(Box<Job>),
+}
+
+/// What the running script or trial has done so far.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The commands that have changed or published something.
+    pub commands: Vec<Command>,
+    /// Their size in bytes, and that of `keys`.
+    pub bytes: usize,
+    /// Their number of parts.
+    pub parts: usize,
+    /// The memory that they add to the data set.
+    pub growth_bytes: i64,
+    /// The keys that the script has opened for writing.
+    pub keys: Vec<Key>,
+    /// The most memory that they had added after a command or at a pause.
+    pub(crate) peak_bytes: u64,
+    /// Their work, with that of their jobs.
+    pub(crate) work_bytes: usize,
+    /// Whether one of them has freed memory, or is allowed to use the reserve.
+    takes_something: bool,
+    /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
+    plain_bytes: i64,
+    /// The memory that single commands have freed.
+    freed_bytes: i64,
+}
+
+impl Changes {
+    /// Whether the script helps to drain a queue: it moves or removes something, and adds no more
+    /// than a worker's lock and notes take. It may put what it has removed into a sorted set, which
+    /// stores a member twice.
+    pub(crate) fn drains(&self) -> bool {
+        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES + 2 * self.freed_bytes
+    }
+
+    /// The cost of an entry that makes these changes.
+    pub(crate) fn cost(&self, reserve: Reserve) -> Cost {
+        let likely_bytes = self.growth_bytes.max(0) as u64;
+        let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
+        let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
+        Cost { growth, basis: Basis::Final, reserve, work_bytes }
+    }
+}
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub struct Preview {
+    store: Store,
+    keys: Uses,
+    /// The last entry that is accounted for.
+    seen: u64,
+    /// All keys are unknown until this entry is applied.
+    unknown_until: u64,
+    /// The last applied entry when keys were last released, and when none was left.
+    released_at: u64,
+    emptied_at: u64,
+    /// The log time after `seen`, or the stamp of the running script.
+    now_ms: u64,
+    /// The state of a batch that is delayed.
+    progress: Progress,
+    /// The number of reads so far, which seeds their random choices.
+    reads: u64,
+    /// The changes of the running script.
+    pub changes: Changes,
+}
+
+impl Preview {
+    /// The last entry that is accounted for.
+    pub fn seen(&self) -> u64 {
+        self.seen
+    }
+
+    /// Forgets all predictions, because their entries may be replaced.
+    pub fn reset(&mut self) {
+        self.drop_keys_until(RUNNING);
+        // Both tables keep their secret seeds.
+        let Self { store, keys, reads, .. } = std::mem::take(self);
+        *self = Self { store, keys, reads, ..Self::default() };
+    }
+
+    /// Drops the keys whose last entry is applied.
+    pub fn release(&mut self, fsm: &Fsm) {
+        if std::mem::replace(&mut self.released_at, fsm.applied) != fsm.applied {
+            self.drop_keys_until(fsm.applied);
+        }
+        if self.keys.is_empty() {
+            self.emptied_at = fsm.applied;
+            let hasher = fsm.store.hasher();
+            if self.store.hasher().secret() != hasher.secret() {
+                self.store.set_hasher(*hasher);
+                // The secret keeps clients from choosing keys whose hashes collide.
+                self.keys = Uses::with_hasher(FixedState::with_seed(hasher.name_hash(b"")));
+            }
+        }
+        self.seen = self.seen.max(fsm.applied);
+    }
+
+    fn drop_keys_until(&mut self, index: u64) {
+        let events = std::mem::take(&mut self.store.events);
+        for (key, _) in self.keys.extract_if(|_, last| last.index <= index) {
+            self.store.remove(key.db, &key.name);
+        }
+        self.store.events = events;
+        // Each call passes the whole table, which a large script may have enlarged.
+        self.keys.shrink_to(4 * self.keys.len().max(256));
+    }
+
+    /// Frees memory, like [`Fsm::reclaim`].
+    pub fn reclaim(&mut self, budget_keys: usize) -> bool {
+        self.store.reclaim(budget_keys)
+    }
+
+    /// Accounts for the entry after `seen`, whose command is absent if it can't change a key. Its
+    /// work is taken from `budget_bytes`. Once that is used up, nothing more is predicted.
+    pub fn follow(&mut self, fsm: &Fsm, command: Option<&Bytes>, budget_bytes: &mut usize) {
+        self.seen += 1;
+        let Some(command) = command else { return };
+        if mutants::on(Mutant::ScriptMissesPendingWrites) {
+            return;
+        }
+        *budget_bytes = budget_bytes.saturating_sub(command.len());
+        let is_known = *budget_bytes > 0 && self.unknown_until <= fsm.applied && !fsm.is_applying();
+        let Some(Ok(proposal)) = is_known.then(|| Proposal::decode(command.clone())) else {
+            self.unknown_until = self.seen;
+            return;
+        };
+        self.now_ms = self.now_ms.max(fsm.log_time_ms).max(proposal.stamp_ms);
+        let is_wide = |it: &Command| {
+            matches!(it, Command::Many(_) | Command::Clear { .. }) || step_of(it).is_some()
+        };
+        match &proposal.action {
+            Action::Tick | Action::OpenSession(_) => {}
+            Action::Shard(_) if mutants::on(Mutant::ScriptIgnoresPendingMap) => {}
+            Action::Run { batch, .. } if fsm.refuses(batch) => {}
+            Action::Run { batch, session } if !steps(batch).any(is_wide) => {
+                let mut is_known =
+                    session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);
+                if is_known {
+                    each_key(batch, |key| self.open(fsm, key, self.seen));
+                    let mut execution = self.execution(fsm, *budget_bytes);
+                    is_known = execution.run(batch).is_some();
+                    *budget_bytes = budget_bytes.saturating_sub(execution.work_bytes);
+                }
+                if !is_known {
+                    let last = Use { index: self.seen, is_known };
+                    each_key(batch, |key| _ = self.keys.insert(key.clone(), last));
+                }
+            }
+            _ => self.unknown_until = self.seen,
+        }
+    }
+
+    /// Begins a script behind `seen`, and returns its stamp, which is at least `now_ms`. Returns
+    /// `None` if entries have to be applied first.
+    pub fn begin(&mut self, fsm: &Fsm, now_ms: u64) -> Option<u64> {
+        if self.seen - self.emptied_at > MAX_AGE_ENTRIES {
+            self.unknown_until = self.seen;
+        }
+        (self.unknown_until <= fsm.applied).then(|| {
+            self.store.events.0 = Some(Vec::new());
+            self.now_ms = self.now_ms.max(fsm.log_time_ms).max(now_ms);
+            self.now_ms
+        })
+    }
+
+    /// Ends a script, with the index of its entry if it has one. `is_certain` says that the entry
+    /// will have the previewed effect.
+    pub fn end(&mut self, index: Option<u64>, is_certain: bool) {
+        self.seen = index.unwrap_or(self.seen);
+        let is_known = is_certain && index.is_some();
+        let is_known = if mutants::on(Mutant::DiscardedScriptIsSeen) { true } else { is_known };
+        for key in std::mem::take(&mut self.changes).keys {
+            self.keys.insert(key, Use { index: self.seen, is_known });
+        }
+        (self.progress, self.store.events.0) = Default::default();
+        if index.is_none() {
+            self.drop_keys_until(self.released_at);
+        }
+    }
+
+    /// Runs the commands of one `redis.call` or of a trial, until their work reaches `max_bytes`.
+    pub fn run(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
+        self.release(fsm);
+        let needs_all = self.seen > fsm.applied && steps(batch).any(reads_unnamed_keys);
+        let awaits_job = matches!(self.progress.long_call, Some(LongCall::Running));
+        if fsm.is_applying() || needs_all || awaits_job || !self.knows_keys_of(batch) {
+            return Err(Delay::Wait);
+        } else if !batch.is_write() {
+            return self.query(fsm, batch, max_bytes);
+        }
+        if self.progress.lists.is_empty() {
+            each_key(batch, |key| self.open(fsm, key, RUNNING));
+            self.store.events.0.iter_mut().for_each(Vec::clear);
+        }
+        let before_bytes = self.store.totals().memory_bytes;
+        let mut execution = self.execution(fsm, max_bytes);
+        let reply = execution.run(batch);
+        let Execution { mut progress, work_bytes, .. } = execution;
+        let added_bytes = self.store.totals().memory_bytes as i64 - before_bytes as i64;
+        self.changes.growth_bytes += added_bytes;
+        self.changes.peak_bytes =
+            self.changes.peak_bytes.max(self.changes.growth_bytes.max(0) as u64);
+        self.changes.work_bytes += work_bytes;
+        self.changes.freed_bytes -= added_bytes.min(0);
+        let may_use_reserve = batch.commands.iter().any(uses_reserve);
+        if !may_use_reserve {
+            self.changes.plain_bytes += added_bytes;
+        }
+        let Some(reply) = reply else {
+            let job = progress.long_call.as_mut().and_then(LongCall::take_job);
+            self.progress = progress;
+            return Err(job.map_or(Delay::Pause, Delay::Job));
+        };
+        if self.store.events.count() > 0 {
+            self.changes.commands.extend_from_slice(&batch.commands);
+            self.changes.bytes += batch.size_bytes();
+            self.changes.parts += batch.parts();
+            self.changes.takes_something |= added_bytes < 0 || may_use_reserve;
+        }
+        Ok(reply)
+    }
+
+    /// Takes back a job after it has run, unless its script has ended.
+    pub fn finish_job(&mut self, job: Box<Job>) {
+        if let Some(state) = &mut self.progress.long_call {
+            self.changes.work_bytes += job.spent_rows(self.progress.budget) * ROW_COST_BYTES;
+            *state = LongCall::Finished(job);
+        }
+    }
+
+    fn knows_keys_of(&self, batch: &Batch) -> bool {
+        let mut knows = true;
+        each_key(batch, |key| knows &= self.keys.get(key).is_none_or(|last| last.is_known));
+        knows
+    }
+
+    /// Notes that an entry uses a known key, and copies the key if it is the first to do so.
+    fn open(&mut self, fsm: &Fsm, key: &Key, index: u64) {
+        // The name shares the memory of all words of its command.
+        let copy = || Key { db: key.db, name: Bytes::copy_from_slice(&key.name) };
+        let new = Use { index, is_known: true };
+        let before = self.keys.get_mut(key).map(|last| std::mem::replace(last, new));
+        if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
+            self.changes.bytes += key.name.len();
+            self.changes.keys.push(copy());
+        }
+        if before.is_none() {
+            self.keys.insert(copy(), new);
+            // An expired key isn't copied, or overwriting it would seem to need no memory.
+            let now_ms = self.now_ms.saturating_sub(fsm.store.grace_ms);
+            if let Some(item) = fsm.store.find(key).filter(|item| item.is_live(now_ms)) {
+                self.store.put(key.db, &item.shared());
+            }
+        }
+    }
+
+    fn execution<'a>(&'a mut self, fsm: &'a Fsm, max_bytes: usize) -> Execution<'a> {
+        self.store.grace_ms = fsm.store.grace_ms;
+        Execution {
+            beneath: Some((&fsm.store, &self.keys)),
+            progress: std::mem::take(&mut self.progress),
+            format: fsm.format,
+            max_work_bytes: max_bytes,
+            short_rows: max_bytes / ROW_COST_BYTES,
+            ..Execution::new(
+                &mut self.store,
+                self.now_ms,
+                fsm.wall_offset_ms,
+                fsm.version_at(self.seen),
+            )
+        }
+    }
+
+    fn query(&mut self, fsm: &Fsm, batch: &Batch, max_bytes: usize) -> Result<Reply, Delay> {
+        if let Some(LongCall::Finished(job)) = self.progress.long_call.take() {
+            return Ok(job.into_reply());
+        }
+        let real = fsm.view(self.now_ms);
+        let beneath = Some((&fsm.store, &self.keys));
+        let view = View { store: &self.store, beneath, ..fsm.view(self.now_ms) };
+        if let [command] = &batch.commands[..]
+            && let Some(db) = command.database()
+        {
+            let own = self.keys.keys().filter(|key| key.db == db);
+            return Ok(Reply::Answers(Vec::from_iter(read_database(command, &real, &view, own))));
+        }
+        self.reads += 1;
+        view.try_query(batch, self.reads, &mut (max_bytes / ROW_COST_BYTES)).map_err(|job| {
+            self.progress.long_call = Some(LongCall::Running);
+            Delay::Job(job)
+        })
+    }
+}
+
+/// Counts or scans the real store, and corrects the answer for the script's own keys.
+fn read_database<'a>(
+    command: &Command,
+    real: &View,
+    view: &View,
+    own: impl Iterator<Item = &'a Key>,
+) -> Option<Answer> {
+    let (mut answer, db) = (real.read(command)?, command.database()?);
+    let (mut was_listed, mut is_listed) = (real.filter_of(command), view.filter_of(command));
+    let mut was = |key: &Key| real.find_live(key).is_some_and(&mut was_listed);
+    let mut is = |key: &Key| view.find_live(key).is_some_and(&mut is_listed);
+    match &mut answer {
+        Answer::Integer(count) => {
+            own.for_each(|it| *count += i64::from(is(it)) - i64::from(was(it)))
+        }
+        Answer::Names { cursor, names } => {
+            names.retain(|name| is(&Key { db, name: name.clone() }));
+            if *cursor == 0 {
+                let new: BTreeSet<_> = own.filter(|key| is(key) && !was(key)).collect();
+                names.extend(new.into_iter().map(|key| key.name.clone()));
+            }
+        }
+        _ => {}
+    }
+    Some(answer)
+}
+
+fn steps(batch: &Batch) -> impl Iterator<Item = &Command> {
+    batch.commands.iter().flat_map(Command::steps)
+}
+
+fn each_key(batch: &Batch, mut see: impl FnMut(&Key)) {
+    for command in &batch.commands {
+        match command {
+            Command::Many(many) => {
+                Command::all_of(many).for_each(|it| it.each_key(&mut |key| see(key)))
+            }
+            _ => command.each_key(&mut |key| see(key)),
+        }
+    }
+}
+
+fn reads_unnamed_keys(command: &Command) -> bool {
+    command.database().is_some() || matches!(command, Command::Call(it) if it.reads_other_keys())
+}
+
+/// Whether a command moves an element or a key, or otherwise helps to drain a queue.
+fn uses_reserve(command: &Command) -> bool {
+    match command {
+        Command::Call(call) => call.definition().uses_reserve,
+        _ => matches!(command, Command::Rename { .. }),
+    }
+}
+
+/// Whether a command tests the version of a key. Versions can't be predicted, because the removal
+/// of an expired field changes them.
+fn tests_version(batch: &Batch) -> bool {
+    let mut tests = false;
+    for command in &batch.commands {
+        command.each_condition(&mut |_, it| tests |= matches!(it, Condition::IfVersion(_)));
+    }
+    tests
+}
+
+/// Whether the effect of a batch follows from the values of its keys.
+fn is_predictable(batch: &Batch) -> bool {
+    batch.guards.is_empty() && !tests_version(batch) && !steps(batch).any(reads_unnamed_keys)
+}
+
+/// Whether a trial can show the growth of a batch. All of its keys are opened in one turn.
+pub(crate) fn can_try(batch: &Batch) -> bool {
+    let clears = steps(batch).any(|command| matches!(command, Command::Clear { .. }));
+    !clears && !tests_version(batch) && batch.work() <= MAX_PARTS
+}
+
+/// The batch for a trial. It lacks the guards and the step of an import, which decide only whether
+/// the commands run at all.
+pub(crate) fn for_trial(batch: &Batch) -> Batch {
+    Batch::all(batch.commands.iter().filter(|it| step_of(it).is_none()).cloned().collect())
+}
+
+/// Whether the entry of a batch will have the effect of its trial, and not none at all.
+pub(crate) fn runs_as_tried(fsm: &Fsm, batch: &Batch) -> bool {
+    let has_step = batch.commands.first().and_then(step_of).is_some();
+    batch.guards.is_empty() && !has_step && !fsm.refuses(batch)
+}

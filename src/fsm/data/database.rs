@@ -1,0 +1,105 @@
+//! One database: its keys, their deadlines and its totals.
+//!
+//! A [`Database`] has a hash table ([`Slots`]), an index of deadlines and three totals: the number
+//! of keys, their memory and their hash. Each write updates the totals, so reading them is cheap.
+//! They depend only on the stored items, so they are equal on all nodes.
+
+use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::hasher::Hasher;
+use super::item::{Item, NEVER};
+use super::key_hash::KeyHash;
+use super::slots::{ItemPosition, Slots};
+use crate::request::DATABASES;
+
+/// Totals of a database, or of all databases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The number of keys, including expired keys that are not removed yet.
+    pub keys: u64,
+    /// The memory that the keys take.
+    pub memory_bytes: u64,
+    /// The sum of the items' hashes, modulo 2^64. It doesn't depend on the order of the items.
+    pub hash: u64,
+}
+
+impl Totals {
+    pub(in crate::fsm) fn add(&mut self, item: Item, hash: u64) {
+        self.keys += 1;
+        self.memory_bytes += item.memory_bytes();
+        self.hash = self.hash.wrapping_add(hash);
+    }
+
+    /// Adds a database. The hidden one counts only for the hash.
+    pub(in crate::fsm) fn include(&mut self, db: usize, other: Self) {
+        if db < DATABASES.into() {
+            self.keys = self.keys.saturating_add(other.keys);
+            self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
+        }
+        self.hash = self.hash.wrapping_add(other.hash);
+    }
+
+    fn subtract(&mut self, item: Item, hash: u64) {
+        self.keys -= 1;
+        self.memory_bytes -= item.memory_bytes();
+        self.hash = self.hash.wrapping_sub(hash);
+    }
+}
+
+/// A database.
+///
+/// Invariants: `expiry` has one entry for each item with an [end](Item::end_ms), `member_expiry`
+/// one for each item whose members have deadlines, and `totals` covers exactly the items in `slots`.
+#[derive(Debug)]
+pub struct Database {
+    pub(super) slots: Slots,
+    pub(super) expiry: ExpiryIndex,
+    pub(super) member_expiry: ExpiryIndex,
+    pub(super) totals: Totals,
+}
+
+impl Database {
+    pub(super) fn new(hasher: Hasher) -> Self {
+        Self {
+            slots: Slots::new(hasher),
+            expiry: ExpiryIndex::default(),
+            member_expiry: ExpiryIndex::default(),
+            totals: Totals::default(),
+        }
+    }
+
+    /// Frees a part of the memory. Returns the number of freed keys, or `None` if nothing is left.
+    pub(super) fn free_some(&mut self) -> Option<usize> {
+        let has_freed = self.expiry.free_some() || self.member_expiry.free_some();
+        if has_freed { Some(0) } else { self.slots.free_some() }
+    }
+
+    pub(super) fn find_due(&self, due: ExpiryEntry) -> Option<Item<'_>> {
+        self.slots.find_due(due.key_hash, |item| item.end_ms() == due.deadline_ms)
+    }
+
+    /// Adds an item to the totals and to the index of deadlines.
+    pub(super) fn register(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
+        let item = self.slots.get(found);
+        self.totals.add(item, self.slots.hasher.state_hash(db, key_hash, item));
+        if item.end_ms() != NEVER {
+            self.expiry.insert(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        }
+        if item.member_deadline_ms() != NEVER {
+            self.member_expiry
+                .insert(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
+        }
+    }
+
+    /// Removes an item from the totals and the index, before it changes or is deleted.
+    pub(super) fn unregister(&mut self, db: u8, key_hash: KeyHash, found: ItemPosition) {
+        let item = self.slots.get(found);
+        self.totals.subtract(item, self.slots.hasher.state_hash(db, key_hash, item));
+        if item.end_ms() != NEVER {
+            self.expiry.remove(ExpiryEntry { deadline_ms: item.end_ms(), key_hash });
+        }
+        if item.member_deadline_ms() != NEVER {
+            self.member_expiry
+                .remove(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Takes the values of keys out of the store for a call, and stores them again.
+
+use super::form::Form;
+use super::item::{NEVER, NewItem};
+use super::store::Store;
+use crate::collection::{Name, Rows};
+use crate::mutants::{self, Mutant};
+use crate::request::Key;
+use crate::request::call::{Content, Object};
+
+impl Store {
+    /// Opens a live key for a write. The caller has to give the object back, or to write the key.
+    ///
+    /// The store gives up a tree, so that it is edited without a copy. It keeps one that a snapshot
+    /// still has to take.
+    pub(in crate::fsm) fn lend(&mut self, key: &Key, now_ms: u64) -> Option<Object> {
+        let slots = &self.database(key.db)?.slots;
+        let found = slots.find(slots.key_hash(&key.name), &key.name)?;
+        let item = Some(slots.get(found)).filter(|item| item.is_live(now_ms))?;
+        let object = item.object();
+        let is_needed =
+            self.walk.as_ref().is_some_and(|it| it.needs(key.db, item, slots.last_snapshot(found)));
+        let is_needed = if mutants::on(Mutant::NeededTreeLent) { false } else { is_needed };
+        if item.form().is_tree() && !is_needed {
+            self.database_mut(key.db)?.slots.set_tree(found, None);
+        }
+        Some(object)
+    }
+
+    /// Takes back an object that wasn't changed.
+    pub(in crate::fsm) fn give_back(&mut self, key: &Key, object: Object) {
+        if let Content::Rows(_, rows) = &object.content
+            && let Some(slots) = self.database_mut(key.db).map(|database| &mut database.slots)
+            && let Some(found) = slots.find(slots.key_hash(&key.name), &key.name)
+            && slots.get(found).form().is_tree()
+        {
+            slots.set_tree(found, Some(rows));
+        }
+    }
+
+    /// Stores an object. A collection without rows deletes its key.
+    pub(in crate::fsm) fn put_object(&mut self, key: &Key, object: Object, version: u64) {
+        let deadline_ms = object.deadline_ms.unwrap_or(NEVER);
+        let item = NewItem { name: &key.name, deadline_ms, version, ..NewItem::default() };
+        match object.content {
+            Content::String(value) => self.put(key.db, &NewItem { value: &value, ..item }),
+            Content::Rows(_, rows) if rows.is_empty() => _ = self.remove(key.db, &key.name),
+            Content::Rows(kind, rows) => {
+                let (form, value) = Form::of(kind, &rows);
+                let tree = form.is_tree().then_some(&rows);
+                self.put(key.db, &NewItem { value: &value, form, tree, ..item });
+            }
+        }
+    }
+
+    /// Removes members whose deadline is not after `now_ms`, at most `limit`, and returns their
+    /// number. Their keys get this version.
+    pub(in crate::fsm) fn remove_due_members(
+        &mut self,
+        now_ms: u64,
+        version: u64,
+        limit: usize,
+    ) -> usize {
+        let mut removed = 0;
+        while removed < limit
+            && let Some((due, db)) = self.first_due(|database| &database.member_expiry)
+            && due.deadline_ms <= now_ms
+        {
+            let slots = &self.database(db).expect("the deadline came from this database").slots;
+            let item =
+                slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
+            let name = item.expect("every entry belongs to a stored item").name().to_vec().into();
+            let key = Key { db, name };
+            let Some(mut object) = self.lend(&key, now_ms) else {
+                removed += usize::from(self.remove(db, &key.name));
+                continue;
+            };
+            if let Content::Rows(_, rows) = &mut object.content {
+                let due = rows.due(now_ms);
+                let count = due.len().min(limit - removed);
+                let member = |rows: &mut Rows, it: Name| _ = rows.remove(Name::member(it.bytes));
+                rows.remove_range(due.start..due.start + count, member);
+                removed += count;
+            }
+            self.put_object(&key, object, version);
+            self.notify('h', "hexpired", &key);
+        }
+        removed
+    }
+}

@@ -1,0 +1,612 @@
+//! The hash table that finds the keys of a database.
+//!
+//! It has two levels. The first are the 16,384 slots of Redis Cluster. The CRC16 of a key's name
+//! determines its slot. If there is text between the first `{` and the next `}`, only this text
+//! counts, so `{user7}:a` and `{user7}:b` are in the same slot.
+//!
+//! The second level are the leaves of a slot, with about [`LEAF_KEYS`] items each. They grow by
+//! *linear hashing* (Litwin, 1980): if there are too many items, one leaf is split in two, and the
+//! leaves take turns. So an insertion never moves more than one or two leaves, even if a million
+//! keys share a slot.
+//!
+//! A leaf is an array of 16-bit tags, each with the item's location in the [`heap`](super::heap).
+//! To find a key, all tags are compared. With this few items, that is as fast as a hash table and
+//! takes less memory. The order of the items depends on earlier writes and snapshots, so it can
+//! differ between nodes.
+//!
+//! A snapshot visits leaf by leaf. Each leaf has the number of the last snapshot that visited it.
+//!
+//! The leaf of a key depends on the cluster's secret; see [`Hasher`]. In a cluster without one, a
+//! malicious client can choose keys that all end up in one leaf and make that leaf slow.
+
+use std::cell::RefCell;
+
+use smallvec::SmallVec;
+
+use super::hasher::Hasher;
+use super::heap::{COMPACTION_STEPS_PER_WRITE, CompactionStep, Heap, Location};
+use super::item::{Item, NewItem};
+use super::key_hash::{KeyHash, SLOTS, leaf_number};
+use super::prefetched::Prefetched;
+use crate::collection::Rows;
+use crate::request::expected::{Expected, Few};
+
+/// A leaf is split when the average number of items per leaf exceeds this.
+pub const LEAF_KEYS: usize = 64;
+
+/// The number of slots that share a counter of keys.
+const GROUP_SLOTS: usize = 128;
+
+/// In a scan, a name counts as one more key for each time that it has this many bytes.
+const LONG_NAME_BYTES: usize = 128;
+
+/// The size of a line of the processor's caches, and how many lines of a value are loaded in
+/// advance. The processor loads the rest of a longer value by itself.
+const CACHE_LINE_BYTES: usize = 64;
+const PREFETCHED_LINES: usize = 8;
+
+/// Of the 2^32 positions in the scan of a slot, returns how many belong to a leaf.
+fn leaf_span(number: usize, leaves: usize) -> u64 {
+    let doubled = leaves.next_power_of_two();
+    let is_split = number >= doubled / 2 || number + doubled / 2 < leaves;
+    let parts = if is_split { doubled } else { doubled / 2 };
+    (1 << 32) / parts.max(1) as u64
+}
+
+/// All elements, beginning at `number` modulo their count.
+fn starting_at<T>(all: &[T], number: usize) -> impl Iterator<Item = &T> {
+    let (before, from) = all.split_at(number.checked_rem(all.len()).unwrap_or(0));
+    from.iter().chain(before)
+}
+
+/// Makes the processor load these words into its caches. None depends on another, so they are
+/// loaded in parallel.
+fn touch(words: impl Iterator<Item = u64>) {
+    std::hint::black_box(words.fold(0, |sum, word| sum ^ word));
+}
+
+/// A few dozen items.
+#[derive(Debug, Default)]
+struct Leaf {
+    entries: Vec<Entry>,
+    /// The number of the last snapshot that visited this leaf.
+    last_snapshot: u32,
+}
+
+/// An item's tag (16 bits), then its location (48 bits).
+#[derive(Debug, Clone, Copy)]
+struct Entry(u64);
+
+impl Entry {
+    fn new(key_hash: KeyHash, item: Location) -> Self {
+        Self(item.tagged(key_hash.tag()))
+    }
+
+    fn item(self) -> Location {
+        Location::untagged(self.0)
+    }
+
+    fn has_tag_of(self, key_hash: KeyHash) -> bool {
+        self.0 >> Location::BITS == u64::from(key_hash.tag())
+    }
+}
+
+impl Leaf {
+    fn items<'a>(&'a self, heap: &'a Heap) -> impl ExactSizeIterator<Item = Item<'a>> + Clone {
+        self.entries.iter().map(|entry| heap.get(entry.item()))
+    }
+
+    /// Finds the first item with the tag of `key_hash` that `is_wanted` accepts.
+    fn position(&self, key_hash: KeyHash, is_wanted: impl Fn(Location) -> bool) -> Option<usize> {
+        const STEP: usize = 16;
+        for (step, entries) in self.entries.chunks(STEP).enumerate() {
+            // Without an early exit, the compiler can use vector instructions.
+            if !entries.iter().fold(false, |found, entry| found | entry.has_tag_of(key_hash)) {
+                continue;
+            }
+            for (i, entry) in (step * STEP..).zip(entries) {
+                if entry.has_tag_of(key_hash) && is_wanted(entry.item()) {
+                    return Some(i);
+                }
+            }
+        }
+        None
+    }
+
+    fn push(&mut self, entry: Entry) {
+        if self.entries.len() == self.entries.capacity() {
+            // Doubling the capacity would leave a quarter of the memory unused on average. Smaller
+            // steps would leave gaps in the allocator's memory that nothing fits into.
+            self.entries.reserve_exact((self.entries.len() / 8).max(16));
+        }
+        self.entries.push(entry);
+    }
+
+    fn remove(&mut self, position: usize) -> Location {
+        let entry = self.entries.swap_remove(position);
+        if self.entries.capacity() > 2 * self.entries.len() + 8 {
+            self.entries.shrink_to_fit();
+        }
+        entry.item()
+    }
+
+    /// Moves the items out that belong to leaf `to` when there are `leaves` leaves.
+    fn split(&mut self, heap: &Heap, hasher: &Hasher, to: usize, leaves: usize) -> Self {
+        let mut new = Self { last_snapshot: self.last_snapshot, ..Self::default() };
+        for entry in std::mem::take(&mut self.entries) {
+            let leaf = hasher.key_hash(heap.get(entry.item()).name()).leaf(leaves);
+            if leaf == to { &mut new } else { &mut *self }.push(entry);
+        }
+        new
+    }
+}
+
+/// A slot with its leaves. It has none until its first key arrives. The first leaf is stored in the
+/// slot itself, because most slots have only one, and following a pointer can take as long as a
+/// hundred instructions.
+#[derive(Debug, Default)]
+struct Slot {
+    leaves: SmallVec<[Leaf; 1]>,
+    keys: usize,
+}
+
+impl Slot {
+    /// Adds a leaf if the others are too full. Its items come from the leaf whose number differs
+    /// only in the highest bit.
+    fn grow(&mut self, heap: &Heap, hasher: &Hasher) {
+        if self.keys <= self.leaves.len() * LEAF_KEYS {
+            return;
+        }
+        let to = self.leaves.len();
+        let from = to - (to + 1).next_power_of_two() / 2;
+        let new = self.leaves[from].split(heap, hasher, to, to + 1);
+        self.leaves.push(new);
+    }
+
+    /// Merges the last leaf into the one that it was split from, if the leaves are rather empty. If
+    /// a snapshot has visited only one of the two, they stay separate until it has visited both.
+    fn shrink(&mut self) {
+        let last = self.leaves.len() - 1;
+        if last == 0 || self.keys * 4 > last * LEAF_KEYS {
+            return;
+        }
+        let into = last - (last + 1).next_power_of_two() / 2;
+        if self.leaves[into].last_snapshot != self.leaves[last].last_snapshot {
+            return;
+        }
+        if let Some(leaf) = self.leaves.pop() {
+            leaf.entries.into_iter().for_each(|entry| self.leaves[into].push(entry));
+        }
+    }
+
+    /// The leaf of a key, or `None` if the slot has no leaves.
+    fn leaf(&self, key_hash: KeyHash) -> Option<usize> {
+        (!self.leaves.is_empty()).then(|| key_hash.leaf(self.leaves.len()))
+    }
+}
+
+/// Where an item was found. Any write makes the position invalid.
+#[derive(Debug, Clone, Copy)]
+pub struct ItemPosition {
+    slot: usize,
+    leaf: usize,
+    position: usize,
+}
+
+/// The slots of a database, and its items.
+#[derive(Debug)]
+pub struct Slots {
+    slots: Vec<Slot>,
+    /// The number of keys in each group of [`GROUP_SLOTS`] slots.
+    groups: Vec<usize>,
+    pub(super) heap: Heap,
+    /// Number of items that compaction has moved.
+    pub moved_items: usize,
+    pub(super) hasher: Hasher,
+    prefetched: RefCell<Prefetched>,
+}
+
+impl Slots {
+    /// Creates the slots of an empty database.
+    pub fn new(hasher: Hasher) -> Self {
+        let slots = std::iter::repeat_with(Slot::default).take(SLOTS).collect();
+        Self {
+            slots,
+            groups: vec![0; SLOTS / GROUP_SLOTS],
+            heap: Heap::default(),
+            moved_items: 0,
+            hasher,
+            prefetched: RefCell::default(),
+        }
+    }
+
+    /// The hash of a name, which may be known from the last prefetch.
+    pub fn key_hash(&self, name: &[u8]) -> KeyHash {
+        self.prefetched.borrow_mut().take(name).unwrap_or_else(|| self.hasher.key_hash(name))
+    }
+
+    /// Finds an item by its name, even if it has expired but is not removed yet.
+    pub fn find(&self, key_hash: KeyHash, name: &[u8]) -> Option<ItemPosition> {
+        let (slot, leaf) = (key_hash.slot(), self.slots[key_hash.slot()].leaf(key_hash)?);
+        let is_wanted = |item| self.heap.get(item).name() == name;
+        let position = self.slots[slot].leaves[leaf].position(key_hash, is_wanted)?;
+        Some(ItemPosition { slot, leaf, position })
+    }
+
+    /// Loads items that will be used next into the processor's caches. Each step is done for all
+    /// items before the next step begins.
+    pub fn prefetch(&self, keys: &Expected) {
+        // The names are hashed first, so that the next step does little else than load memory.
+        let hashes = self.prefetched.borrow_mut().replace(&keys.names, &self.hasher);
+        let leaf = |key_hash: KeyHash| {
+            let slot = &self.slots[key_hash.slot()];
+            Some((key_hash, &slot.leaves[slot.leaf(key_hash)?]))
+        };
+        let leaves: Few<(KeyHash, &Leaf)> = hashes.into_iter().filter_map(leaf).collect();
+        let entries = leaves.iter().flat_map(|(_, leaf)| leaf.entries.chunks(CACHE_LINE_BYTES / 8));
+        touch(entries.map(|line| line[0].0));
+        let item = |&(key_hash, leaf): &(KeyHash, &Leaf)| {
+            let position = leaf.position(key_hash, |_| true)?;
+            Some(self.heap.get(leaf.entries[position].item()))
+        };
+        let items: Few<Item> = leaves.iter().filter_map(item).collect();
+        touch(items.iter().map(|item| item.version()));
+        let lines = items
+            .into_iter()
+            .flat_map(|item| item.value().chunks(CACHE_LINE_BYTES).take(PREFETCHED_LINES));
+        touch(lines.map(|line| u64::from(line[0])));
+    }
+
+    /// The item at a position.
+    pub fn get(&self, found: ItemPosition) -> Item<'_> {
+        self.heap.get(self.leaf(found).entries[found.position].item())
+    }
+
+    /// The number of the last snapshot that visited the leaf of an item.
+    pub fn last_snapshot(&self, found: ItemPosition) -> u32 {
+        self.leaf(found).last_snapshot
+    }
+
+    fn leaf(&self, found: ItemPosition) -> &Leaf {
+        &self.slots[found.slot].leaves[found.leaf]
+    }
+
+    /// Finds the item with this hash that `is_due` accepts. If there are several, it is the one
+    /// with the smallest name.
+    pub fn find_due(&self, key_hash: KeyHash, is_due: impl Fn(&Item) -> bool) -> Option<Item<'_>> {
+        let slot = &self.slots[key_hash.slot()];
+        let leaf = &slot.leaves[slot.leaf(key_hash)?];
+        let tagged = leaf.entries.iter().filter(|entry| entry.has_tag_of(key_hash));
+        let items = tagged.map(|entry| self.heap.get(entry.item()));
+        let due = items.filter(is_due);
+        due.filter(|item| self.hasher.key_hash(item.name()) == key_hash)
+            .min_by_key(|item| item.name())
+    }
+
+    /// Stores an item with a new name, and returns its position.
+    pub fn insert(&mut self, key_hash: KeyHash, new_item: &NewItem) -> ItemPosition {
+        let slot = &mut self.slots[key_hash.slot()];
+        if slot.leaves.is_empty() {
+            slot.leaves.push(Leaf::default());
+        }
+        let leaf = key_hash.leaf(slot.leaves.len());
+        slot.leaves[leaf].push(Entry::new(key_hash, self.heap.add(new_item)));
+        slot.keys += 1;
+        self.groups[key_hash.slot() / GROUP_SLOTS] += 1;
+        slot.grow(&self.heap, &self.hasher);
+        // The item is still the last one in its leaf, even if that leaf was split.
+        let leaf = key_hash.leaf(slot.leaves.len());
+        ItemPosition { slot: key_hash.slot(), leaf, position: slot.leaves[leaf].entries.len() - 1 }
+    }
+
+    /// Replaces the item at a position by one with the same name.
+    pub fn replace(&mut self, key_hash: KeyHash, found: ItemPosition, new_item: &NewItem) {
+        let entry = &mut self.slots[found.slot].leaves[found.leaf].entries[found.position];
+        *entry = Entry::new(key_hash, self.heap.replace(entry.item(), new_item));
+        self.compact(COMPACTION_STEPS_PER_WRITE);
+    }
+
+    /// Changes the deadline and the version of an item.
+    pub fn set_deadline(&mut self, found: ItemPosition, deadline_ms: u64, version: u64) {
+        let item = self.leaf(found).entries[found.position].item();
+        self.heap.set_deadline(item, deadline_ms, version);
+    }
+
+    /// Takes the rows of a tree out, or puts them back.
+    pub fn set_tree(&mut self, found: ItemPosition, tree: Option<&Rows>) {
+        self.heap.set_tree(self.leaf(found).entries[found.position].item(), tree);
+    }
+
+    /// Deletes an item.
+    pub fn remove(&mut self, found: ItemPosition) {
+        let slot = &mut self.slots[found.slot];
+        self.heap.remove(slot.leaves[found.leaf].remove(found.position));
+        slot.keys -= 1;
+        slot.shrink();
+        self.groups[found.slot / GROUP_SLOTS] -= 1;
+    }
+
+    /// Moves items out of the block of memory that is being compacted, in at most `budget` steps.
+    /// Returns whether there is more to do.
+    pub fn compact(&mut self, budget: usize) -> bool {
+        for _ in 0..budget {
+            let from = match self.heap.next_to_compact() {
+                CompactionStep::Item(from) => from,
+                CompactionStep::Hole => continue,
+                CompactionStep::Done => return false,
+            };
+            let key_hash = self.hasher.key_hash(self.heap.get(from).name());
+            let slot = &mut self.slots[key_hash.slot()];
+            let leaf = key_hash.leaf(slot.leaves.len());
+            let leaf = &mut slot.leaves[leaf];
+            let position = leaf.position(key_hash, |item| item == from);
+            let position = position.expect("every stored item has an entry in its leaf");
+            leaf.entries[position] = Entry::new(key_hash, self.heap.move_out(from));
+            self.moved_items += 1;
+        }
+        true
+    }
+
+    /// Returns the items of the next leaf that `snapshot` hasn't visited yet, marks the leaf as
+    /// visited, and moves the cursor behind it.
+    pub fn next_unseen_leaf(
+        &mut self,
+        cursor: &mut Cursor,
+        snapshot: u32,
+    ) -> Option<impl ExactSizeIterator<Item = Item<'_>> + Clone> {
+        let unseen = |leaf: &Leaf| leaf.last_snapshot != snapshot;
+        let leaf = loop {
+            let leaves = &self.slots.get(cursor.slot)?.leaves;
+            match (cursor.leaf..leaves.len()).find(|&i| unseen(&leaves[i])) {
+                Some(leaf) => break leaf,
+                None => *cursor = Cursor { slot: cursor.slot + 1, leaf: 0 },
+            }
+        };
+        cursor.leaf = leaf + 1;
+        let leaf = &mut self.slots[cursor.slot].leaves[leaf];
+        leaf.last_snapshot = snapshot;
+        Some(leaf.items(&self.heap))
+    }
+
+    /// Calls `show` for about `count` items, beginning at a cursor. Returns the next cursor. The
+    /// cursor 0 means the beginning, and at the end of a scan it is returned.
+    ///
+    /// ```text
+    /// cursor | slot, 14 bits | the lowest 32 bits of the name's hash, in reverse order |
+    /// ```
+    ///
+    /// The low bits of a hash are the number of its leaf. In reverse order they are the highest
+    /// bits, so each leaf is a range of cursors. If a leaf is split, each half gets a half of its
+    /// range. So leaves may be split and merged between two calls: everything before the cursor has
+    /// been shown, and nothing after it.
+    pub fn scan(&self, cursor: u64, count: u32, mut show: impl FnMut(Item)) -> u64 {
+        let (mut cursor, mut shown) = (cursor, 0);
+        while let Some(slot) = self.slots.get((cursor >> 32) as usize) {
+            // A slot keeps its leaves when its last key is deleted.
+            if slot.keys == 0 {
+                let number = (cursor >> 32) as usize;
+                let step = if self.groups[number / GROUP_SLOTS] == 0 { GROUP_SLOTS } else { 1 };
+                cursor = ((number + 1).next_multiple_of(step) as u64) << 32;
+                continue;
+            }
+            if shown >= count.max(1) {
+                return cursor;
+            }
+            let from = cursor as u32;
+            let number = leaf_number(from.reverse_bits() as usize, slot.leaves.len());
+            let leaf = &slot.leaves[number];
+            let is_ahead = |item: &Item| self.hasher.key_hash(item.name()).scan_order() >= from;
+            for item in leaf.items(&self.heap).filter(is_ahead) {
+                show(item);
+                // Long names make the answer larger, so they count as several keys.
+                shown = shown.saturating_add((item.name().len() / LONG_NAME_BYTES) as u32);
+            }
+            shown = shown.saturating_add((leaf.entries.len() as u32).max(1));
+            let end =
+                u64::from((number as u32).reverse_bits()) + leaf_span(number, slot.leaves.len());
+            cursor = ((cursor >> 32) << 32) + end;
+        }
+        0
+    }
+
+    /// Returns a random item, if `number` is random and `rank` is a random number below the number
+    /// of keys. The rank selects a slot, so that slots with more keys are selected more often, and
+    /// the number selects an item in it.
+    pub fn choose(&self, rank: u64, number: u64) -> Option<Item<'_>> {
+        let mut rank = usize::try_from(rank).ok()?;
+        let mut within = |count: usize| match rank.checked_sub(count) {
+            Some(rest) => {
+                rank = rest;
+                false
+            }
+            None => true,
+        };
+        let group = self.groups.iter().position(|&keys| within(keys))?;
+        let slots = &self.slots[group * GROUP_SLOTS..];
+        let slot = slots.iter().find(|slot| within(slot.keys))?;
+        let [leaf, item] = [number >> 32, number].map(|part| part as usize);
+        let leaf = starting_at(&slot.leaves, leaf).find(|leaf| !leaf.entries.is_empty())?;
+        starting_at(&leaf.entries, item).next().map(|entry| self.heap.get(entry.item()))
+    }
+
+    /// Frees a part of the heap, then a leaf or some empty slots at a time. Returns roughly how
+    /// many keys were freed, or `None` if nothing is left.
+    pub fn free_some(&mut self) -> Option<usize> {
+        // Values are freed first, because they take most of the memory and new writes need it.
+        if let freed @ Some(_) = self.heap.free_some() {
+            return freed;
+        }
+        let slot = self.slots.last_mut()?;
+        if let Some(leaf) = slot.leaves.pop() {
+            return Some(leaf.entries.len());
+        }
+        let last = self.slots.iter().rev().take(GROUP_SLOTS);
+        let empty = last.take_while(|slot| slot.leaves.is_empty()).count();
+        self.slots.truncate(self.slots.len() - empty);
+        Some(0)
+    }
+}
+
+/// How far a snapshot has visited the leaves.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Cursor {
+    slot: usize,
+    leaf: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
+    use super::*;
+    use crate::format::Secret;
+    use crate::fsm::data::item::NEVER;
+    use crate::fsm::data::key_hash::slot_of;
+
+    fn hasher() -> Hasher {
+        Hasher::new(Some(Secret(7)))
+    }
+
+    fn hash_of(name: &[u8]) -> KeyHash {
+        hasher().key_hash(name)
+    }
+
+    fn put(slots: &mut Slots, name: &[u8], value: &[u8]) {
+        let key_hash = hash_of(name);
+        let new_item =
+            NewItem { name, value, deadline_ms: NEVER, version: 1, ..NewItem::default() };
+        match slots.find(key_hash, name) {
+            Some(found) => slots.replace(key_hash, found, &new_item),
+            None => drop(slots.insert(key_hash, &new_item)),
+        }
+    }
+
+    fn value<'a>(slots: &'a Slots, name: &[u8]) -> Option<&'a [u8]> {
+        slots.find(hash_of(name), name).map(|found| slots.get(found).value())
+    }
+
+    #[test]
+    fn absent_keys_can_be_prefetched() {
+        let mut slots = Slots::new(hasher());
+        put(&mut slots, b"small", b"");
+        put(&mut slots, b"large", &[7; 10_000]);
+        let keys = [&b"absent"[..], b"small", b"large", b""].map(|name| (0, name));
+        slots.prefetch(&Expected::new(keys.into_iter().cycle()));
+        slots.remove(slots.find(hash_of(b"small"), b"small").unwrap());
+        slots.prefetch(&Expected::new(keys.into_iter()));
+    }
+
+    #[test]
+    fn items_are_found_while_leaves_are_split_and_merged() {
+        let names: Vec<Vec<u8>> = (0..20_000).map(|i| format!("{{tag}}{i}").into_bytes()).collect();
+        let mut slots = Slots::new(hasher());
+        for (i, name) in names.iter().enumerate() {
+            assert_eq!(value(&slots, name), None);
+            put(&mut slots, name, b"1");
+            assert_eq!(value(&slots, &names[i / 2]), Some(&b"1"[..]), "{i}");
+        }
+        let slot = &slots.slots[slot_of(b"tag")];
+        assert_eq!(slot.leaves.len(), names.len().div_ceil(LEAF_KEYS));
+        let largest = slot.leaves.iter().map(|leaf| leaf.entries.len()).max();
+        assert!(largest < Some(4 * LEAF_KEYS), "{largest:?}");
+
+        for name in &names {
+            put(&mut slots, name, b"two");
+            assert_eq!(value(&slots, name), Some(&b"two"[..]));
+            slots.remove(slots.find(hash_of(name), name).unwrap());
+            assert_eq!(value(&slots, name), None);
+        }
+        assert_eq!(slots.slots[slot_of(b"tag")].leaves.len(), 1, "the leaves were merged");
+    }
+
+    #[test]
+    fn names_with_the_same_tag_are_distinguished() {
+        let (mut leaf, mut heap) = (Leaf::default(), Heap::default());
+        let key_hash = hash_of(b"all");
+        for name in [b"a", b"b", b"c"] {
+            let new_item =
+                NewItem { name, value: b"", deadline_ms: NEVER, version: 1, ..NewItem::default() };
+            leaf.push(Entry::new(key_hash, heap.add(&new_item)));
+        }
+        let find = |name: &[u8]| leaf.position(key_hash, |item| heap.get(item).name() == name);
+        assert_eq!((find(b"b"), find(b"d")), (Some(1), None));
+        assert_eq!(leaf.position(hash_of(b"others"), |_| true), None);
+    }
+
+    /// If a slot were drawn first, a million keys with the same hash tag would have the same chance
+    /// as a single key in another slot.
+    #[test]
+    fn all_keys_are_equally_likely_to_be_chosen() {
+        let mut slots = Slots::new(hasher());
+        for i in 0..5000 {
+            put(&mut slots, format!("{{tag}}{i}").as_bytes(), b"tagged");
+            put(&mut slots, format!("{i}").as_bytes(), b"not");
+        }
+        for i in 0..2500 {
+            let name = format!("{{tag}}{i}");
+            slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
+        }
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut chosen: BTreeMap<Vec<u8>, u32> = BTreeMap::new();
+        for _ in 0..75_000 {
+            let item = slots.choose(rng.random_range(0..7500), rng.random()).unwrap();
+            *chosen.entry(item.name().to_vec()).or_default() += 1;
+        }
+        assert!(chosen.len() > 7400, "{} of 7500 keys", chosen.len());
+        let tagged: u32 =
+            chosen.iter().filter(|(name, _)| name[0] == b'{').map(|(_, count)| count).sum();
+        assert!((24_000..26_000).contains(&tagged), "{tagged} of 75,000 draws");
+        assert!(chosen.values().all(|&count| count < 50), "{:?}", chosen.values().max());
+    }
+
+    /// A write does only a limited part of the compaction. Otherwise, deleting large items among
+    /// many small ones could make an entry take seconds.
+    #[test]
+    fn compaction_continues_between_writes() {
+        let mut slots = Slots::new(hasher());
+        let [small, large] = [|i: u32| format!("s{i}"), |i: u32| format!("l{i}")];
+        for i in 0..50_000 {
+            put(&mut slots, small(i).as_bytes(), b"1");
+            if i % 50 == 0 {
+                put(&mut slots, large(i).as_bytes(), &[7; 3900]);
+            }
+        }
+        for i in (0..50_000).step_by(50) {
+            let name = large(i);
+            slots.remove(slots.find(hash_of(name.as_bytes()), name.as_bytes()).unwrap());
+        }
+        let rounds = (1..).find(|_| !slots.compact(100)).unwrap();
+        assert!((50..1000).contains(&rounds), "{rounds}");
+        assert!((0..50_000).all(|i| value(&slots, small(i).as_bytes()) == Some(b"1")));
+    }
+
+    #[test]
+    fn a_snapshot_visits_every_leaf_once() {
+        let mut slots = Slots::new(hasher());
+        for i in 0..1000 {
+            put(&mut slots, format!("{{tag}}{i}").as_bytes(), b"");
+            put(&mut slots, format!("{i}").as_bytes(), b"");
+        }
+        let mut walk = |number| {
+            let (mut cursor, mut seen) = (Cursor::default(), 0);
+            while let Some(items) = slots.next_unseen_leaf(&mut cursor, number) {
+                seen += items.len();
+            }
+            seen
+        };
+        assert_eq!((walk(1), walk(1), walk(2)), (2000, 0, 2000));
+    }
+
+    /// After clearing, the memory of the values is available before all leaves are freed.
+    #[test]
+    fn values_are_freed_before_leaves() {
+        let mut slots = Slots::new(hasher());
+        (0..100_000_u32).for_each(|i| put(&mut slots, &i.to_le_bytes(), &[7; 100]));
+        for _ in 0..50 {
+            assert!(slots.free_some().is_some());
+        }
+        assert_eq!(slots.heap.free_some(), None);
+    }
+}

@@ -1,0 +1,466 @@
+//! The sixteen databases, the hidden one, and their totals.
+//!
+//! A large database is cleared by replacing it with an empty one. The totals drop at once, and
+//! [`Store::reclaim`] frees the memory step by step.
+//!
+//! While a snapshot is taken, its [`Walk`] gets each item before the item changes, and each
+//! database that is cleared.
+//!
+//! The store doesn't know the time. It keeps an expired item like any other until it is removed,
+//! and [`execute`](crate::fsm::execution::execute) hides it from commands.
+
+mod due;
+mod grace;
+mod notify;
+mod walking;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::database::{Database, Totals};
+use super::expiry::{ExpiryEntry, ExpiryIndex};
+use super::hasher::Hasher;
+use super::heap::COMPACTION_STEPS_PER_WRITE;
+use super::item::{Item, NEVER, NewItem};
+use super::key_hash::KeyHash;
+use super::slots::ItemPosition;
+use super::walk::{Piece, Walk};
+use crate::encoding::Wire;
+use crate::format::Format;
+use crate::request::event::{Event, Events};
+use crate::request::key::HIDDEN;
+use crate::request::notification::{Classes, SETTING};
+use crate::request::shards::Standing;
+use crate::request::tracking::Writer;
+use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
+
+/// A database with at most this many keys is cleared key by key. This takes no longer than writing
+/// the keys did.
+const SMALL_DATABASE_KEYS: u64 = 4096;
+
+/// A database that takes more memory is not cleared key by key, because freeing the memory takes
+/// time.
+const SMALL_DATABASE_BYTES: u64 = 32 << 20;
+
+/// All databases.
+#[derive(Debug, Default)]
+pub struct Store {
+    hasher: Hasher,
+    /// Ends with the last database that was used, because every entry visits them all.
+    databases: Vec<Option<Database>>,
+    /// Cleared databases whose memory [`Store::reclaim`] has to free.
+    pub(super) garbage: Vec<Database>,
+    /// Pieces of cancelled snapshots whose memory [`Store::reclaim`] has to free.
+    pub(super) garbage_pieces: VecDeque<Piece>,
+    /// The number of the latest snapshot.
+    pub(super) last_snapshot: u32,
+    pub(in crate::fsm) walk: Option<Walk>,
+    /// The totals of a snapshot that is being loaded, if this empty store stands in for it.
+    pub(in crate::fsm) unloaded: Totals,
+    /// Whether a long list of keys is being deleted. All clients wait for it, and compaction would
+    /// move items that it is about to delete.
+    pub(in crate::fsm) defers_compaction: bool,
+    /// The steps of compaction that [`Store::reclaim`] has to make up for.
+    deferred_steps: usize,
+    /// Whether no listener needs [`Event::Changed`].
+    pub(in crate::fsm) omits_changes: bool,
+    pub(in crate::fsm) events: Events,
+    /// A copy of the hidden setting for keyspace notifications.
+    pub(in crate::fsm) classes: Classes,
+    /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
+    pub(super) due_ms: u64,
+    /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
+    pub(in crate::fsm) grace_ms: u64,
+    /// Whether an import has begun and not ended.
+    pub(in crate::fsm) is_importing: bool,
+    /// A copy of the hidden standing of a shard.
+    pub(in crate::fsm) standing: Option<Arc<Standing>>,
+    /// The client of the current entry.
+    pub(in crate::fsm) writer: Option<Writer>,
+}
+
+impl Store {
+    fn note_change(&mut self, db: u8, name: &[u8]) {
+        if db == HIDDEN {
+            self.update_grace(name);
+        }
+        if !self.omits_changes {
+            self.events.emit(|| Event::Changed(Key { db, name: Bytes::copy_from_slice(name) }));
+        }
+    }
+
+    /// The hash functions that all databases use.
+    pub fn hasher(&self) -> &Hasher {
+        &self.hasher
+    }
+
+    /// Changes the hash functions, unless there are keys, which could no longer be found.
+    pub fn set_hasher(&mut self, hasher: Hasher) {
+        if self.totals() == Totals::default() {
+            (self.hasher, self.databases) = (hasher, Default::default());
+        }
+    }
+
+    /// Finds a key, even if it has expired but is not removed yet.
+    pub fn find(&self, key: &Key) -> Option<Item<'_>> {
+        let slots = &self.database(key.db)?.slots;
+        slots.find(slots.key_hash(&key.name), &key.name).map(|found| slots.get(found))
+    }
+
+    /// Loads keys that will be used next into the processor's caches.
+    pub fn prefetch(&self, keys: &Expected) {
+        // For a single key, there is nothing to load in parallel.
+        if keys.count() > 1
+            && let Some(database) = self.database(keys.db)
+        {
+            database.slots.prefetch(keys);
+        }
+    }
+
+    /// Stores an item, which replaces an item with the same name.
+    pub fn put(&mut self, db: u8, new_item: &NewItem) {
+        if db == HIDDEN && new_item.name == SETTING.as_bytes() {
+            self.classes = Classes::parse(new_item.value).unwrap_or_default();
+        } else if db == HIDDEN && new_item.name == Standing::KEY.as_bytes() {
+            self.standing = Standing::decode_all(new_item.value.to_vec().into()).ok().map(Arc::new);
+        } else if self.notifies() {
+            self.notify_if_due(db, new_item.name);
+        }
+        self.end_oversized_walk();
+        if usize::from(db) >= self.databases.len() {
+            self.databases.resize_with(usize::from(db) + 1, || None);
+        }
+        let database =
+            self.databases[usize::from(db)].get_or_insert_with(|| Database::new(self.hasher));
+        let key_hash = database.slots.key_hash(new_item.name);
+        let found = match database.slots.find(key_hash, new_item.name) {
+            Some(found) => {
+                unregister(database, db, key_hash, found, self.walk.as_mut());
+                if let Some(walk) = self.walk.as_mut().filter(|_| new_item.tree.is_none()) {
+                    walk.retain(db, new_item.name);
+                }
+                database.slots.replace(key_hash, found, new_item);
+                found
+            }
+            None => database.slots.insert(key_hash, new_item),
+        };
+        database.register(db, key_hash, found);
+        self.note_change(db, new_item.name);
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub fn remove(&mut self, db: u8, name: &[u8]) -> bool {
+        if self.notifies() {
+            self.notify_if_due(db, name);
+        }
+        self.end_oversized_walk();
+        let Some(Some(database)) = self.databases.get_mut(usize::from(db)) else { return false };
+        let key_hash = database.slots.key_hash(name);
+        let Some(found) = database.slots.find(key_hash, name) else { return false };
+        unregister(database, db, key_hash, found, self.walk.as_mut());
+        if let Some(walk) = &mut self.walk {
+            walk.retain(db, name);
+        }
+        database.slots.remove(found);
+        if self.defers_compaction {
+            self.deferred_steps += COMPACTION_STEPS_PER_WRITE;
+        } else {
+            database.slots.compact(COMPACTION_STEPS_PER_WRITE);
+        }
+        self.note_change(db, name);
+        true
+    }
+
+    /// Changes the deadline and the version of an existing key.
+    pub fn set_deadline(&mut self, key: &Key, deadline_ms: u64, version: u64) {
+        self.end_oversized_walk();
+        let Some(Some(database)) = self.databases.get_mut(usize::from(key.db)) else { return };
+        let key_hash = database.slots.key_hash(&key.name);
+        let Some(found) = database.slots.find(key_hash, &key.name) else { return };
+        unregister(database, key.db, key_hash, found, self.walk.as_mut());
+        database.slots.set_deadline(found, deadline_ms, version);
+        database.register(key.db, key_hash, found);
+        self.note_change(key.db, &key.name);
+    }
+
+    /// Takes a step towards an empty database. Returns the memory that this has freed, or `None`
+    /// if no more steps are needed.
+    ///
+    /// A large database is replaced in one step. A small one loses one key per step and keeps its
+    /// hash table, which takes 768 KiB even when it is empty. Otherwise a client that sets a key
+    /// and clears the database, again and again, would allocate a new table each time.
+    pub fn clear_some(&mut self, db: u8) -> Option<usize> {
+        let totals = self.totals_of(db);
+        if totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES {
+            if let Some(item) = self.database(db)?.slots.choose(0, 0) {
+                let (name, bytes) = (item.name().to_vec(), item.memory_bytes());
+                // One event stands for all keys.
+                let events = std::mem::take(&mut self.events);
+                self.remove(db, &name);
+                self.events = events;
+                return Some(bytes as usize);
+            }
+        } else if let Some(database) = self.databases[usize::from(db)].take() {
+            match &mut self.walk {
+                Some(walk) => walk.add_cleared(db, database),
+                None => self.garbage.push(database),
+            }
+        }
+        self.end_oversized_walk();
+        None
+    }
+
+    /// Frees memory of cleared databases and cancelled snapshots, about as much as `budget_keys`
+    /// keys take, and compacts the memory of the others. Returns whether there is more to do.
+    pub fn reclaim(&mut self, budget_keys: usize) -> bool {
+        let mut freed_keys = 0;
+        while freed_keys < budget_keys
+            && let Some(piece) = self.garbage_pieces.pop_front()
+        {
+            freed_keys += piece.keys();
+        }
+        while freed_keys < budget_keys
+            && let Some(database) = self.garbage.last_mut()
+        {
+            // Freeing a part without keys takes time, too.
+            match database.free_some() {
+                Some(keys) => freed_keys += keys.max(1),
+                None => drop(self.garbage.pop()),
+            }
+        }
+        if self.defers_compaction {
+            return true;
+        }
+        // Without these further steps, repeated long deletions would make holes faster than they go.
+        let owed =
+            self.deferred_steps.min(budget_keys.saturating_mul(2 * COMPACTION_STEPS_PER_WRITE));
+        self.deferred_steps -= owed;
+        let (steps, mut needs_compaction) =
+            (budget_keys.saturating_sub(freed_keys).max(owed), false);
+        for database in self.databases.iter_mut().flatten() {
+            needs_compaction |= database.slots.compact(steps);
+            needs_compaction |= database.slots.heap.garbage.free_some(budget_keys);
+        }
+        needs_compaction || !self.garbage.is_empty() || !self.garbage_pieces.is_empty()
+    }
+
+    /// Removes keys whose deadline is not after `now_ms`, at most `limit`. The order is that of
+    /// deadline, database, key hash and name. Returns the number of removed keys.
+    pub fn remove_due(&mut self, now_ms: u64, limit: usize) -> usize {
+        self.due_ms = now_ms;
+        for removed in 0..limit {
+            let first =
+                self.first_due(|it| &it.expiry).filter(|(due, _)| due.deadline_ms <= now_ms);
+            let Some((due, db)) = first else { return removed };
+            let database = self.database(db).expect("the deadline came from this database");
+            let item = database.find_due(due);
+            let name = item.expect("every entry belongs to a stored item").name().to_vec();
+            self.remove(db, &name);
+        }
+        limit
+    }
+
+    /// The earliest entry that an index has in any database.
+    pub(super) fn first_due(
+        &self,
+        index: impl Fn(&Database) -> &ExpiryIndex,
+    ) -> Option<(ExpiryEntry, u8)> {
+        let mut first: Option<(ExpiryEntry, u8)> = None;
+        for (db, database) in self.databases.iter().enumerate() {
+            if let Some(due) = database.as_ref().and_then(|it| index(it).first())
+                && first.is_none_or(|(earlier, _)| due.deadline_ms < earlier.deadline_ms)
+            {
+                first = Some((due, db as u8));
+            }
+        }
+        first
+    }
+
+    /// Returns a random key with its database, if both numbers are random. With `is_volatile`, only
+    /// keys with a deadline are considered. All keys are about equally likely.
+    pub fn choose(&self, [rank, number]: [u64; 2], is_volatile: bool) -> Option<(u8, Item<'_>)> {
+        let count = |database: &Database| match is_volatile {
+            true => database.expiry.count() as u64,
+            false => database.totals.keys,
+        };
+        let databases = || (0..DATABASES).filter_map(|db| Some((db, self.database(db)?)));
+        let total: u64 = databases().map(|(_, database)| count(database)).sum();
+        let mut rank = rank.checked_rem(total)?;
+        for (db, database) in databases() {
+            match rank.checked_sub(count(database)) {
+                Some(rest) => rank = rest,
+                None if is_volatile => {
+                    let due = database.expiry.choose(number)?;
+                    return Some((db, database.find_due(due)?));
+                }
+                None => return Some((db, database.slots.choose(rank, number)?)),
+            }
+        }
+        None
+    }
+
+    /// Whether a client's key has a deadline.
+    pub(in crate::fsm) fn has_volatile_keys(&self) -> bool {
+        (0..DATABASES).filter_map(|db| self.database(db)).any(|it| it.expiry.count() > 0)
+    }
+
+    /// The earliest deadline of all keys and members.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        let first = |index: &ExpiryIndex| index.first().map_or(NEVER, |due| due.deadline_ms);
+        let databases = self.databases.iter().flatten();
+        databases
+            .map(|it| first(&it.expiry).min(first(&it.member_expiry)))
+            .min()
+            .filter(|&ms| ms != NEVER)
+    }
+
+    /// The number of keys in a database that have not expired at `now_ms`.
+    pub fn count_live(&self, db: u8, now_ms: u64) -> u64 {
+        self.database(db)
+            .map_or(0, |database| database.totals.keys - database.expiry.count_due(now_ms) as u64)
+    }
+
+    /// The number of keys in a database that have a deadline and have not expired at `now_ms`.
+    pub fn count_expiring(&self, db: u8, now_ms: u64) -> u64 {
+        self.database(db).map_or(0, |database| {
+            (database.expiry.count() - database.expiry.count_due(now_ms)) as u64
+        })
+    }
+
+    /// Lists the names of a database's items from a cursor on, if `is_wanted` accepts them, and
+    /// returns the next cursor; see [`Slots::scan`](super::slots::Slots::scan).
+    pub fn scan(
+        &self,
+        db: u8,
+        cursor: u64,
+        count: u32,
+        mut is_wanted: impl FnMut(Item) -> bool,
+    ) -> (u64, Vec<Bytes>) {
+        let Some(database) = self.database(db) else { return (0, Vec::new()) };
+        let (mut names, mut names_bytes) = (Vec::new(), 0);
+        let next = database.slots.scan(cursor, count, |item| {
+            // An answer with more names is dropped anyway.
+            if names_bytes <= max_answer_bytes(Format::NEWEST) && is_wanted(item) {
+                names_bytes += item.name().len();
+                names.push(Bytes::copy_from_slice(item.name()));
+            }
+        });
+        (next, names)
+    }
+
+    /// Number of items that compaction has moved in a database. Writes cause such moves.
+    pub fn moved_items(&self, db: u8) -> usize {
+        self.database(db).map_or(0, |database| database.slots.moved_items)
+    }
+
+    /// The totals of a database.
+    pub fn totals_of(&self, db: u8) -> Totals {
+        self.database(db).map(|database| database.totals).unwrap_or_default()
+    }
+
+    /// The totals of all databases together.
+    pub fn totals(&self) -> Totals {
+        let mut sum = self.unloaded;
+        for (db, database) in self.databases.iter().enumerate() {
+            database.iter().for_each(|database| sum.include(db, database.totals));
+        }
+        sum
+    }
+
+    pub(super) fn database(&self, db: u8) -> Option<&Database> {
+        self.databases.get(usize::from(db))?.as_ref()
+    }
+
+    pub(super) fn database_mut(&mut self, db: u8) -> Option<&mut Database> {
+        self.databases.get_mut(usize::from(db))?.as_mut()
+    }
+}
+
+/// Removes an item from the totals and the index of its database, before it changes or is deleted.
+/// A snapshot that is being taken gets the item first.
+fn unregister(
+    database: &mut Database,
+    db: u8,
+    key_hash: KeyHash,
+    found: ItemPosition,
+    walk: Option<&mut Walk>,
+) {
+    database.unregister(db, key_hash, found);
+    if let Some(walk) = walk {
+        walk.before_write(db, database.slots.get(found), database.slots.last_snapshot(found));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(db: u8, name: &str) -> Key {
+        Key { db, name: name.to_owned().into() }
+    }
+
+    fn item(name: &str, deadline_ms: u64) -> NewItem<'_> {
+        NewItem {
+            name: name.as_bytes(),
+            value: b"value",
+            deadline_ms,
+            version: 1,
+            ..NewItem::default()
+        }
+    }
+
+    #[test]
+    fn the_totals_return_to_zero() {
+        let mut store = Store::default();
+        for (i, name) in ["a", "b", "c"].into_iter().enumerate() {
+            store.put(0, &item(name, NEVER));
+            store.put(3, &item(name, i as u64 + 5));
+            store.put(3, &item(name, i as u64 + 6));
+            store.set_deadline(&key(0, name), 9, 2);
+            store.set_deadline(&key(3, name), NEVER, 3);
+        }
+        assert_eq!(store.totals().keys, 6);
+        assert_eq!(store.totals().memory_bytes, 6 * (72 + 1 + 5) + 3 * 24);
+        for name in ["a", "b", "c"] {
+            assert!(store.remove(3, name.as_bytes()));
+            assert!(!store.remove(3, name.as_bytes()));
+        }
+        store.remove_due(9, 64);
+        assert_eq!(store.totals(), Totals::default());
+        assert_eq!(store.next_deadline_ms(), None);
+    }
+
+    #[test]
+    fn keys_expire_in_the_order_of_deadline_then_database() {
+        let mut store = Store::default();
+        store.put(2, &item("x", 5));
+        store.put(1, &item("y", 5));
+        store.put(1, &item("z", 4));
+        let mut order = Vec::new();
+        while store.totals().keys > 0 {
+            store.remove_due(5, 1);
+            order.push(
+                ["z", "y", "x"].map(|name| (1..3).any(|db| store.find(&key(db, name)).is_some())),
+            );
+        }
+        assert_eq!(order, [[false, true, true], [false, false, true], [false; 3]]);
+    }
+
+    #[test]
+    fn a_cleared_database_is_empty_at_once_and_freed_step_by_step() {
+        let mut store = Store::default();
+        for i in 0..10_000 {
+            store.put(0, &item(&format!("{i}"), i + 1));
+        }
+        store.put(1, &item("stays", NEVER));
+        assert_eq!(store.clear_some(0), None);
+        assert_eq!(store.totals().keys, 1);
+        assert_eq!((store.count_live(0, 0), store.next_deadline_ms()), (0, None));
+        store.put(0, &item("new", NEVER));
+        let slices = (1..).find(|_| !store.reclaim(500)).unwrap();
+        assert!((20..=60).contains(&slices), "{slices}");
+        assert!(store.find(&key(0, "new")).is_some());
+    }
+}

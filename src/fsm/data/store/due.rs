@@ -1,0 +1,43 @@
+//! Counts what has expired and is not removed yet, so that the leader can propose enough ticks.
+
+use super::{Database, Store};
+use crate::fsm::data::expiry::ExpiryEntry;
+use crate::request::call::Content;
+
+/// The number of collections whose expired members are counted, to estimate those of all.
+const SAMPLED_COLLECTIONS: usize = 32;
+
+/// The number of expired members that is assumed for a collection that can't be looked at.
+const LENT_DUE_MEMBERS: usize = 4096;
+
+impl Store {
+    /// The number of keys that have expired at `now_ms`, and are not removed yet.
+    pub(in crate::fsm) fn count_due_keys(&self, now_ms: u64) -> usize {
+        self.databases.iter().flatten().map(|database| database.expiry.count_due(now_ms)).sum()
+    }
+
+    /// About the same for the members of collections. Only the first few collections are looked at.
+    pub(in crate::fsm) fn estimate_due_members(&self, now_ms: u64) -> usize {
+        let estimate = |database: &Database| {
+            let collections = database.member_expiry.count_due(now_ms);
+            let sampled = collections.min(SAMPLED_COLLECTIONS);
+            let due = database.member_expiry.iter().take(sampled);
+            let members: usize = due.map(|due| database.count_due_members(due, now_ms)).sum();
+            (members * collections).checked_div(sampled).unwrap_or(0)
+        };
+        self.databases.iter().flatten().map(estimate).sum()
+    }
+}
+
+impl Database {
+    /// Counts the expired members of the collection that an entry of `member_expiry` belongs to.
+    fn count_due_members(&self, due: ExpiryEntry, now_ms: u64) -> usize {
+        let item =
+            self.slots.find_due(due.key_hash, |it| it.member_deadline_ms() == due.deadline_ms);
+        match item.filter(|item| !item.is_lent()).map(|item| item.object().content) {
+            Some(Content::Rows(_, rows)) => rows.due(now_ms).len(),
+            // A worker has the collection, which is therefore a large one.
+            _ => LENT_DUE_MEMBERS,
+        }
+    }
+}

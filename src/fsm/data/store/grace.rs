@@ -1,0 +1,31 @@
+//! The state of an import, and the grace by which keys outlive their deadlines during one.
+//!
+//! `fsm/execution/import.rs` has the reason and the rules.
+
+use super::Store;
+use crate::mutants::{self, Mutant};
+use crate::request::Key;
+use crate::request::call::import::{KEY, State, follows};
+use crate::request::key::HIDDEN;
+
+/// The grace is a year. A part of the log's format.
+const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;
+
+impl Store {
+    pub(in crate::fsm) fn import(&self) -> State<'_> {
+        let item = self.find(&Key { db: HIDDEN, name: KEY.into() });
+        item.map(|item| State::decode(item.value())).unwrap_or_default()
+    }
+
+    /// Sets the grace after a key of the hidden database has changed.
+    #[cold]
+    pub(super) fn update_grace(&mut self, name: &[u8]) {
+        if mutants::on(Mutant::FollowedKeysExpire) {
+            return;
+        }
+        if name == KEY.as_bytes() {
+            self.is_importing = !self.import().position.is_empty();
+            self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };
+        }
+    }
+}

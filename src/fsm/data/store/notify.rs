@@ -1,0 +1,33 @@
+//! Records keyspace notifications, and announces the keys that have expired.
+
+use bytes::Bytes;
+
+use super::Store;
+use crate::request::Key;
+
+impl Store {
+    #[inline]
+    pub(in crate::fsm) fn notifies(&self) -> bool {
+        self.classes.are_wanted(&self.events)
+    }
+
+    #[inline]
+    pub(in crate::fsm) fn notify(&mut self, class: char, event: &'static str, key: &Key) {
+        if self.notifies() {
+            self.classes.notify(&mut self.events, class, event, key);
+        }
+    }
+
+    /// Announces the end of a key that is about to be removed or replaced, if it has expired.
+    #[cold]
+    pub(super) fn notify_if_due(&mut self, db: u8, name: &[u8]) {
+        let key = &Key { db, name: Bytes::copy_from_slice(name) };
+        let Some(item) = self.find(key).filter(|item| !item.is_live(self.due_ms)) else { return };
+        if item.end_ms() == item.deadline_ms() {
+            self.notify('x', "expired", key);
+        } else {
+            self.notify('h', "hexpired", key);
+            self.notify('g', "del", key);
+        }
+    }
+}

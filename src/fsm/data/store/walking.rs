@@ -1,0 +1,112 @@
+//! Begins, advances and ends the store's [`Walk`].
+
+use std::collections::VecDeque;
+
+use super::Store;
+use crate::fsm::data::database::Database;
+use crate::fsm::data::slots::Cursor;
+use crate::fsm::data::walk::{Pieces, SnapshotProgress, Walk, is_old};
+use crate::request::key::HIDDEN;
+use crate::request::shards::Slots;
+
+/// Visiting a key takes about as long as passing over this many rows.
+const ROWS_PER_KEY: usize = 8;
+
+impl Store {
+    /// Keeps the walk from taking the keys that are about to be installed in these empty slots.
+    pub(in crate::fsm) fn hide_from_walk(&mut self, slots: &Slots) {
+        match &mut self.walk {
+            Some(walk) if walk.cleared.is_empty() => walk.arrived = walk.arrived.with(slots),
+            // A cleared database may still have older keys of these slots.
+            _ => self.end_walk(),
+        }
+    }
+
+    /// Begins a walk over the current state, whose highest version is `applied`. Cancels an earlier
+    /// walk.
+    pub fn begin_walk(&mut self, applied: u64, limit_bytes: u64) {
+        self.end_walk();
+        self.last_snapshot = self.last_snapshot.wrapping_add(1);
+        self.walk = Some(Walk {
+            number: self.last_snapshot,
+            applied,
+            arrived: Slots::default(),
+            pieces: Pieces::default(),
+            cleared: VecDeque::new(),
+            live: (0, Cursor::default()),
+            limit_bytes,
+        });
+    }
+
+    /// Cancels the walk and leaves its memory to [`Store::reclaim`].
+    pub fn end_walk(&mut self) {
+        let Some(walk) = self.walk.take() else { return };
+        self.garbage.extend(walk.cleared.into_iter().map(|(_, database, _)| database));
+        self.garbage_pieces.extend(walk.pieces.full);
+    }
+
+    /// Cancels the walk if it keeps more memory than its limit.
+    pub(super) fn end_oversized_walk(&mut self) {
+        if self.walk.as_ref().is_some_and(|walk| walk.retained_bytes() > walk.limit_bytes) {
+            self.end_walk();
+        }
+    }
+
+    /// Returns the next piece. If no full piece is waiting, it first visits leaves with about
+    /// `budget_keys` keys.
+    pub fn next_piece(&mut self, budget_keys: usize) -> SnapshotProgress {
+        let Some(mut walk) = self.walk.take() else { return SnapshotProgress::Abandoned };
+        let mut looked_at = walk.pieces.filling.keys;
+        while walk.pieces.full.is_empty() && looked_at < budget_keys.max(1) {
+            let rows = walk.pieces.push_rows(budget_keys.max(1).saturating_mul(ROWS_PER_KEY));
+            match rows.map(|it| it.div_ceil(ROWS_PER_KEY)).or_else(|| self.visit_leaf(&mut walk)) {
+                Some(keys) => looked_at += keys,
+                None if walk.pieces.filling.keys == 0 => return SnapshotProgress::Complete,
+                None => break,
+            }
+        }
+        let piece = walk.pieces.pop();
+        self.walk = Some(walk);
+        SnapshotProgress::Piece(piece)
+    }
+
+    /// Whether a full piece is waiting, so that the next piece can be returned without visiting
+    /// leaves.
+    pub fn is_piece_ready(&self) -> bool {
+        self.walk.as_ref().is_some_and(|walk| !walk.pieces.full.is_empty())
+    }
+
+    /// Visits the next leaf, those of cleared databases first. Returns the number of its keys, or
+    /// `None` if all leaves have been visited.
+    fn visit_leaf(&mut self, walk: &mut Walk) -> Option<usize> {
+        let Walk { number, applied, arrived, pieces, cleared, live, .. } = walk;
+        let mut visit = |db, database: &mut Database, cursor: &mut Cursor| {
+            let items = database.slots.next_unseen_leaf(cursor, *number)?;
+            let keys = items.len();
+            let old = items.filter(|&item| is_old(db, item, *applied, arrived));
+            // The items are scattered in memory. Reading all lengths first lets the processor load
+            // the items in parallel.
+            let small = old.clone().filter(|item| item.allocation().is_none());
+            pieces.filling.encoded.reserve(small.map(|item| 1 + item.encoded().len()).sum());
+            old.for_each(|item| pieces.push(db, item));
+            Some(keys)
+        };
+        while let Some((db, database, cursor)) = cleared.front_mut() {
+            if let Some(keys) = visit(*db, database, cursor) {
+                return Some(keys);
+            }
+            if let Some((_, database, _)) = cleared.pop_front() {
+                self.garbage.push(database);
+            }
+        }
+        while live.0 <= HIDDEN {
+            let (db, cursor) = live;
+            let keys = self.database_mut(*db).and_then(|database| visit(*db, database, cursor));
+            if keys.is_some() {
+                return keys;
+            }
+            *live = (*db + 1, Cursor::default());
+        }
+        None
+    }
+}

@@ -1,0 +1,228 @@
+//! Reads all items for a snapshot while writes go on.
+//!
+//! A walk goes through the hash tables, leaf by leaf. Before a write changes an item in a leaf that
+//! the walk hasn't reached yet, it hands the old item to the walk. Items whose version is later
+//! than the beginning of the walk are skipped. So the snapshot has each item exactly once, as it
+//! was when the walk began.
+//!
+//! ```text
+//! items about to change, in unvisited leaves ───┐
+//! cleared databases ── cursor ──┐               ▼
+//! live databases ───── cursor ──┴────▶ the piece being filled ────▶ full pieces
+//! ```
+//!
+//! If a database is cleared, the walk takes it over and continues there. Of a tree, it takes a
+//! clone, and hands that out in ranges of rows.
+//!
+//! The walk keeps old items and cleared databases in memory that is not counted in the data set. If
+//! it needs more than its limit, it is cancelled, and the next snapshot tries again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::BufMut;
+
+use super::database::Database;
+use super::item::{Item, NEVER, set_deadline};
+use super::slots::Cursor;
+use crate::collection::{Row, Rows};
+use crate::mutants::{self, Mutant};
+use crate::request::shards::{Slots, slot_of};
+
+/// A piece is full when its items count this much memory. This limits the time to encode it.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// A part of a snapshot: some items. It can be sent to another thread.
+#[derive(Debug, Default)]
+pub struct Piece {
+    pub(super) keys: usize,
+    bytes: u64,
+    /// The memory of items that only this piece keeps.
+    retained_bytes: u64,
+    /// The small items, already encoded.
+    pub(in crate::fsm) encoded: Vec<u8>,
+    /// The large items, by reference, with their databases.
+    pub(in crate::fsm) large: Vec<(u8, Arc<[u8]>)>,
+    /// Parts of trees.
+    pub(in crate::fsm) trees: Vec<TreePart>,
+}
+
+/// Some rows of a tree.
+#[derive(Debug, Clone)]
+pub(in crate::fsm) struct TreePart {
+    /// The encoded item.
+    pub item: Vec<u8>,
+    pub rows: Rows,
+    pub ranks: Range<usize>,
+}
+
+impl Piece {
+    /// The number of items. A tree counts once for each of its parts.
+    pub fn keys(&self) -> usize {
+        self.keys
+    }
+
+    fn push(&mut self, db: u8, item: Item) {
+        self.keys += 1;
+        self.bytes += item.memory_bytes();
+        match item.allocation() {
+            Some(allocation) => self.large.push((db, Arc::clone(allocation))),
+            None => encode_item(&mut self.encoded, db, item),
+        }
+    }
+}
+
+/// The result of [`Store::next_piece`](super::store::Store::next_piece).
+#[derive(Debug)]
+pub enum SnapshotProgress {
+    /// The next items. There may be none, if all items in the visited leaves are newer than the
+    /// snapshot.
+    Piece(Piece),
+    /// All items have been returned.
+    Complete,
+    /// No snapshot is being taken. Either none was begun, or it was cancelled because it needed too
+    /// much memory.
+    Abandoned,
+}
+
+/// The progress of a walk.
+#[derive(Debug)]
+pub struct Walk {
+    /// The number that marks visited leaves.
+    pub(super) number: u32,
+    /// The highest version at the beginning of the walk.
+    pub(super) applied: u64,
+    /// The slots that have come from another shard since then. Their keys keep older versions.
+    pub(super) arrived: Slots,
+    pub(super) pieces: Pieces,
+    pub(super) cleared: VecDeque<(u8, Database, Cursor)>,
+    pub(super) live: (u8, Cursor),
+    pub(super) limit_bytes: u64,
+}
+
+/// Pieces that have not been returned yet.
+#[derive(Debug, Default)]
+pub(super) struct Pieces {
+    pub(super) full: VecDeque<Piece>,
+    pub(super) filling: Piece,
+    /// The rest of each tree that isn't in pieces yet, by its database and name, with the memory
+    /// that only its clone keeps.
+    trees: BTreeMap<(u8, Vec<u8>), (TreePart, u64)>,
+    /// The sum over all pieces and trees.
+    retained_bytes: u64,
+}
+
+impl Pieces {
+    pub(super) fn push(&mut self, db: u8, item: Item) {
+        if let Some(rows) = item.tree {
+            let mut part = TreePart { item: Vec::new(), rows: rows.clone(), ranks: 0..rows.len() };
+            encode_item(&mut part.item, db, item);
+            self.trees.insert((db, item.name().to_vec()), (part, 0));
+        } else {
+            self.filling.push(db, item);
+            self.close_if_full();
+        }
+    }
+
+    /// Moves up to `max_rows` of a tree into the piece. Returns their number, if there is a tree.
+    pub(super) fn push_rows(&mut self, max_rows: usize) -> Option<usize> {
+        let mut tree = self.trees.first_entry()?;
+        let (rest, piece) = (&mut tree.get_mut().0, &mut self.filling);
+        let has_room = |row: &Row| {
+            let has_room = piece.bytes < PIECE_BYTES;
+            piece.bytes += row.memory_bytes();
+            has_room
+        };
+        let count = rest.rows.range(rest.ranks.clone()).take(max_rows).take_while(has_room).count();
+        let ranks = rest.ranks.start..rest.ranks.start + count;
+        rest.ranks.start = ranks.end;
+        (piece.keys, piece.bytes) = (piece.keys + 1, piece.bytes + rest.item.len() as u64);
+        piece.trees.push(TreePart { ranks, ..rest.clone() });
+        if rest.ranks.is_empty() {
+            piece.retained_bytes += tree.remove().1;
+        }
+        self.close_if_full();
+        Some(count)
+    }
+
+    fn close_if_full(&mut self) {
+        if self.filling.bytes >= PIECE_BYTES {
+            // A piece that grew step by step would touch twice as many new pages. They take most of
+            // the time of a large `DEL` during a snapshot.
+            let encoded = Vec::with_capacity(self.filling.encoded.capacity());
+            let next = Piece { encoded, ..Piece::default() };
+            self.full.push_back(std::mem::replace(&mut self.filling, next));
+        }
+    }
+
+    pub(super) fn pop(&mut self) -> Piece {
+        let piece = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.filling));
+        self.retained_bytes -= piece.retained_bytes;
+        piece
+    }
+}
+
+impl Walk {
+    /// Takes an item that is about to change or to be deleted. `seen` is the number of the last
+    /// walk that visited its leaf.
+    pub fn before_write(&mut self, db: u8, item: Item, seen: u32) {
+        let must_be_taken = self.needs(db, item, seen);
+        let must_be_taken =
+            if mutants::on(Mutant::VisitAfterWrite) { false } else { must_be_taken };
+        // The walk may have a large item already, in a piece that shares its memory.
+        let is_shared =
+            item.allocation().is_some_and(|allocation| Arc::strong_count(allocation) > 1);
+        if (must_be_taken || is_shared) && !item.form().is_tree() {
+            self.pieces.filling.retained_bytes += item.memory_bytes();
+            self.pieces.retained_bytes += item.memory_bytes();
+        }
+        if must_be_taken {
+            self.pieces.push(db, item);
+        }
+    }
+
+    /// Whether the walk has yet to take an item.
+    pub fn needs(&self, db: u8, item: Item, seen: u32) -> bool {
+        seen != self.number && is_old(db, item, self.applied, &self.arrived)
+    }
+
+    /// Notes that the store drops a key. If the walk has a clone of its tree, that keeps the memory.
+    /// Leaves that a write copies don't count, or a large, busy tree would cancel every walk.
+    pub fn retain(&mut self, db: u8, name: &[u8]) {
+        let Pieces { trees, retained_bytes, .. } = &mut self.pieces;
+        if !trees.is_empty()
+            && let Some((tree, kept @ 0)) = trees.get_mut(&(db, name.to_vec()))
+        {
+            *kept = tree.rows.totals().memory_bytes;
+            *retained_bytes += *kept;
+        }
+    }
+
+    /// Takes over a cleared database.
+    pub fn add_cleared(&mut self, db: u8, database: Database) {
+        self.cleared.push_back((db, database, Cursor::default()));
+    }
+
+    /// The memory that only the walk keeps, without pieces that were returned.
+    pub fn retained_bytes(&self) -> u64 {
+        let cleared: u64 = self.cleared.iter().map(|(_, db, _)| db.totals.memory_bytes).sum();
+        cleared + self.pieces.retained_bytes
+    }
+}
+
+/// Whether an item was there when a walk began.
+pub(super) fn is_old(db: u8, item: Item, version: u64, arrived: &Slots) -> bool {
+    item.version() <= version
+        && (arrived.ranges().is_empty() || db != 0 || !arrived.has(slot_of(item.name())))
+}
+
+/// Appends an item in the encoding of a piece.
+pub(in crate::fsm) fn encode_item(buffer: &mut Vec<u8>, db: u8, item: Item) {
+    buffer.put_u8(db);
+    let start = buffer.len();
+    buffer.extend_from_slice(item.encoded());
+    if mutants::on(Mutant::SnapshotWithoutTtls) {
+        set_deadline(&mut buffer[start..], NEVER, item.version());
+    }
+}

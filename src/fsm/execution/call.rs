@@ -1,0 +1,174 @@
+//! Runs [calls](crate::request::call) on the store, or hands them to a worker thread.
+//!
+//! A call that would hold up the ordering thread becomes a [`Job`], which owns what its keys hold.
+//! A query takes clones, all at one moment, so it delays only its own connection. An entry counts
+//! as applied in part until its job is back.
+
+use super::execute::{COMMAND_COST_BYTES, Execution};
+use super::job::{Job, LongCall, Opened, steps_of};
+use super::view::View;
+use crate::collection::CHUNK_BYTES;
+use crate::format::Format;
+use crate::fsm::data::hash;
+use crate::fsm::data::item::Item;
+use crate::request::call::{Budget, Context, Slot};
+use crate::request::event::Events;
+use crate::request::{
+    Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes,
+};
+
+/// Work on a row takes about as long as copying this many bytes.
+pub const ROW_COST_BYTES: usize = 100;
+
+impl View<'_> {
+    fn context(&self, chance: [u64; 2]) -> Context {
+        let seed = hash::words([chance[0], chance[1], self.now_ms, 0]);
+        Context {
+            now_ms: self.now_ms,
+            grace_ms: self.grace_ms,
+            offset_ms: self.offset_ms,
+            seed,
+            classes: self.store.classes,
+        }
+    }
+
+    /// Opens clones of the keys of a call.
+    fn open(&self, call: &Call, chance: [u64; 2]) -> Opened {
+        let slots = call.slots(|key| self.find_live(key).map(Item::object));
+        Opened { call: call.clone(), slots, context: self.context(chance), events: Events(None) }
+    }
+
+    /// Answers a batch of reads on this thread. A write is an error, because it needs the log.
+    pub fn query(&self, batch: &Batch) -> Reply {
+        self.try_query(batch, 0, &mut { usize::MAX }).expect("no call is too long here")
+    }
+
+    /// Does the same if the calls need at most `rows`, and takes what they need from that.
+    pub(in crate::fsm) fn try_query(
+        &self,
+        batch: &Batch,
+        seed: u64,
+        rows: &mut usize,
+    ) -> Result<Reply, Box<Job>> {
+        if !self.guards_hold(&batch.guards) {
+            return Ok(Reply::GuardFailed);
+        }
+        let mut budget = Budget { short_rows: *rows, ..Budget::QUERY };
+        self.joinable_bytes.update(|bytes| bytes.min(rows.saturating_mul(CHUNK_BYTES)));
+        let (mut answers, mut calls) = (Vec::with_capacity(batch.commands.len()), Vec::new());
+        for (place, command) in batch.commands.iter().enumerate() {
+            answers.push(match (self.read(command), command) {
+                (Some(answer), _) => answer,
+                (_, Command::Call(call)) if !call.is_write() => {
+                    let mut opened = self.open(call, [seed, place as u64]);
+                    Answer::Value(opened.run(Some(self), &mut budget).unwrap_or_else(|| {
+                        budget.short_rows = 0;
+                        calls.push((place, opened));
+                        Value::Null
+                    }))
+                }
+                _ => {
+                    let reason = "a query can't contain a write".to_owned();
+                    return Ok(Reply::Error(ErrorKind::Invalid, reason));
+                }
+            });
+        }
+        *rows = budget.short_rows.saturating_sub(self.joined_bytes.get() / CHUNK_BYTES);
+        let limit_bytes = max_answer_bytes(Format::V3);
+        match calls.is_empty() && self.joined_bytes <= self.joinable_bytes {
+            _ if self.joined_bytes.get() > limit_bytes => {
+                Ok(Reply::too_large_to_answer(limit_bytes))
+            }
+            true => Ok(Reply::Answers(answers)),
+            false => {
+                let mut job = Box::new(Job { calls, bitmaps: Vec::new(), answers, budget });
+                self.add_bitmaps(batch, &mut job);
+                Err(job)
+            }
+        }
+    }
+
+    /// Leaves the bitmaps to a job that were too large to copy on this thread.
+    fn add_bitmaps(&self, batch: &Batch, job: &mut Job) {
+        for (place, (command, answer)) in batch.commands.iter().zip(&mut job.answers).enumerate() {
+            for (step, pair) in command.steps().iter().zip(steps_of(answer)).enumerate() {
+                if let (Command::Get(key), Answer::Failed(Failure::TooMuch)) = pair
+                    && let Some(item) = self.find_live(key)
+                {
+                    job.bitmaps.push((place, step, item.version(), item.object().content));
+                }
+            }
+        }
+    }
+
+    /// Runs a call on clones of its keys, and returns the rows that it has spent. Returns `None`
+    /// if it fails, as it does beyond `max_rows`.
+    pub(in crate::fsm) fn count_rows(&self, call: &Call, max_rows: usize) -> Option<usize> {
+        let mut budget = Budget { rows: max_rows, ..Budget::ENTRY };
+        let reply = self.open(call, [0; 2]).run(Some(self), &mut budget)?;
+        (!matches!(reply, Value::Error(_))).then_some(max_rows - budget.rows)
+    }
+}
+
+impl Execution<'_> {
+    /// Executes a call within an entry. Returns `None` until its job is back, if it needs one.
+    pub(super) fn run_call(&mut self, call: &Call) -> Option<Answer> {
+        let (opened, answer) = match self.progress.long_call.take() {
+            None => self.begin_call(call)?,
+            Some(LongCall::Finished(mut job)) => {
+                self.progress.budget = job.budget;
+                (job.calls.swap_remove(0).1, job.answers.swap_remove(0))
+            }
+            unfinished => {
+                self.progress.long_call = unfinished;
+                return None;
+            }
+        };
+        for Slot { key, object, is_changed } in opened.slots {
+            let index = self.index;
+            match object.filter(|it| it.deadline_ms.is_none_or(|ms| ms > self.now_ms)) {
+                Some(object) if is_changed => {
+                    self.write(key.db, |store| store.put_object(&key, object, index));
+                }
+                Some(object) if call.is_write() => self.store.give_back(&key, object),
+                None if is_changed => _ = self.delete(&key),
+                _ => {}
+            }
+        }
+        opened.events.0.into_iter().flatten().for_each(|event| self.store.events.emit(|| event));
+        Some(self.count_answer(answer))
+    }
+
+    fn begin_call(&mut self, call: &Call) -> Option<(Opened, Answer)> {
+        // The chance of a write follows from the stamp and the data, not from the log's index.
+        let (mut contents, now_ms) = (0, self.now_ms);
+        let mut opened = if call.is_write() {
+            let slots = call.slots(|key| {
+                if call.definition().draws {
+                    let item = self.store.find(key).filter(|item| item.is_live(now_ms));
+                    contents ^= item.map_or(0, Item::content_hash);
+                }
+                self.store.lend(key, now_ms)
+            });
+            let events = Events(self.store.events.0.is_some().then(Vec::new));
+            Opened {
+                call: call.clone(),
+                slots,
+                context: self.view().context([contents, 0]),
+                events,
+            }
+        } else {
+            self.view().open(call, [self.index, self.progress.budget.rows as u64])
+        };
+        let mut budget = Budget { short_rows: self.short_rows, ..self.progress.budget };
+        let Some(reply) = opened.run(Some(&self.view()), &mut budget) else {
+            let (calls, answers) = (vec![(0, opened)], vec![Answer::Done]);
+            let job = Job { calls, bitmaps: Vec::new(), answers, budget };
+            self.progress.long_call = Some(LongCall::Waiting(job.into()));
+            return None;
+        };
+        let rows = std::mem::replace(&mut self.progress.budget, budget).rows - budget.rows;
+        self.work_bytes += rows * ROW_COST_BYTES + opened.slots.len() * COMMAND_COST_BYTES;
+        Some((opened, Answer::Value(reply)))
+    }
+}

@@ -1,0 +1,114 @@
+//! Commands that change an existing value or move it: append, overwrite, add, rename and copy.
+//!
+//! All of them keep the key's deadline. If one fails, it changes nothing.
+
+use std::borrow::Cow;
+
+use super::execute::Execution;
+use crate::fsm::data::item::{Item, NEVER};
+use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
+use crate::request::decimal::Decimal;
+use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
+
+impl Execution<'_> {
+    /// The value and the deadline of a key. An absent key has an empty value and no deadline.
+    fn current(&self, key: &Key) -> (Cow<'_, [u8]>, u64) {
+        let item = self.view().find_live(key);
+        (item.and_then(Item::string).unwrap_or_default(), item.map_or(NEVER, Item::deadline_ms))
+    }
+
+    pub(super) fn append(&mut self, key: &Key, tail: &[u8]) -> Result<Answer, Failure> {
+        let old_length = self.view().find_string(key)?.map_or(0, Item::string_len);
+        let length = checked_length(old_length, tail.len())?;
+        self.spend(length)?;
+        let (old, deadline_ms) = self.current(key);
+        let value = [&old, tail].concat();
+        self.put(key, &value, deadline_ms, "append");
+        Ok(integer(length))
+    }
+
+    pub(super) fn set_range(
+        &mut self,
+        key: &Key,
+        offset: u32,
+        part: &[u8],
+    ) -> Result<Answer, Failure> {
+        let old_length = self.view().find_string(key)?.map_or(0, Item::string_len);
+        if part.is_empty() {
+            return Ok(integer(old_length));
+        }
+        let end = checked_length(offset as usize, part.len())?;
+        self.spend(old_length.max(end))?;
+        let (old, deadline_ms) = self.current(key);
+        let mut value = vec![0; old.len().max(end)];
+        value[..old.len()].copy_from_slice(&old);
+        value[end - part.len()..end].copy_from_slice(part);
+        self.put(key, &value, deadline_ms, "setrange");
+        Ok(integer(value.len()))
+    }
+
+    pub(super) fn increment_float(&mut self, key: &Key, by: &[u8]) -> Result<Answer, Failure> {
+        let number = |text: &[u8]| Decimal::parse(text).ok_or(Failure::NotAFloat);
+        let (old, deadline_ms) = match self.view().find_number(key)? {
+            Some((old, deadline_ms)) => (number(old)?, deadline_ms),
+            None => (Decimal::ZERO, NEVER),
+        };
+        let sum = old.checked_add(number(by)?).ok_or(Failure::NotAFloat)?;
+        let value = sum.to_string();
+        self.put(key, value.as_bytes(), deadline_ms, "incrbyfloat");
+        Ok(Answer::Item(Some(ItemAnswer { value: value.into(), version: self.index })))
+    }
+
+    /// Whether a key exists and its current deadline allows the new one.
+    pub(super) fn allows_deadline(&self, key: &Key, deadline_ms: u64, only: Only) -> bool {
+        let Some(old_ms) = self.view().find_live(key).map(Item::deadline_ms) else { return false };
+        match only {
+            Only::IfNone => old_ms == NEVER,
+            Only::IfAny => old_ms != NEVER,
+            Only::IfLater => deadline_ms > old_ms,
+            Only::IfEarlier => deadline_ms < old_ms,
+            Only::IfAnyAndEarlier => old_ms != NEVER && deadline_ms < old_ms,
+        }
+    }
+
+    /// Copies a key. If it `moves`, the original is deleted.
+    pub(super) fn copy(
+        &mut self,
+        from: &Key,
+        to: &Key,
+        replace: bool,
+        moves: bool,
+    ) -> Result<Answer, Failure> {
+        let item = self.view().find_live(from).ok_or(Failure::NoSuchKey)?;
+        // The copy of a tree shares its rows, so only the record counts.
+        let (object, bytes, index) = (item.object(), item.value().len(), self.index);
+        let may = replace || self.view().find_live(to).is_none();
+        // Copying a key to itself would change nothing but its version.
+        if may && from != to {
+            self.spend(bytes)?;
+            let old = self.notified_kind(to);
+            self.write(to.db, |store| store.put_object(to, object, index));
+            self.store.notify('n', "new", to);
+            let [leaves, arrives] = if from.db == to.db {
+                ["rename_from", "rename_to"]
+            } else {
+                ["move_from", "move_to"]
+            };
+            if moves {
+                self.delete_as('g', leaves, from);
+            }
+            self.store.notify('g', if moves { arrives } else { "copy_to" }, to);
+            self.notify_replaced(old, to);
+        }
+        Ok(Answer::Integer(i64::from(may)))
+    }
+}
+
+/// Adds two lengths, and fails if no value may be that long.
+fn checked_length(length: usize, more: usize) -> Result<usize, Failure> {
+    length.checked_add(more).filter(|&sum| sum <= GROWN_VALUE_BYTES).ok_or(Failure::TooLong)
+}
+
+fn integer(length: usize) -> Answer {
+    Answer::Integer(i64::try_from(length).expect("the limit on values is far lower"))
+}

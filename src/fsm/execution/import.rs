@@ -1,0 +1,49 @@
+//! The rules for the transactions of an [import](crate::request::call::import).
+//!
+//! While an import follows its source, the source may have renewed a key whose deadline has passed
+//! here. So keys and fields get a *grace*: they outlive their deadlines, and only the source's own
+//! deletions remove them. The grace begins on an empty data set, so no expired key comes back.
+
+use super::execute::Execution;
+use crate::fsm::data::item::{NEVER, NewItem};
+use crate::fsm::entries::import_step::step_of;
+use crate::mutants::{self, Mutant};
+use crate::request::call::import::{KEY, State, follows};
+use crate::request::key::HIDDEN;
+use crate::request::{Answer, Batch, Command, Value};
+
+impl Execution<'_> {
+    /// Whether a batch is no step of an import, or is the one that comes next.
+    pub(super) fn allows_step(&self, batch: &Batch) -> bool {
+        batch.commands.first().and_then(step_of).is_none_or(|[old, new]| {
+            let begins_grace = follows(new) && !follows(old);
+            let is_next = self.store.import().position == old;
+            let is_next = if mutants::on(Mutant::ImportStepRepeated) { true } else { is_next };
+            is_next && !(begins_grace && self.store.totals().keys > 0)
+        })
+    }
+
+    /// Adds the failures in a step to the import's count, because its reply may be lost. Another
+    /// client's flush counts too, or an import could go on without the keys that it had copied.
+    pub(super) fn count_failures(&mut self, batch: &Batch, answers: &[Answer]) {
+        fn has_failed(answer: &Answer) -> bool {
+            match answer {
+                Answer::Nested(Some(answers)) => answers.iter().any(has_failed),
+                Answer::Value(value) => matches!(value, Value::Error(_)),
+                _ => matches!(answer, Answer::Failed(_) | Answer::NotStored { .. }),
+            }
+        }
+        let count = match batch.commands.first().and_then(step_of) {
+            Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
+            None => batch.commands.iter().filter(|it| matches!(it, Command::Clear { .. })).count(),
+        };
+        if count > 0 {
+            let State { position, failures } = self.store.import();
+            let failures = failures.saturating_add(count as u64);
+            let (name, value) = (KEY.as_bytes(), &State { position, failures }.encode());
+            let (deadline_ms, version) = (NEVER, self.index);
+            let item = NewItem { name, value, deadline_ms, version, ..NewItem::default() };
+            self.store.put(HIDDEN, &item);
+        }
+    }
+}

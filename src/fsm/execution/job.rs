@@ -1,0 +1,95 @@
+//! A call with its opened keys, and the job as which a long one moves to a worker thread.
+
+use super::view::View;
+use crate::fsm::data::item::Item;
+use crate::request::call::{Budget, Content, Context, Slot};
+use crate::request::event::Events;
+use crate::request::{Answer, Call, Item as ItemAnswer, Key, Reply, Value};
+
+/// A call with its opened keys.
+#[derive(Debug)]
+pub(super) struct Opened {
+    pub(super) call: Call,
+    pub(super) slots: Vec<Slot>,
+    pub(super) context: Context,
+    pub(super) events: Events,
+}
+
+impl Opened {
+    pub(super) fn run(&mut self, view: Option<&View>, budget: &mut Budget) -> Option<Value> {
+        let key = |name: &[u8]| Key { db: self.call.db(), name: name.to_vec().into() };
+        let others = |name: &[u8]| view?.find_live(&key(name)).map(Item::object);
+        self.call.run(&mut self.slots, &others, self.context, budget, &mut self.events)
+    }
+}
+
+/// Long calls, with all that they need to run on another thread.
+#[derive(Debug)]
+pub struct Job {
+    /// The calls, each with the position of its answer.
+    pub(super) calls: Vec<(usize, Opened)>,
+    /// The bitmaps that a query reads as strings, with the position, the step and the version.
+    pub(super) bitmaps: Vec<(usize, usize, u64, Content)>,
+    pub(super) answers: Vec<Answer>,
+    pub(super) budget: Budget,
+}
+
+impl Job {
+    /// Runs the calls. This can take seconds.
+    pub fn run(&mut self) {
+        self.budget.short_rows = usize::MAX;
+        for (place, opened) in &mut self.calls {
+            let reply = opened.run(None, &mut self.budget).expect("no call is too long here");
+            self.answers[*place] = Answer::Value(reply);
+            // A clone may be the last owner of a large tree by now.
+            opened.slots.retain(|_| opened.call.is_write());
+        }
+        for (place, step, version, bitmap) in self.bitmaps.drain(..) {
+            let item =
+                bitmap.string().map(|it| ItemAnswer { value: it.into_owned().into(), version });
+            steps_of(&mut self.answers[place])[step] = Answer::Item(item);
+        }
+    }
+
+    /// The rows that the job has spent, given the budget that it began with.
+    pub(in crate::fsm) fn spent_rows(&self, before: Budget) -> usize {
+        before.rows.saturating_sub(self.budget.rows)
+    }
+
+    /// The rows that are left of its budget.
+    pub(crate) fn rows_left(&self) -> usize {
+        self.budget.rows
+    }
+
+    /// The reply of a query whose job has run.
+    pub fn into_reply(self) -> Reply {
+        Reply::Answers(self.answers)
+    }
+}
+
+/// The answers to the [steps](Command::steps) of a command.
+pub(super) fn steps_of(answer: &mut Answer) -> &mut [Answer] {
+    match answer {
+        Answer::Nested(Some(answers)) => answers,
+        answer => std::slice::from_mut(answer),
+    }
+}
+
+/// The state of an entry's job.
+#[derive(Debug)]
+pub(in crate::fsm) enum LongCall {
+    Waiting(Box<Job>),
+    Running,
+    Finished(Box<Job>),
+}
+
+impl LongCall {
+    /// Takes the job if no worker has got it yet.
+    pub(in crate::fsm) fn take_job(&mut self) -> Option<Box<Job>> {
+        match std::mem::replace(self, Self::Running) {
+            Self::Waiting(job) => return Some(job),
+            other => *self = other,
+        }
+        None
+    }
+}

@@ -1,0 +1,35 @@
+//! The keyspace notifications of the commands that are no calls.
+
+use super::execute::Execution;
+use crate::collection::Kind;
+use crate::fsm::data::item::Item;
+use crate::request::Key;
+
+impl Execution<'_> {
+    /// The type of a live key. It is looked up only if notifications need it.
+    #[inline]
+    pub(super) fn notified_kind(&self, key: &Key) -> Option<Kind> {
+        self.store.notifies().then(|| self.view().find_live(key).map(Item::kind)).flatten()
+    }
+
+    /// Announces that a value of type `old` was replaced, if there was one.
+    pub(super) fn notify_replaced(&mut self, old: Option<Kind>, key: &Key) {
+        let kinds = [old, self.notified_kind(key)];
+        self.store.classes.notify_replaced(&mut self.store.events, kinds, key);
+    }
+
+    /// Deletes a key, and announces its deletion or its eviction if it existed.
+    pub(super) fn delete_and_notify(&mut self, key: &Key) -> bool {
+        let (class, event) = if self.is_evicting { ('e', "evicted") } else { ('g', "del") };
+        self.delete_as(class, event, key)
+    }
+
+    /// Deletes a key, and announces that by this event if it existed.
+    pub(super) fn delete_as(&mut self, class: char, event: &'static str, key: &Key) -> bool {
+        let existed = self.delete(key);
+        if existed {
+            self.store.notify(class, event, key);
+        }
+        existed
+    }
+}

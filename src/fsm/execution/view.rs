@@ -1,0 +1,232 @@
+//! Answers reads at one log time. A key whose deadline is not after it is absent.
+
+use std::cell::Cell;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use crate::collection::{Kind, joined};
+use crate::encoding::digest;
+use crate::format::Format;
+use crate::fsm::data::form::Form;
+use crate::fsm::data::item::{Item, NEVER};
+use crate::fsm::data::store::Store;
+use crate::fsm::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
+use crate::fsm::entries::limits::SCANNED_KEYS;
+use crate::mutants::{self, Mutant};
+use crate::request::call::{Content, encoding_of};
+use crate::request::glob::Pattern;
+use crate::request::{
+    Answer, Collection, Command, Condition, Expiry, Failure, Guard, Item as ItemAnswer, Key, Test,
+    Ttl, max_answer_bytes,
+};
+
+/// In a preview, the last entry that uses a key.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::fsm) struct Use {
+    pub(in crate::fsm) index: u64,
+    pub(in crate::fsm) is_known: bool,
+}
+
+pub(in crate::fsm) type Uses = HashMap<Key, Use, FixedState>;
+
+/// The real store, and the keys that must not be read from it.
+pub(super) type Beneath<'a> = (&'a Store, &'a Uses);
+
+/// The store at one log time, as reads see it.
+pub struct View<'a> {
+    /// All databases.
+    pub store: &'a Store,
+    /// The log time minus the grace.
+    pub now_ms: u64,
+    /// The time by which keys outlive their deadlines during an import.
+    pub(in crate::fsm) grace_ms: u64,
+    /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
+    pub offset_ms: i64,
+    /// The size of the large bitmaps that were read. Other large strings are shared, not copied.
+    pub(in crate::fsm) joined_bytes: Cell<usize>,
+    /// In a preview, the store that has all other keys.
+    pub(in crate::fsm) beneath: Option<Beneath<'a>>,
+    /// Beyond this size, they are answered with [`Failure::TooMuch`].
+    pub(in crate::fsm) joinable_bytes: Cell<usize>,
+}
+
+impl<'a> View<'a> {
+    /// A view that has read nothing yet.
+    pub fn new(store: &'a Store, now_ms: u64, offset_ms: i64) -> Self {
+        let joinable_bytes = max_answer_bytes(Format::V3).into();
+        let (grace_ms, joined_bytes) = (store.grace_ms.min(now_ms), Cell::new(0));
+        let now_ms = now_ms - grace_ms;
+        Self { store, now_ms, grace_ms, offset_ms, joined_bytes, beneath: None, joinable_bytes }
+    }
+
+    /// The log time, from which TTLs count.
+    pub(super) fn clock_ms(&self) -> u64 {
+        self.now_ms + self.grace_ms
+    }
+
+    /// Finds a key that has not expired.
+    pub(in crate::fsm) fn find_live(&self, key: &Key) -> Option<Item<'a>> {
+        if mutants::on(Mutant::ExpiredKeyServed) {
+            return self.store.find(key);
+        }
+        let store = match self.beneath {
+            Some((real, previewed)) if !previewed.contains_key(key) => real,
+            _ => self.store,
+        };
+        store.find(key).filter(|item| item.is_live(self.now_ms))
+    }
+
+    /// Returns the test for the items that a command lists or counts.
+    pub(in crate::fsm) fn filter_of(&self, command: &Command) -> impl FnMut(Item) -> bool {
+        let (pattern, kind) = match command {
+            Command::Scan { pattern, .. } => (pattern, None),
+            Command::ScanKind { pattern, kind, .. } => (pattern, Some(*kind)),
+            _ => (&None, None),
+        };
+        let mut pattern = pattern.as_deref().map(Pattern::new);
+        let needs_end = matches!(command, Command::CountExpiring { .. });
+        move |item| {
+            item.is_live(self.now_ms)
+                && kind.is_none_or(|kind| kind == item.kind())
+                && !(needs_end && item.end_ms() == NEVER)
+                && pattern.as_mut().is_none_or(|it| it.matches(item.name()))
+        }
+    }
+
+    /// The version of a key, or 0 if it is absent.
+    pub(super) fn version(&self, key: &Key) -> u64 {
+        self.find_live(key).map_or(0, Item::version)
+    }
+
+    /// Checks all guards, and returns whether they succeed.
+    pub fn guards_hold(&self, guards: &[Guard]) -> bool {
+        guards.iter().all(|guard| self.version(&guard.key) == guard.version)
+    }
+
+    /// Finds a key that has to hold a string.
+    pub(super) fn find_string(&self, key: &Key) -> Result<Option<Item<'a>>, Failure> {
+        let item = self.find_live(key);
+        if item.is_none_or(|it| it.kind() == Kind::String) {
+            Ok(item)
+        } else {
+            Err(Failure::WrongType)
+        }
+    }
+
+    /// The text of a key that should hold a number, with its deadline. A large bitmap holds none.
+    pub(super) fn find_number(&self, key: &Key) -> Result<Option<(&'a [u8], u64)>, Failure> {
+        let text = |item: Item<'a>| if item.form() == Form::PLAIN { item.value() } else { &[] };
+        Ok(self.find_string(key)?.map(|item| (text(item), item.deadline_ms())))
+    }
+
+    /// The answer to a read, or `None` if the command is a write or a call.
+    pub(in crate::fsm) fn read(&self, command: &Command) -> Option<Answer> {
+        Some(match command {
+            Command::Get(key) => {
+                self.find_live(key).map_or(Answer::Item(None), |item| self.get(item))
+            }
+            Command::Exists(key) => Answer::Integer(i64::from(self.find_live(key).is_some())),
+            Command::Ttl(key) => self.ttl(key, |ms| ms.saturating_sub(self.clock_ms())),
+            Command::Deadline(key) => self.ttl(key, |ms| to_wall_ms(ms, self.offset_ms)),
+            Command::Scan { db, cursor, count, .. }
+            | Command::ScanKind { db, cursor, count, .. } => {
+                let count = (*count).min(SCANNED_KEYS);
+                let (cursor, names) = self.store.scan(*db, *cursor, count, self.filter_of(command));
+                Answer::Names { cursor, names }
+            }
+            // Reads never fail, so `When` and `Chain` do the same here.
+            Command::When { tests, then } | Command::Chain { tests, then }
+                if !then.iter().any(Command::is_write) =>
+            {
+                let reads = || then.iter().filter_map(|command| self.read(command)).collect();
+                Answer::Nested(self.all_hold(tests).then(reads))
+            }
+            Command::CountExpiring { db } => count(self.store.count_expiring(*db, self.now_ms)),
+            Command::Count { db } => count(self.store.count_live(*db, self.now_ms)),
+            Command::Operation(operation) if !operation.is_write() => {
+                self.read_operation(operation)
+            }
+            _ => return None,
+        })
+    }
+
+    fn get(&self, item: Item) -> Answer {
+        let version = item.version();
+        let value = match (item.form() != Form::PLAIN).then(|| item.object().content) {
+            Some(Content::Rows(Kind::String, chunks)) => {
+                self.joined_bytes.update(|bytes| bytes + item.string_len());
+                if self.joined_bytes.get() > self.joinable_bytes.get() {
+                    return Answer::Failed(Failure::TooMuch);
+                }
+                joined(&chunks).into()
+            }
+            Some(Content::Rows(kind, rows)) => {
+                let (encoding, memory_bytes) = (encoding_of(kind, &rows), item.memory_bytes());
+                return Answer::Collection(Collection { kind, encoding, version, memory_bytes });
+            }
+            _ => item.value_bytes(),
+        };
+        Answer::Item(Some(ItemAnswer { value, version }))
+    }
+
+    /// Answers with the deadline of a key, which `show` converts from log time.
+    fn ttl(&self, key: &Key, show: impl FnOnce(u64) -> u64) -> Answer {
+        Answer::Ttl(match self.find_live(key).map(Item::deadline_ms) {
+            None => Ttl::Absent,
+            Some(NEVER) => Ttl::Never,
+            Some(deadline_ms) => Ttl::Ms(show(deadline_ms)),
+        })
+    }
+
+    fn all_hold(&self, tests: &[Test]) -> bool {
+        tests.iter().all(|test| self.satisfies(&test.key, &test.condition))
+    }
+
+    pub(super) fn satisfies(&self, key: &Key, condition: &Condition) -> bool {
+        match condition {
+            Condition::Always => true,
+            Condition::IfAbsent => self.find_live(key).is_none(),
+            Condition::IfPresent => self.find_live(key).is_some(),
+            Condition::IfValue(value) => {
+                self.find_live(key).is_some_and(|item| has_value(item, value))
+            }
+            Condition::IfVersion(version) => self.version(key) == *version,
+            Condition::UnlessValue(value) => {
+                self.find_live(key).is_none_or(|item| !has_value(item, value))
+            }
+            Condition::IfDigest(digest) => self.digest(key) == Some(*digest),
+            Condition::UnlessDigest(digest) => self.digest(key) != Some(*digest),
+        }
+    }
+
+    fn digest(&self, key: &Key) -> Option<u64> {
+        Some(digest(&self.find_live(key)?.string()?))
+    }
+
+    /// The absolute deadline that an expiry gives a key now.
+    pub(super) fn deadline_ms(&self, key: &Key, expiry: Expiry) -> Result<u64, Failure> {
+        let deadline_ms = match expiry {
+            Expiry::Never => return Ok(NEVER),
+            Expiry::Keep => return Ok(self.find_live(key).map_or(NEVER, Item::deadline_ms)),
+            Expiry::AfterMs(0) => self.now_ms,
+            Expiry::AfterMs(ms) => self.clock_ms().checked_add(ms).ok_or(Failure::InvalidExpiry)?,
+            Expiry::AtMs(ms) if ms > MAX_TIME_MS => return Err(Failure::InvalidExpiry),
+            Expiry::AtMs(ms) => to_log_ms(ms, self.offset_ms),
+            Expiry::LaterMs(ms) => match self.find_live(key).map_or(NEVER, Item::deadline_ms) {
+                NEVER => return Ok(NEVER),
+                // A time before 1970 is replaced by 0. Both are in the past.
+                deadline_ms => deadline_ms.saturating_add_signed(ms),
+            },
+        };
+        if deadline_ms > MAX_TIME_MS { Err(Failure::InvalidExpiry) } else { Ok(deadline_ms) }
+    }
+}
+
+fn has_value(item: Item, value: &[u8]) -> bool {
+    item.string_len() == value.len() && item.string().is_some_and(|string| *string == *value)
+}
+
+fn count(keys: u64) -> Answer {
+    Answer::Integer(i64::try_from(keys).unwrap_or(i64::MAX))
+}

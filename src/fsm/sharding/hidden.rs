@@ -1,0 +1,72 @@
+//! What a shard keeps in the hidden database: its standing, its horizon, and values by name.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::collection::Rows;
+use crate::encoding::Wire;
+use crate::fsm::state::Fsm;
+use crate::request::Key;
+use crate::request::call::{Content, Object};
+use crate::request::key::HIDDEN;
+use crate::request::shards::Standing;
+
+/// The hidden key with the highest id of a session that has ended in this shard.
+pub(super) const HORIZON: &str = "horizon";
+
+pub(super) fn hidden(name: impl Into<Bytes>) -> Key {
+    Key { db: HIDDEN, name: name.into() }
+}
+
+impl Fsm {
+    /// What this shard knows of the others; `None` in a cluster that never had shards.
+    pub fn standing(&self) -> Option<&Arc<Standing>> {
+        self.store.standing.as_ref()
+    }
+
+    /// The version of the keys that the entry with this index writes.
+    #[inline]
+    pub(crate) fn version_at(&self, index: u64) -> u64 {
+        index + self.standing().map_or(0, |it| it.version_offset)
+    }
+
+    /// The rows of a hidden collection. No entry may be applied in part.
+    pub(crate) fn hidden_rows(&self, name: &'static str) -> Rows {
+        match self.store.find(&hidden(name)).map(|item| item.object().content) {
+            Some(Content::Rows(_, rows)) => rows,
+            _ => Rows::default(),
+        }
+    }
+
+    pub(super) fn hidden_value<T: Wire + Default>(&self, name: &'static str) -> T {
+        let bytes = self.store.find(&hidden(name)).map(|item| item.value_bytes());
+        bytes.and_then(|bytes| T::decode_all(bytes).ok()).unwrap_or_default()
+    }
+
+    pub(super) fn put_hidden(&mut self, key: &Key, content: Content) {
+        let version = self.version_at(self.applied + 1);
+        self.store.put_object(key, Object { content, deadline_ms: None }, version);
+    }
+
+    pub(super) fn put_hidden_value(&mut self, name: &'static str, value: &impl Wire) {
+        self.put_hidden(&hidden(name), Content::String(value.encoded().into()));
+    }
+
+    /// An unknown session up to this id has ended. One above it was never used in this shard.
+    pub(super) fn horizon(&self) -> u64 {
+        match self.standing() {
+            Some(it) if !it.is_first() => self.sessions.ended.max(self.hidden_value(HORIZON)),
+            _ => self.applied,
+        }
+    }
+
+    /// Stores the horizon, at the end of an entry that has ended sessions.
+    #[cold]
+    pub(in crate::fsm) fn store_horizon(&mut self) {
+        if self.standing().is_some_and(|it| !it.is_first()) {
+            self.put_hidden_value(HORIZON, &self.horizon());
+        }
+        self.sessions.ended = 0;
+    }
+}

@@ -1,0 +1,13 @@
+//! The state machine as one of several shards: the slots that it serves, and those that move.
+//!
+//! This folder applies what the log says. The module `shards` decides on moves and routing.
+//!
+//! | file | content |
+//! |---|---|
+//! | `hidden` | what a shard keeps in the hidden database |
+//! | `moves` | encoding and installing the slots that move |
+//! | `shard` | refusing commands on other slots, and applying a change of the map |
+
+mod hidden;
+pub(crate) mod moves;
+mod shard;

@@ -1,0 +1,246 @@
+//! The data of a move: how the source encodes its slots, and how the target installs them.
+//!
+//! A piece is a list of [`Record`]s. The target only stores the pieces, and installs them within the
+//! entry that makes it the owner. So no command ever sees a part of a value.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::hidden::hidden;
+use crate::collection::{Kind, Row, Rows};
+use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::fsm::data::item::Item;
+use crate::fsm::execution::execute::COMMAND_COST_BYTES;
+use crate::fsm::sessions::Summary;
+use crate::fsm::state::Fsm;
+use crate::mutants::{self, Mutant};
+use crate::request::Key;
+use crate::request::call::{Content, Object, put_shifted};
+use crate::request::key::MAX_TIME_MS;
+use crate::request::shards::{SLOTS, Slots, slot_of};
+
+/// A piece is full at this size. Each record counts for some bytes besides its content.
+const PIECE_BYTES: usize = 512 << 10;
+const RECORD_BYTES: usize = 64;
+
+/// The number of keys that one step visits, and of sessions in one record.
+const STEP_KEYS: u32 = 256;
+const RECORD_SESSIONS: usize = 64;
+
+/// The cursor of a scan at which a slot begins.
+pub(crate) fn cursor_at(slot: usize) -> u64 {
+    (slot as u64) << 32
+}
+
+/// The slot that a cursor is in.
+pub(crate) fn slot_at(cursor: u64) -> usize {
+    (cursor >> 32) as usize
+}
+
+/// The facts about a key.
+#[derive(Debug, Clone)]
+pub(super) struct Head {
+    name: Bytes,
+    version: u64,
+    /// The source's log time. What is left of a TTL then counts from the installation, because the
+    /// clocks of two logs differ. So a lock never ends early.
+    now_ms: u64,
+    deadline_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(super) enum Record {
+    String(Head, Bytes),
+    /// Some rows of a collection.
+    Rows(Head, Kind, Bytes),
+    /// The source's horizon, and all of its sessions from one id to another.
+    Sessions(u64, (u64, u64), Vec<Summary>),
+    /// The source's horizon and its highest version.
+    End(u64, u64),
+}
+
+wire_structs! { Head { name, version, now_ms, deadline_ms } }
+
+wire_enum! { Record, "unknown record of a move";
+    0 (Record::String(head, value)) head, value;
+    1 (Record::Rows(head, kind, rows)) head, kind, rows;
+    2 (Record::Sessions(horizon, ids, sessions)) horizon, ids, sessions;
+    3 (Record::End(horizon, version)) horizon, version;
+}
+
+pub(super) fn piece(number: u32) -> Key {
+    hidden(format!("piece {number}"))
+}
+
+pub(super) fn put_row(bytes: &mut Vec<u8>, row: Row) {
+    (row.encoded_len() as u32).encode(bytes);
+    row.encode(bytes);
+}
+
+pub(super) fn each_row(mut reader: Reader, mut see: impl FnMut(Row)) {
+    while let Ok(bytes) = reader.bytes() {
+        Row::decode(&bytes).into_iter().for_each(&mut see);
+    }
+}
+
+/// Encodes slots that their shard no longer serves. Only expiry can change them meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Departure {
+    cursor: u64,
+    /// The keys that were visited, and the number of rows of the first that are encoded.
+    keys: VecDeque<(Head, Content)>,
+    rank: usize,
+    /// The records that follow all keys, once those are encoded.
+    tail: Option<VecDeque<Record>>,
+}
+
+impl Departure {
+    /// Returns the next piece, unless the last one was returned.
+    pub fn next_piece(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Bytes> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        while bytes < PIECE_BYTES
+            && let Some(record) = self.next_record(fsm, slots)
+        {
+            bytes += match &record {
+                Record::String(head, it) | Record::Rows(head, _, it) => {
+                    RECORD_BYTES + head.name.len() + it.len()
+                }
+                record => record.encoded().len(),
+            };
+            records.push(record);
+        }
+        (!records.is_empty()).then(|| records.encoded().into())
+    }
+
+    fn next_record(&mut self, fsm: &Fsm, slots: &Slots) -> Option<Record> {
+        while self.keys.is_empty() {
+            let take = |item: Item| {
+                let (name, version) = (item.name().to_vec().into(), item.version());
+                let (Object { content, deadline_ms }, now_ms) = (item.object(), fsm.log_time_ms);
+                self.keys.push_back((Head { name, version, now_ms, deadline_ms }, content));
+            };
+            if !fsm.visit(slots, &mut self.cursor, take) {
+                return self.tail.get_or_insert_with(|| tail_of(fsm)).pop_front();
+            }
+        }
+        match self.keys.pop_front()? {
+            (head, Content::String(value)) => Some(Record::String(head, value)),
+            (head, Content::Rows(kind, rows)) => {
+                let (mut bytes, mut rest) = (Vec::new(), rows.range(self.rank..rows.len()));
+                while bytes.len() < PIECE_BYTES
+                    && let Some(row) = rest.next()
+                {
+                    put_row(&mut bytes, row);
+                }
+                self.rank = if rest.len() == 0 { 0 } else { rows.len() - rest.len() };
+                if self.rank > 0 {
+                    self.keys.push_front((head.clone(), Content::Rows(kind, rows.clone())));
+                }
+                Some(Record::Rows(head, kind, bytes.into()))
+            }
+        }
+    }
+}
+
+/// The sessions, the horizon and the version have to be of one moment.
+fn tail_of(fsm: &Fsm) -> VecDeque<Record> {
+    let (horizon, mut all, mut records) =
+        (fsm.horizon(), fsm.sessions.summaries(), VecDeque::new());
+    let mut next = Some(0);
+    while let Some(first) = next {
+        let some = Vec::from_iter(all.by_ref().take(RECORD_SESSIONS));
+        let last = some.last().map_or(u64::MAX, |it| it.id);
+        records.push_back(Record::Sessions(horizon, (first, last), some));
+        next = last.checked_add(1);
+    }
+    records.push_back(Record::End(horizon, fsm.version_at(fsm.applied)));
+    records
+}
+
+impl Fsm {
+    /// Shows some keys of these slots, and advances the cursor. Returns false behind the last slot.
+    pub(crate) fn visit(&self, slots: &Slots, cursor: &mut u64, mut see: impl FnMut(Item)) -> bool {
+        let ahead = slots.ranges().iter().find(|it| it.end > slot_at(*cursor));
+        let Some(start) = ahead.map(|it| cursor_at(it.start).max(*cursor)) else { return false };
+        let (next, _) = self.store.scan(0, start, STEP_KEYS, |item| {
+            if slots.has(slot_of(item.name())) {
+                see(item);
+            }
+            false
+        });
+        *cursor = if next == 0 { cursor_at(SLOTS) } else { next };
+        true
+    }
+
+    /// Deletes the keys of the lost slots, and installs the pieces of the gained ones. Returns the
+    /// highest version of their source, or `None` if it pauses.
+    pub(super) fn exchange_keys(
+        &mut self,
+        lost: &Slots,
+        gained: Option<&Slots>,
+        max_bytes: usize,
+    ) -> Option<u64> {
+        let mut at = self.unfinished.as_ref().map(|entry| entry.exchange).unwrap_or_default();
+        if mutants::on(Mutant::MovedKeysStay) {
+            at.cursor = cursor_at(SLOTS);
+        }
+        loop {
+            let mut names = Vec::new();
+            if self.visit(lost, &mut at.cursor, |item| names.push(item.name().to_vec())) {
+                names.iter().for_each(|name| _ = self.store.remove(0, name));
+                self.last_work_bytes += names.len() * COMMAND_COST_BYTES;
+            } else if let Some((slots, item)) = gained.zip(self.store.find(&piece(at.pieces))) {
+                let bytes = item.value_bytes();
+                self.last_work_bytes += 2 * bytes.len();
+                self.store.hide_from_walk(slots);
+                for record in Vec::decode_all(bytes).unwrap_or_default() {
+                    self.install(record, &mut at.version);
+                }
+                at.pieces += 1;
+            } else {
+                return Some(at.version);
+            }
+            if let Some(entry) =
+                self.unfinished.as_mut().filter(|_| self.last_work_bytes >= max_bytes)
+            {
+                entry.exchange = at;
+                return None;
+            }
+        }
+    }
+
+    fn install(&mut self, record: Record, highest_version: &mut u64) {
+        let (now_ms, key) = (self.log_time_ms, |head: &Head| Key::new(head.name.clone()));
+        let shift = |head: &Head, ms: u64| {
+            now_ms.saturating_add(ms.saturating_sub(head.now_ms)).clamp(1, MAX_TIME_MS)
+        };
+        let (head, content) = match record {
+            Record::String(head, value) => (head, Content::String(value)),
+            Record::Rows(head, kind, bytes) => {
+                let mut rows = match self.store.lend(&key(&head), 0).map(|it| it.content) {
+                    Some(Content::Rows(_, rows)) => rows,
+                    _ if kind == Kind::String => Rows::empty_tree(),
+                    _ => Rows::default(),
+                };
+                each_row(Reader::new(bytes), |row| match kind {
+                    Kind::Hash => put_shifted(&mut rows, row, |ms| shift(&head, ms)),
+                    _ => _ = rows.put(row.name, row.value),
+                });
+                (head, Content::Rows(kind, rows))
+            }
+            Record::Sessions(..) if mutants::on(Mutant::SessionsNotMoved) => return,
+            Record::Sessions(horizon, ids, theirs) => {
+                let (horizons, used) = ([self.horizon(), horizon], (self.applied + 1, now_ms));
+                return self.sessions.unite(ids, theirs, horizons, used, &self.limits.sessions);
+            }
+            Record::End(horizon, version) => {
+                (self.sessions.ended, *highest_version) =
+                    (self.sessions.ended.max(horizon), version);
+                return self.sessions.evict_all(&self.limits.sessions, self.format);
+            }
+        };
+        let deadline_ms = head.deadline_ms.map(|ms| shift(&head, ms));
+        self.store.put_object(&key(&head), Object { content, deadline_ms }, head.version);
+    }
+}

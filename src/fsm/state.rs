@@ -1,0 +1,273 @@
+//! The state, and what can be read from it without executing a command.
+
+use std::sync::Arc;
+
+use super::data::store::Store;
+use super::data::{hash, item};
+use super::entries::limits::Limits;
+use super::entries::memory::MemorySettings;
+use super::execution::execute::Progress;
+use super::sessions::Sessions;
+use crate::acl::Users;
+use crate::format::Format;
+use crate::request::event::Event;
+use crate::request::notification::Classes;
+use crate::request::tracking::Writer;
+use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
+
+/// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
+/// use the same number, so changing it means changing the format of the log.
+pub const MAX_EXPIRED_PER_ENTRY: usize = 64;
+
+/// Combines the salted hash of all keys with the rest of a state.
+pub(super) fn contents_hash(
+    keys: u64,
+    users: &Users,
+    sessions: &Sessions,
+    (now_ms, offset_ms): (u64, i64),
+    (memory, election_timeout): (Option<MemorySettings>, Option<ElectionTimeout>),
+    format: Format,
+) -> u64 {
+    let keys = keys ^ users.hash() ^ offset_ms.cast_unsigned() ^ memory.map_or(0, |it| it.hash());
+    let keys = keys ^ election_timeout.map_or(0, |it| hash::words([it.millis().into(), 0, 0, 0]));
+    hash::words([keys, sessions.state_hash(), now_ms, format.0.into()])
+}
+
+/// An entry that is applied in part.
+#[derive(Debug)]
+pub(super) struct Unfinished {
+    pub hash_before: u64,
+    pub keys_before: u64,
+    pub memory_bytes_before: u64,
+    /// The number of recorded events that belong to earlier entries.
+    pub events_before: usize,
+    pub progress: Progress,
+    pub exchange: Exchange,
+    /// The write of a session whose reply has to be kept for retries.
+    pub record_as: Option<SessionStamp>,
+}
+
+/// The progress of an entry that deletes and installs slots.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Exchange {
+    pub cursor: u64,
+    pub pieces: u32,
+    pub version: u64,
+}
+
+/// The state after applying the log up to some index.
+#[derive(Debug)]
+pub struct Fsm {
+    pub(super) limits: Limits,
+    pub(super) format: Format,
+    pub(super) applied: u64,
+    pub(super) log_time_ms: u64,
+    pub(super) wall_offset_ms: i64,
+    pub(super) memory_settings: Option<MemorySettings>,
+    pub(super) election_timeout: Option<ElectionTimeout>,
+    pub(super) store: Store,
+    pub(super) sessions: Sessions,
+    pub(super) users: Arc<Users>,
+    pub(super) unfinished: Option<Unfinished>,
+    pub(super) last_work_bytes: usize,
+    pub(super) last_expired_count: usize,
+}
+
+impl Fsm {
+    /// The empty state before the first entry.
+    pub fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            format: Format::V1,
+            applied: 0,
+            log_time_ms: 0,
+            wall_offset_ms: 0,
+            memory_settings: None,
+            election_timeout: None,
+            store: Store::default(),
+            sessions: Sessions::default(),
+            users: Arc::default(),
+            unfinished: None,
+            last_work_bytes: 0,
+            last_expired_count: 0,
+        }
+    }
+
+    /// The cluster format at the last applied entry.
+    pub fn format(&self) -> Format {
+        self.format
+    }
+
+    /// The users at the last applied entry.
+    pub fn users(&self) -> &Arc<Users> {
+        &self.users
+    }
+
+    /// How long the last entry, or its last part, took to apply, given as the number of bytes that
+    /// could be copied in the same time. It includes the values that were read or copied, and a
+    /// fixed amount for each command and each expired key.
+    pub fn last_work_bytes(&self) -> usize {
+        self.last_work_bytes
+    }
+
+    /// The number of expired keys that the last entry removed.
+    pub fn last_expired_count(&self) -> usize {
+        self.last_expired_count
+    }
+
+    /// Loads keys that will be used next into the processor's caches; see [`Expected`].
+    pub fn prefetch(&self, keys: &Expected) {
+        self.store.prefetch(keys);
+    }
+
+    /// Whether an entry is applied in part.
+    pub fn is_applying(&self) -> bool {
+        self.unfinished.is_some()
+    }
+
+    /// The index of the last applied entry, or 0 before the first.
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    /// The current log time, in milliseconds since 1970.
+    pub fn log_time_ms(&self) -> u64 {
+        self.log_time_ms
+    }
+
+    /// The wall clock minus log time, in milliseconds, as the cluster has agreed on it.
+    pub fn wall_offset_ms(&self) -> i64 {
+        self.wall_offset_ms
+    }
+
+    /// The memory settings of the cluster; `None` in format 1, and until a leader has proposed any.
+    pub fn memory_settings(&self) -> Option<MemorySettings> {
+        self.memory_settings
+    }
+
+    /// The election timeout of the cluster; `None` unless an operator has set one.
+    pub fn election_timeout(&self) -> Option<ElectionTimeout> {
+        self.election_timeout
+    }
+
+    /// The earliest deadline of all keys. If it is not after the current log time, expired keys are
+    /// left, and the next entry removes some of them.
+    pub fn next_deadline_ms(&self) -> Option<u64> {
+        self.store.next_deadline_ms().map(|ms| ms.saturating_add(self.store.grace_ms))
+    }
+
+    /// Returns a random key with its database, if both `numbers` are random. With `is_volatile`,
+    /// only keys with a deadline are considered. All keys are about equally likely.
+    pub fn choose(&self, numbers: [u64; 2], is_volatile: bool) -> Option<(u8, item::Item<'_>)> {
+        self.store.choose(numbers, is_volatile)
+    }
+
+    /// Whether [`Fsm::choose`] has a key to choose from.
+    pub(crate) fn has_evictable_keys(&self, is_volatile: bool) -> bool {
+        if is_volatile { self.store.has_volatile_keys() } else { self.store.totals().keys > 0 }
+    }
+
+    /// The number of entries that it takes to remove what has expired at a log time. It is an
+    /// estimate if many collections have expired members.
+    pub(crate) fn entries_to_expire(&self, at_ms: u64) -> usize {
+        let now_ms = at_ms.saturating_sub(self.store.grace_ms);
+        let due = self.store.count_due_keys(now_ms).max(self.store.estimate_due_members(now_ms));
+        due.div_ceil(MAX_EXPIRED_PER_ENTRY)
+    }
+
+    /// The hash of a key's name, with the cluster's secret.
+    pub fn name_hash(&self, name: &[u8]) -> u64 {
+        self.store.hasher().name_hash(name)
+    }
+
+    /// Finds a key, even if it has expired but is not removed yet.
+    pub fn find(&self, key: &Key) -> Option<item::Item<'_>> {
+        self.store.find(key)
+    }
+
+    /// The number of keys, including expired keys that are not removed yet.
+    pub fn keys(&self) -> u64 {
+        self.unfinished.as_ref().map_or_else(|| self.store.totals().keys, |entry| entry.keys_before)
+    }
+
+    /// The number of sessions, including expired ones that are not removed yet.
+    pub fn sessions(&self) -> usize {
+        self.sessions.count()
+    }
+
+    /// The id of the user who has opened a session.
+    pub fn owner_of_session(&self, id: u64) -> Option<u64> {
+        self.sessions.owner_of(id)
+    }
+
+    /// Whether a write of a session may have been executed already.
+    pub fn is_retry(&self, stamp: SessionStamp) -> bool {
+        self.sessions.knows(stamp)
+    }
+
+    /// The memory that sessions take.
+    pub fn sessions_bytes(&self) -> u64 {
+        self.sessions.memory_bytes()
+    }
+
+    /// The memory that keys and sessions take. It is computed from the state by a formula, so it is
+    /// the same on all nodes. The result is close to what the allocator really uses, and not lower.
+    pub fn memory_bytes(&self) -> u64 {
+        match &self.unfinished {
+            Some(entry) => entry.memory_bytes_before,
+            None => self.store.totals().memory_bytes + self.sessions.memory_bytes(),
+        }
+    }
+
+    /// About the size of a snapshot before compression, rounded down to whole MiB. There, a key has
+    /// a third of its overhead.
+    pub(crate) fn snapshot_bytes(&self) -> u64 {
+        self.memory_bytes().saturating_sub(self.keys() * (item::OVERHEAD_BYTES * 2 / 3)) >> 20 << 20
+    }
+
+    /// Whether an import follows its source, so that no key may expire.
+    pub(crate) fn follows_source(&self) -> bool {
+        self.store.grace_ms > 0
+    }
+
+    /// Whether an import has begun and not ended. Eviction could then take half of a collection.
+    pub(crate) fn is_importing(&self) -> bool {
+        self.store.is_importing
+    }
+
+    /// The keyspace notifications that the cluster sends.
+    pub fn notified_classes(&self) -> Classes {
+        self.store.classes
+    }
+
+    /// Names the client of the next entry in the events.
+    pub fn set_writer(&mut self, writer: Option<Writer>) {
+        if std::mem::replace(&mut self.store.writer, writer).is_some() {
+            self.store.events.emit(|| Event::Writer(None));
+        }
+    }
+
+    /// The hash of all keys, sessions, users, log time and its offset, the settings, the cluster
+    /// format and the secret.
+    pub fn contents_hash(&self) -> u64 {
+        if let Some(entry) = &self.unfinished {
+            return entry.hash_before;
+        }
+        let keys = self.store.totals().hash ^ self.store.hasher().salt();
+        let time = (self.log_time_ms, self.wall_offset_ms);
+        let settings = (self.memory_settings, self.election_timeout);
+        contents_hash(keys, &self.users, &self.sessions, time, settings, self.format)
+    }
+
+    /// The hash that nodes compare at the same index. It also covers the members of the cluster,
+    /// which this module doesn't know, by `membership_hash`.
+    pub fn state_hash(&self, membership_hash: u64) -> u64 {
+        hash::words([self.contents_hash(), membership_hash, hash::VERSION, 0])
+    }
+
+    /// Frees memory of cleared databases, about as much as `budget_keys` keys take. Returns whether
+    /// there is more to free.
+    pub fn reclaim(&mut self, budget_keys: usize) -> bool {
+        self.store.reclaim(budget_keys)
+    }
+}
