@@ -1,5 +1,7 @@
 //! The front end's interface to the network, and its implementation for TCP. Only a poll waits.
 
+#![expect(unsafe_code, reason = "a socket reads into memory that is not initialised")]
+
 use std::io::{self, ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener as StdListener};
 use std::os::fd::AsRawFd;

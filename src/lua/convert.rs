@@ -5,6 +5,8 @@
 //! # Safety
 //! Each function takes a guarded state inside a protected call, and can raise an error.
 
+#![expect(unsafe_code, reason = "values are converted through the C API of Lua")]
+
 use std::borrow::Cow;
 use std::ffi::{CStr, c_int};
 use std::ops::Range;

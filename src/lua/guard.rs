@@ -3,6 +3,8 @@
 //! Once a script is stopped, every further instruction raises an error, so `pcall` can't save it.
 //! Lua raises errors by `longjmp`. No Rust frame that it passes may own a value with a destructor.
 
+#![expect(unsafe_code, reason = "the allocator and the hook are set through the C API of Lua")]
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::ptr::null_mut;

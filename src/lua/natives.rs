@@ -3,6 +3,8 @@
 //! Those that raise errors use the C API, because a script expects a string or a table where
 //! `mlua` would raise userdata.
 
+#![expect(unsafe_code, reason = "errors are raised through the C API of Lua")]
+
 use std::cell::Cell;
 use std::ffi::{CStr, c_int};
 

@@ -1,5 +1,7 @@
 //! A Lua state in which scripts reach only their host, and can't affect each other.
 
+#![expect(unsafe_code, reason = "a script is called through the C API of Lua")]
+
 use std::ffi::CStr;
 use std::rc::Rc;
 

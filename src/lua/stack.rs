@@ -3,6 +3,8 @@
 //! The stack lives as long as its Lua state. It suspends for each command, and when its time in this
 //! turn is over. It is never dropped while Lua has frames on it.
 
+#![expect(unsafe_code, reason = "a run keeps a pointer to the yielder of its coroutine")]
+
 use std::cell::Cell;
 use std::ptr::NonNull;
 use std::rc::Rc;

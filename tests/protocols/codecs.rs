@@ -1,6 +1,8 @@
 //! Properties that hold for every codec. There are no sockets: a state machine executes the
 //! requests at once.
 
+#![expect(unsafe_code, reason = "memory is counted by a global allocator")]
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 

@@ -3,6 +3,8 @@
 //! A standard codec wouldn't do: strings are any bytes, numbers are those of C, and scripts see
 //! the texts of errors.
 
+#![expect(unsafe_code, reason = "numbers are read by `strtod`, as in Redis")]
+
 use std::cell::Cell;
 use std::ffi::c_char;
 use std::rc::Rc;

@@ -1,5 +1,7 @@
 //! The library `cmsgpack`. As in Redis, it knows neither binary values nor extensions.
 
+#![expect(unsafe_code, reason = "values are unpacked through the C API of Lua")]
+
 use std::ffi::{CStr, c_int};
 use std::rc::Rc;
 

@@ -8,6 +8,8 @@
 //! Lua raises an error with `longjmp`, so no function that it calls here may own a value with a
 //! destructor. Lua gives each of them 20 free slots on the stack, and they use at most four.
 
+#![expect(unsafe_code, reason = "these functions use the C API of Lua")]
+
 use std::ffi::c_int;
 
 use mlua::ffi::*;

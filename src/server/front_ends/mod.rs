@@ -28,6 +28,7 @@ pub(super) enum FrontEnds {
 
 impl FrontEnds {
     /// Starts threads for the front ends, unless there is only one.
+    #[expect(unsafe_code, reason = "tokio has to be promised that a descriptor stays open")]
     pub fn start(frontends: Vec<Frontend>) -> io::Result<Self> {
         let [only] = match <[_; 1]>::try_from(frontends) {
             Ok(only) => only,

@@ -8,6 +8,8 @@
 //! shared by the front end, the log and the links, and any of them may drop the last reference in
 //! the event loop. The allocator is the one place that sees all these cases.
 
+#![expect(unsafe_code, reason = "an allocator works on raw pointers")]
+
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -75,11 +77,13 @@ impl Allocator {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe { if is_small(layout) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the caller keeps the contract of this function, which is the same.
         unsafe {
             if is_small(layout) {
                 MiMalloc.alloc_zeroed(layout)
@@ -91,6 +95,8 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller promises that the new size makes a valid layout, and the old layout
+        // names the block's owner. A copy goes to a new block, and fits both.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
             match (is_small(layout), is_small(wanted)) {
@@ -111,6 +117,7 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         if is_small(layout) {
+            // SAFETY: a block with a small layout has come from mimalloc.
             return unsafe { MiMalloc.dealloc(block, layout) };
         }
         let block = Unused(block, layout);

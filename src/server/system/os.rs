@@ -1,5 +1,7 @@
 //! All calls that differ between operating systems, with portable alternatives.
 
+#![expect(unsafe_code, reason = "some system calls are reached only through the C library")]
+
 use std::fs::File;
 use std::io;
 use std::sync::atomic::AtomicBool;

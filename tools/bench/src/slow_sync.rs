@@ -2,6 +2,8 @@
 //! `SYNC_DELAY_US=50-500`, each is delayed by a random time from 50 to 500 microseconds. Unlike a
 //! slow file system, it needs no privileges and takes no processor time.
 
+#![expect(unsafe_code, reason = "this library replaces functions of the C library")]
+
 use std::ffi::{CStr, c_int, c_void};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
