@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::{fs, io};
 
-use clap::error::ErrorKind::Io;
+use clap::error::ErrorKind::{DisplayHelp, Io, UnknownArgument};
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, Command, FromArgMatches};
 use clap_complete::Shell;
@@ -24,7 +24,8 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
         generate(command, dir.as_ref()).map_err(|it| clap::Error::raw(Io, failed(it)))?;
         std::process::exit(0);
     }
-    let is_short = args.iter().any(|arg| arg == "-h");
+    let options = args.split(|arg| arg == "--").next().unwrap_or_default();
+    let is_short = options.iter().any(|arg| arg == "-h");
     let has_subcommand = args.get(1).is_some_and(|arg| command.find_subcommand(arg).is_some());
     let variable = |flag: &Arg| flag.get_env().and_then(std::env::var_os);
     let secret = |it: OsString| Some(it.display().to_string()).filter(|it| has_password(it));
@@ -41,8 +42,26 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
         flag.hide_env(is_short).hide_default_value(hides_values).hide_possible_values(hides_values)
     };
     let command = command.max_term_width(100).mut_args(adjust);
-    let matches = command.try_get_matches_from(args);
+    let matches = command.try_get_matches_from(args).map_err(|it| unless_false_help(it, options));
     T::from_arg_matches_mut(&mut matches.map_err(|error| without_secrets(error, &secrets))?)
+}
+
+/// Replaces the help by an error, if it was caused by a word that only begins with `-h`. clap reads
+/// `-hourly` as a row of short options, so a script would get the exit code 0 without any effect.
+fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
+    let has_help_option = options.iter().any(|word| word == "-h" || word == "--help");
+    let ends_with_help = options.last().is_some_and(|word| word == "-help");
+    if error.kind() != DisplayHelp || has_help_option || ends_with_help {
+        return error;
+    }
+    // The subcommand `help` needs no option.
+    if !options.iter().any(|word| word.as_encoded_bytes().starts_with(b"-h")) {
+        return error;
+    }
+    // The word isn't shown, because it may be an address with a password.
+    let text = "a word that begins with -h is no option: write -h alone for help, or put -- before \
+                a key or a name that begins with a dash\n";
+    clap::Error::raw(UnknownArgument, text)
 }
 
 /// Writes the man pages and completions of a program below `share`, where `man` and the shells look

@@ -512,6 +512,8 @@ fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
         ("set k '-'", "-"),
         ("set k '-- x' --ttl '1h'", "-- x"),
         ("set k -- '-h'", "-h"),
+        ("set k -h", "-h"),
+        ("set k '-hot' --ttl 1h", "-hot"),
         ("cas k -5 --old='old one'", "-5"),
     ] {
         assert_eq!(list(line).stdout, format!("OK\nOK\n{value}\n"), "{line}");
@@ -523,7 +525,11 @@ fn a_line_stores_what_was_meant_or_is_refused_with_its_number() {
         "set k a='b'",
         "del 'j''k'",
         "set k -",
-        "set k -h",
+        "set k --help",
+        "set k v -h",
+        "set -h v",
+        "del -hot",
+        "del k -x '--key-hex'",
         "del '--help'",
         "del k '--'",
         "backup --check -",
@@ -593,7 +599,7 @@ fn the_history_is_private_and_has_no_passwords() {
     prompt.env_clear().env("CACHECLI_ADDR", &fakes[0].address).env("TERM", "dumb");
     prompt.env("HOME", home.path());
     let lines = "AUTH pw\nacl setuser a >pw\nhello 3 auth a pw\npw\npasswd pw\nauth 'pw\n\
-                 get a --password pw\nget a\nstatus -a pw\nquit\n";
+                 get a --password pw\nget a\nstatus -a pw\ndel b -a pw\nquit\n";
     run_with(prompt, lines.as_bytes());
     let mut piped = command(&fakes[0].address, &[]);
     piped.env("HOME", home.path());
@@ -612,4 +618,73 @@ fn a_node_does_not_pass_for_a_lost_member_with_its_name_and_address() {
     assert_eq!(["follower", "unreachable"].map(|it| rows.matches(it).count()), [2, 1], "{rows}");
     let ran = run(&fakes, &["can-stop", "n3"]);
     assert!(ran.code == 4 && ran.stderr.contains("0009 at"), "{ran:?}");
+}
+
+#[test]
+fn a_word_with_one_dash_after_the_key_is_data() {
+    let fakes = cluster(1);
+    for value in ["-h", "-hot", "-help", "-V", "-a", "-1", "-@all"] {
+        assert_eq!(prints(&fakes, &["set", "k", value, "--ttl", "1h"], 0), "OK\n");
+        assert_eq!(prints(&fakes, &["get", "k", "--output", "raw"], 0), value);
+    }
+    prints(&fakes, &["cas", "k", "-h", "--old", "-@all"], 0);
+    prints(&fakes, &["cas", "k", "-x", "--old"], 2);
+    prints(&fakes, &["set", "--", "-h", "v"], 0);
+    assert_eq!(prints(&fakes, &["mget", "k", "-h", "--output=raw"], 0), "k\t-h\n-h\tv\n");
+    assert_eq!(prints(&fakes, &["del", "k", "-h"], 0), "2 removed\n");
+}
+
+/// The help has the exit code 0, by which a script would take its command for done.
+#[test]
+fn the_help_is_printed_only_if_it_was_asked_for() {
+    let fakes = cluster(1);
+    let run = |line: &str| run(&fakes, &line.split(' ').collect::<Vec<_>>());
+    for line in [
+        "-h",
+        "-help",
+        "-h hset",
+        "help set",
+        "set -h",
+        "get k -h",
+        "hset -h",
+        "call -h",
+        "hset --db 1 -h",
+        "acl setuser -h",
+        "hset k -f --help",
+        "backup file -h",
+    ] {
+        let ran = run(line);
+        assert!(ran.code == 0 && ran.stdout.contains("Usage:"), "{line}: {ran:?}");
+    }
+    for line in [
+        "get -hot",
+        "get k -hot",
+        "set -help v",
+        "set -h v",
+        "hset -h f v",
+        "hset -hot f -v",
+        "leave -host",
+        "-a secret hset k f v",
+        "hset -a secret k -v",
+        "hset k f -v --unknown",
+    ] {
+        let ran = run(line);
+        assert_eq!((ran.code, &*ran.stdout), (2, ""), "{line}: {ran:?}");
+    }
+}
+
+#[test]
+fn data_that_looks_like_a_login_of_redis_cli_gets_a_warning() {
+    let fakes = cluster(1);
+    for (line, warns) in
+        [("del k -a sesame", true), ("del k -- -a sesame", false), ("del k -a", false)]
+    {
+        let as_arguments = run(&fakes, &line.split(' ').collect::<Vec<_>>());
+        let in_prompt = run_with(command(&fakes[0].address, &[]), line.as_bytes());
+        for ran in [as_arguments, in_prompt] {
+            assert_eq!(ran.stdout, "0 removed\n", "{line}: {ran:?}");
+            assert_eq!(ran.stderr.contains("sent as data"), warns, "{line}: {ran:?}");
+            assert!(!ran.stderr.contains("sesame"), "{line}: {ran:?}");
+        }
+    }
 }

@@ -261,3 +261,24 @@ fn cachecli_and_http_run_any_command_within_the_rights_of_their_user() {
         assert_eq!(&http(&address, &format!("POST /v1/commands/{path}"), login)[..3], status);
     }
 }
+
+#[test]
+fn cachecli_sends_words_with_one_dash_in_their_order() {
+    let cluster = Cluster::one(&[]);
+    let lines = "rpush 70 -h '-hset' --key-hex\nlrange p 0 -1\n";
+    std::fs::write(cluster.dir.path().join("lines"), lines).unwrap();
+    for (line, expected) in [
+        ("acl setuser shop on nopass ~* -@all +@hash -hset", "OK"),
+        ("acl dryrun shop hset k f v", "no permissions"),
+        ("acl dryrun shop hget k f", "OK"),
+        ("zadd z -1 m -inf -h", "2"),
+        ("zrangebyscore z -inf --stale +inf", "-h\nm"),
+        ("--db 1 rpush l -h - --timeout-ms 9000 -1e-3 x -- --db -V", "6"),
+        ("call lrange --db=1 l 0 -1", "-h\n-\n-1e-3\nx\n--db\n-V"),
+        ("increx n BYFLOAT -1e-3 LBOUND -inf", "-0.001"),
+        ("echo -1", "-1"),
+        ("<lines", "2\n-h\n-hset"),
+    ] {
+        cli(&cluster, line, 0, expected);
+    }
+}

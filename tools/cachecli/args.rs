@@ -1,6 +1,5 @@
 //! The command line: options, commands and their help. The prompt takes the same commands.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use clap::{
     Arg, ArgMatches, Args as Group, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum,
 };
 use raftcache::client::{Trust, without_scheme};
+use raftcache::command_line;
 use raftcache::format::LONG_VERSION;
-use raftcache::protocol::{calls, resp};
 use raftcache::request::operation;
 use raftcache::units::{self, duration};
 
@@ -22,7 +21,7 @@ use crate::export::Export;
 use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
-use crate::shards;
+use crate::{data_words, shards};
 
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
@@ -35,6 +34,9 @@ const NO_LOGIN: &str = "an address has no login: use --user and CACHECLI_PASSWOR
 pub struct Args {
     #[command(flatten)]
     pub options: Options,
+    /// Whether the command's data looks like a login of `redis-cli`.
+    #[arg(skip)]
+    pub may_have_password: bool,
     #[command(subcommand)]
     pub command: Option<Command>,
 }
@@ -42,24 +44,10 @@ pub struct Args {
 impl Args {
     /// Reads the command line and the variables.
     pub fn read() -> Result<Self, clap::Error> {
-        let (program, mut args) = (Self::command(), std::env::args_os().collect());
-        imply_call(&program, &mut args);
-        raftcache::command_line::parse(crate::help::arrange(program), &args)
-    }
-}
-
-/// Puts `call` before a command of Redis that stands where one of `program` is expected.
-pub fn imply_call(program: &clap::Command, args: &mut Vec<OsString>) {
-    /// Only options come before a command, and all of them together have fewer words.
-    const MAX_POSITION: usize = 64;
-    let is_call = |(i, word): (usize, &OsString)| {
-        let error = || program.clone().try_get_matches_from(&args[..=i]).err().map(|it| it.kind());
-        resp::find_declaration(word.as_encoded_bytes()).is_some_and(|it| !calls::needs_resp(it))
-            && error() == Some(ErrorKind::InvalidSubcommand)
-    };
-    let unknown = args.iter().take_while(|word| program.find_subcommand(word).is_none());
-    if let Some(position) = unknown.take(MAX_POSITION).enumerate().position(is_call) {
-        args.insert(position, "call".into());
+        let program = Self::command();
+        let arranged = data_words::arrange(&program, std::env::args_os().collect())?;
+        let args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
+        Ok(Self { may_have_password: arranged.may_have_password, ..args })
     }
 }
 
@@ -165,6 +153,9 @@ pub struct Line {
     /// Whether a word is `-` without quotes, which as a value means standard input.
     #[arg(skip)]
     pub has_bare_dash: bool,
+    /// Whether the command's data looks like a login of `redis-cli`.
+    #[arg(skip)]
+    pub may_have_password: bool,
     #[command(subcommand)]
     pub command: Command,
 }
@@ -270,9 +261,9 @@ pub enum Command {
     Operation(Words),
     /// Run any command of Redis; `call` is optional: hset user:1 name Ada
     ///
-    /// `command list` names the commands. Put -- before a word that looks like an option, such as
-    /// -inf. `scan` without a cursor lists all keys. A script is never sent twice: if its reply is
-    /// lost, the exit code is 5.
+    /// `command list` names the commands. After the first argument, a word with one dash is data,
+    /// such as -inf or -h. Put -- before any other word that looks like an option. `scan` without a
+    /// cursor lists all keys. A script is never sent twice: if its reply is lost, the exit code is 5.
     Call {
         /// The command and its arguments
         #[arg(required = true, allow_negative_numbers = true, value_parser = raw_bytes())]
@@ -417,7 +408,7 @@ impl Subcommand for Words {
             let words = Arg::new("WORDS").num_args(0..).allow_negative_numbers(true);
             clap::Command::new(definition.declaration.name)
                 .about(definition.declaration.summary.trim_end_matches('.'))
-                .after_help("Put -- before the words if one looks like an option, such as -inf.")
+                .after_help("Put -- before a key that begins with a dash.")
                 .arg(words.value_parser(raw_bytes()).help(definition.usage))
         }))
     }

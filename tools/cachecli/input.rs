@@ -15,8 +15,9 @@ use raftcache::client::Error;
 use raftcache::protocol::Limits;
 use raftcache::{command_line, request};
 
-use crate::args::{Command, Line, imply_call, with_tip};
+use crate::args::{Command, Line, with_tip};
 use crate::commands::Failure;
+use crate::data_words::{self, Arranged};
 
 const OPEN_QUOTE: &str = "a quote is not closed";
 const INNER_QUOTE: &str =
@@ -35,21 +36,21 @@ struct Word {
 pub fn parse(line: &[u8]) -> Result<Line, clap::Error> {
     let refusal = |reason| clap::Error::raw(ErrorKind::InvalidValue, format!("{reason}\n"));
     let words = split(line).map_err(refusal)?;
-    let mut texts: Vec<_> = words.iter().map(|word| word.text.clone()).collect();
+    let texts = words.iter().map(|word| word.text.clone()).collect();
     let program = Line::command();
-    imply_call(&program, &mut texts);
+    let Arranged { args: texts, may_have_password } = data_words::arrange(&program, texts)?;
     let values = LazyCell::new(|| values_in(&texts));
     let mut quoted_dashes =
         words.iter().filter(|it| it.is_quoted && it.text.as_encoded_bytes().starts_with(b"-"));
     match command_line::parse::<Line>(program, &texts) {
         Err(error) if error.use_stderr() => Err(with_tip(error)),
         _ if quoted_dashes.any(|word| !values.contains(&word.text)) => Err(refusal(LIKE_OPTION)),
-        // `set -h` asks for help, but `set k -h` must not succeed without storing anything.
+        // `set -h` asks for help, but `set k --help` must not succeed without storing anything.
         Err(_) if words.len() > 2 => Err(refusal(LIKE_OPTION)),
         Err(help) => Err(help),
         Ok(line) => {
             let has_bare_dash = words.iter().any(|word| !word.is_quoted && word.text == "-");
-            Ok(Line { has_bare_dash, ..line })
+            Ok(Line { has_bare_dash, may_have_password, ..line })
         }
     }
 }

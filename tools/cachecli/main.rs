@@ -12,6 +12,7 @@ mod bench;
 mod can_stop;
 mod cert;
 mod commands;
+mod data_words;
 mod diagnosis;
 mod export;
 mod failover;
@@ -50,6 +51,9 @@ fn main() -> ExitCode {
         .expect("a runtime with one thread can always be built");
     let mut session = commands::Session::new(&args.options);
     let Some(mut command) = args.command else { return prompt::run(&runtime, &mut session).into() };
+    if args.may_have_password {
+        eprintln!("{}", data_words::PASSWORD_WARNING);
+    }
     let read = input::read_value(&mut command, false);
     match read.and_then(|()| runtime.block_on(session.run(command))) {
         Ok(shown) => shown.print(args.options.output).into(),

@@ -11,9 +11,9 @@ use rustyline::DefaultEditor;
 use rustyline::error::ReadlineError;
 use tokio::runtime::Runtime;
 
-use crate::args::Command;
+use crate::args::{Command, Line};
 use crate::commands::Session;
-use crate::input;
+use crate::{data_words, input};
 
 /// The exit code for a line that is no valid command.
 const WRONG_USAGE: u8 = 2;
@@ -99,12 +99,15 @@ fn is_quit(line: &[u8]) -> bool {
 /// Commands for administrators, such as ACL SETUSER, take passwords. People also type AUTH, paste a
 /// password by accident, or try `passwd secret` and `status -a secret`.
 fn may_hold_password(line: &str) -> bool {
-    match input::parse(line.as_bytes()).map(|line| line.command) {
-        Ok(Command::Call { words, .. }) => declaration_of(&words).is_none_or(|it| {
+    let Ok(Line { command, may_have_password: false, .. }) = input::parse(line.as_bytes()) else {
+        return true;
+    };
+    match command {
+        Command::Call { words, .. } => declaration_of(&words).is_none_or(|it| {
             it.is_in(Category::Admin) || needs_resp(it) || matches!(it.name, "acl" | "config")
         }),
-        Ok(Command::Import(_)) => line.contains('@'),
-        parsed => parsed.is_err(),
+        Command::Import(_) => line.contains('@'),
+        _ => false,
     }
 }
 
@@ -127,6 +130,9 @@ fn execute(runtime: &Runtime, session: &mut Session, line: &[u8]) -> u8 {
                     input::read_value(&mut line.command, !std::io::stdin().is_terminal())
             {
                 return failure.print(output);
+            }
+            if line.may_have_password {
+                eprintln!("{}", data_words::PASSWORD_WARNING);
             }
             let always_hex = session.options.key_hex;
             session.options.key_hex |= line.key_hex;
