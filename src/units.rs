@@ -1,4 +1,4 @@
-//! Durations and sizes as people write them: `500ms`, `10s`, `1h30m`, `512m`, `1gb`.
+//! Durations and sizes as people write them: `500ms`, `10s`, `1h30m`, `512m`, `1gb`, `4Gi`.
 //!
 //! Flags of both programs and the `ttl` of HTTP requests are read by these functions, so a
 //! value that works in one place works in all.
@@ -8,8 +8,8 @@ use std::time::Duration;
 const MILLISECONDS: [(&str, u64); 6] =
     [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000), ("", 1000)];
 
-/// As in Redis' configuration: `k` is 1,000 and `kb` is 1,024. `KiB` is `kb`.
-const BYTES: [(&str, u64); 11] = [
+/// As in Redis' configuration: `k` is 1,000 and `kb` is 1,024. `KiB` and Kubernetes' `Ki` are `kb`.
+const BYTES: [(&str, u64); 16] = [
     ("", 1),
     ("b", 1),
     ("k", 1000),
@@ -21,6 +21,11 @@ const BYTES: [(&str, u64); 11] = [
     ("kib", 1 << 10),
     ("mib", 1 << 20),
     ("gib", 1 << 30),
+    ("tib", 1 << 40),
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("ti", 1 << 40),
 ];
 
 /// Why a text is no duration or no size.
@@ -103,5 +108,17 @@ mod tests {
             assert_eq!(bytes(text), Err(Error::NoSize), "{text}");
         }
         assert_eq!(bytes("99999999999gb"), Err(Error::TooLarge));
+    }
+
+    #[test]
+    fn sizes_have_the_binary_units_of_kubernetes() {
+        for (text, size) in
+            [("1Ki", 1024), ("512Mi", 512 << 20), ("4Gi", 4 << 30), ("2Ti", 2 << 40)]
+        {
+            assert_eq!(bytes(text), Ok(size), "{text}");
+        }
+        assert_eq!(bytes("4G"), Ok(4_000_000_000));
+        assert_eq!(bytes("1.5Gi"), Err(Error::NoSize));
+        assert_eq!(bytes("16777216Ti"), Err(Error::TooLarge));
     }
 }

@@ -17,7 +17,7 @@ const ENVIRONMENT: &str = "\
 Each flag can also be set by the environment variable that is named beside it. The
 flag takes precedence. An empty variable counts as not set. There is no configuration file.
 
-BYTES is a number of bytes, or a number with a unit, such as 512mb or 1gb.";
+BYTES is a number of bytes, or a number with a unit, such as 512mb, 1gb or 4Gi.";
 
 /// Ends the process when its standard input is closed; see `main.rs`.
 pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";

@@ -305,6 +305,7 @@ fn variables_replace_missing_flags() {
         .env("CACHED_PEER_LISTEN", &cluster.nodes[node].peer_address)
         .env("CACHED_DATA_DIR", "overruled")
         .env("CACHED_MAX_MEMORY_BYTES", "12345678")
+        .env("CACHED_SEGMENT_BYTES", "4Mi")
         // An empty variable counts as not set.
         .env("CACHED_JOIN", "")
         .env("CACHED_REQUEST_TIMEOUT_MS", "")
