@@ -46,6 +46,12 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
     T::from_arg_matches_mut(&mut matches.map_err(|error| without_secrets(error, &secrets))?)
 }
 
+/// Returns the elements of a list, which commas, white space or both separate. This doesn't suit
+/// paths and passwords, which may contain either.
+pub fn split_list(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|c: char| c == ',' || c.is_whitespace()).filter(|element| !element.is_empty())
+}
+
 /// Replaces the help by an error, if it was caused by a word that only begins with `-h`. clap reads
 /// `-hourly` as a row of short options, so a script would get the exit code 0 without any effect.
 fn unless_false_help(error: clap::Error, options: &[OsString]) -> clap::Error {
@@ -88,7 +94,9 @@ fn without_secrets(error: clap::Error, secrets: &[String]) -> clap::Error {
     let is_part = |word: &str| !word.is_empty() && parts().any(|it| it.ends_with(word));
     let quoted = error.context().find_map(|(kind, value)| {
         let ContextValue::String(word) = value else { return None };
-        let rest = word.split_once("://").map_or(&word[..], |(_, rest)| rest);
+        // In a list, the password may come before the first scheme.
+        let url = word.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
+        let rest = url.map_or(&word[..], |(_, rest)| rest);
         (has_password(word) || (kind == ContextKind::InvalidValue && is_part(rest))).then_some(rest)
     });
     let Some(word) = quoted else { return error };

@@ -688,3 +688,27 @@ fn data_that_looks_like_a_login_of_redis_cli_gets_a_warning() {
         }
     }
 }
+
+#[test]
+fn lists_take_commas_and_spaces() {
+    let (fakes, dir) = (cluster(1), tempfile::tempdir().unwrap());
+    let (_socket, dead_address) = unused_address();
+    for separator in [",", " ", ", "] {
+        let addresses = [&*dead_address, &fakes[0].address].join(separator);
+        assert_eq!(run_with(command(&addresses, &["set", "a", "1"]), b"").code, 0, "{addresses}");
+        prints(&fakes, &["get", "a", "--addr", &addresses], 0);
+        let without = ["127.0.0.1:1", "127.0.0.1:2"].join(separator);
+        let founded = prints(&fakes, &["found", "--yes", "--without", &without], 0);
+        assert!(founded.ends_with("without 127.0.0.1:1, 127.0.0.1:2\n"), "{founded}");
+        let node = format!("n=a.test{separator}b.test");
+        let made = prints(&fakes, &["cert", &node, "--dir", dir.path().to_str().unwrap()], 0);
+        assert!(made.contains("a.test, b.test"), "{made}");
+    }
+    for wrong in [" ", ",", "u:open sesame@127.0.0.1:1", "u:sesame@127.0.0.1:1,redis://127.0.0.1:2"]
+    {
+        for args in [&["get", "a", "--addr", wrong][..], &["found", "--yes", "--without", wrong]] {
+            let ran = run(&fakes, args);
+            assert!(ran.code == 2 && !ran.stderr.contains("sesame"), "{args:?}: {ran:?}");
+        }
+    }
+}

@@ -46,8 +46,10 @@ impl Args {
     pub fn read() -> Result<Self, clap::Error> {
         let program = Self::command();
         let arranged = data_words::arrange(&program, std::env::args_os().collect())?;
-        let args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
-        Ok(Self { may_have_password: arranged.may_have_password, ..args })
+        let mut args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
+        args.may_have_password = arranged.may_have_password;
+        args.options.addr = args.options.address_lists.concat();
+        Ok(args)
     }
 }
 
@@ -76,9 +78,23 @@ pub fn address(text: &str) -> Result<String, String> {
 }
 
 /// Reads the name or address of a node. A password in it would show in replies and in logs.
-fn node(text: &str) -> Result<String, &'static str> {
+fn node(text: &str) -> Result<String, String> {
     let has_login = text.split_once(':').is_some_and(|(_, rest)| rest.contains(['@', '?']));
-    if has_login { Err(NO_LOGIN) } else { Ok(text.to_owned()) }
+    if has_login { Err(NO_LOGIN.to_owned()) } else { Ok(text.to_owned()) }
+}
+
+/// The elements of one value of an option. The name keeps clap from taking them for several values.
+type List = Vec<String>;
+
+/// Reads a list of addresses, each with the function `element`.
+fn list(text: &str, element: fn(&str) -> Result<String, String>) -> Result<List, String> {
+    // The list is also checked as a whole, because a password may contain a comma or a space.
+    node(text)?;
+    let elements = command_line::split_list(text).map(element).collect::<Result<List, _>>()?;
+    if elements.is_empty() {
+        return Err("write HOST:PORT, like 127.0.0.1:3001".to_owned());
+    }
+    Ok(elements)
 }
 
 /// Keys and values may be any bytes that the shell can pass, not only UTF-8.
@@ -89,18 +105,21 @@ fn raw_bytes() -> impl TypedValueParser<Value = Bytes> {
 /// Options that every command has.
 #[derive(Debug, Clone, Group)]
 pub struct Options {
-    /// Client addresses of nodes, separated by commas
+    /// Client addresses of nodes, with commas or spaces
     ///
     /// Any node serves any command; if one fails, the next is tried. Without a port it is 3001; a
     /// port alone is on this machine.
     #[arg(
-        long,
+        long = "addr",
         global = true,
         env = "CACHECLI_ADDR",
-        value_delimiter = ',',
-        value_parser = address,
+        value_name = "ADDR",
+        value_parser = |text: &str| list(text, address),
         default_value = "127.0.0.1:3001"
     )]
+    address_lists: Vec<List>,
+    /// The addresses of all those lists.
+    #[arg(skip)]
     pub addr: Vec<String>,
     /// The form of results: table, json or raw
     #[arg(long, global = true, value_enum, default_value_t = Output::Table)]
@@ -350,10 +369,10 @@ pub enum Command {
     ///
     /// This is for a node that waits for the other nodes of its --join list.
     Found {
-        /// Addresses of that list, separated by commas. Their nodes must never have held data
-        #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
-        #[arg(value_parser = node)]
-        without: Vec<String>,
+        /// Addresses of that list, with commas or spaces. Their nodes must never have held data
+        #[arg(long, required = true, value_name = "HOST:PORT")]
+        #[arg(value_parser = |text: &str| list(text, node))]
+        without: Vec<List>,
         /// Don't ask back
         #[arg(long)]
         yes: bool,

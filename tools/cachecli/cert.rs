@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use raftcache::command_line::split_list;
 use raftcache::tls::{Authority, Issued};
 use rustls::pki_types::ServerName;
 use serde_json::json;
@@ -39,7 +40,7 @@ fn node(text: &str) -> Result<Node, String> {
         return Err("a name consists of letters, digits, '-', '_' and '.', and isn't 'ca'".into());
     }
     let is_host = |host: &&str| ServerName::try_from(host.trim_start_matches("*.")).is_ok();
-    let mut hosts: Vec<_> = hosts.split_terminator(',').collect();
+    let mut hosts: Vec<_> = split_list(hosts).collect();
     if let Some(wrong) = hosts.iter().find(|host| !is_host(host)) {
         return Err(format!("{wrong:?} is no host name or IP address; write it without a port"));
     }

@@ -2,6 +2,7 @@
 
 use crate::address::has_password;
 use crate::client::without_scheme;
+use crate::command_line::split_list;
 use crate::raft::Membership;
 
 /// Returns the addresses to listen on, and the one that is announced to others.
@@ -23,10 +24,15 @@ pub fn listen_and_advertise(
     Ok((listen, format!("{host}{advertise}")))
 }
 
+/// Returns the elements of all the lists that a flag was given.
+pub fn elements(lists: &[String]) -> impl Iterator<Item = &str> {
+    lists.iter().flat_map(|list| split_list(list))
+}
+
 /// Checks the addresses of a flag.
 pub fn parse_addresses(flag: &str, addresses: &[String]) -> Result<Vec<String>, String> {
     refuse_password(flag, &addresses.join(","))?;
-    addresses.iter().map(|address| parse_address(flag, address)).collect()
+    elements(addresses).map(|address| parse_address(flag, address)).collect()
 }
 
 /// Refuses a URL with a password, without showing it. A list is checked as a whole, because the
@@ -42,7 +48,7 @@ pub fn refuse_password(flag: &str, addresses: &str) -> Result<(), String> {
 
 /// Reads an address to join, which may be written as a URL.
 pub fn parse_join_address(address: &str) -> Result<String, String> {
-    let address = without_scheme(address.trim());
+    let address = without_scheme(address);
     if address.contains("://") {
         return Err(format!("--join: {address:?} is not HOST:PORT; only http:// may precede it"));
     }

@@ -17,6 +17,8 @@ const ENVIRONMENT: &str = "\
 Each flag can also be set by the environment variable that is named beside it. The
 flag takes precedence. An empty variable counts as not set. There is no configuration file.
 
+Commas or spaces separate the elements of a list.
+
 BYTES is a number of bytes, or a number with a unit, such as 512mb, 1gb or 4Gi.";
 
 /// Ends the process when its standard input is closed; see `main.rs`.
@@ -68,7 +70,7 @@ pub struct Flags {
     #[arg(help_heading = "Node")]
     pub peer_listen: Vec<String>,
 
-    /// The client addresses of all nodes, with commas.
+    /// The client addresses of all nodes, as a list.
     ///
     /// Give all nodes the same list: if all are empty, they found one cluster, and otherwise the
     /// empty ones join the cluster of the others. A list that doesn't name this node only joins.

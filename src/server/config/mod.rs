@@ -22,7 +22,9 @@ use crate::protocol::http::HttpSettings;
 use crate::raft::{Membership, ReadMode};
 use crate::request::MemoryLimit;
 use crate::tls::Tls;
-use addresses::{listen_and_advertise, parse_addresses, parse_join_address, refuse_password};
+use addresses::{
+    elements, listen_and_advertise, parse_addresses, parse_join_address, refuse_password,
+};
 pub use clients::ClientFlags;
 use credentials::Credentials;
 use extras::Extras;
@@ -100,10 +102,7 @@ impl TryFrom<Flags> for ServerConfig {
         let (peer_listen, peer_advertise) =
             listen_and_advertise("--peer-listen", &flags.peer_listen, &flags.peer_advertise)?;
         refuse_password("--join", &flags.join.join(","))?;
-        // A list may end with a comma.
-        let named = flags.join.iter().filter(|address| !address.trim().is_empty());
-        let join =
-            named.map(|address| parse_join_address(address)).collect::<Result<Vec<_>, _>>()?;
+        let join = elements(&flags.join).map(parse_join_address).collect::<Result<Vec<_>, _>>()?;
         if flags.rebuild && join.is_empty() {
             return Err(
                 "--rebuild also needs --join: name members of the cluster to rebuild the node from"
@@ -140,7 +139,7 @@ impl TryFrom<Flags> for ServerConfig {
             credentials: Credentials::load(&flags.credentials)?,
             http: HttpSettings {
                 is_monitoring_open: flags.monitoring == "open",
-                hosts: flags.http_host,
+                hosts: elements(&flags.http_host).map(str::to_owned).collect(),
             },
             data_dir: flags.data_dir,
             read_mode: match flags.read_mode {
@@ -235,6 +234,20 @@ mod tests {
             assert!(parse(&["--join", empty]).unwrap_err().contains("--join is empty"));
         }
         assert_eq!(parse(&["--join", "a:1,", "--advertise", ""]).unwrap().join, ["a:1"]);
+    }
+
+    #[test]
+    fn lists_take_commas_and_spaces() {
+        for list in ["a:1 b:2", "a:1, b:2", " a:1 ,\tb:2,\n"] {
+            let flags = ["--listen", "--peer-listen", "--listen-cashe", "--join", "--http-host"];
+            let config = parse(&flags.map(|flag| [flag, list]).concat()).unwrap();
+            let ServerConfig { listen, peer_listen, listen_cashe, join, http, .. } = config;
+            for elements in [listen, peer_listen, listen_cashe, join, http.hosts] {
+                assert_eq!(elements, ["a:1", "b:2"], "{list:?}");
+            }
+        }
+        assert!(parse(&["--listen", " "]).unwrap_err().contains("name an address"));
+        assert!(!parse(&["--join", "a:1 u:open sesame@b:2"]).unwrap_err().contains("open"));
     }
 
     #[test]
