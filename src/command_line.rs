@@ -1,6 +1,6 @@
 //! The rules by which both programs read their arguments and variables.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::{fs, io};
 
@@ -27,23 +27,36 @@ pub fn parse<T: FromArgMatches>(command: Command, args: &[OsString]) -> Result<T
     let options = args.split(|arg| arg == "--").next().unwrap_or_default();
     let is_short = options.iter().any(|arg| arg == "-h");
     let has_subcommand = args.get(1).is_some_and(|arg| command.find_subcommand(arg).is_some());
-    let variable = |flag: &Arg| flag.get_env().and_then(std::env::var_os);
+    let variable_of = |flag: &Arg| flag.get_env().and_then(variable);
     let secret = |it: OsString| Some(it.display().to_string()).filter(|it| has_password(it));
-    let given = command.get_arguments().filter_map(variable).chain(args.iter().cloned());
+    let given = command.get_arguments().filter_map(variable_of).chain(args.iter().cloned());
     let secrets: Vec<_> = given.filter_map(secret).collect();
     let adjust = |flag: Arg| {
-        let value = variable(&flag);
-        let is_empty = value.as_ref().is_some_and(|it| it.is_empty());
-        let flag = if value.and_then(secret).is_some() { flag.hide_env_values(true) } else { flag };
+        let has_secret = variable_of(&flag).and_then(secret).is_some();
+        let flag = if has_secret { flag.hide_env_values(true) } else { flag };
         // A wrong variable must not stop a subcommand that doesn't use it.
         let is_unused = has_subcommand && !flag.is_global_set();
-        let flag = if is_empty || is_unused { flag.env(None) } else { flag };
+        let flag = if is_unused { flag.env(None) } else { flag };
         let hides_values = is_short && flag.get_action().takes_values();
         flag.hide_env(is_short).hide_default_value(hides_values).hide_possible_values(hides_values)
     };
-    let command = command.max_term_width(100).mut_args(adjust);
+    let command = without_empty_variables(command).max_term_width(100).mut_args(adjust);
     let matches = command.try_get_matches_from(args).map_err(|it| unless_false_help(it, options));
     T::from_arg_matches_mut(&mut matches.map_err(|error| without_secrets(error, &secrets))?)
+}
+
+/// Returns the value of a variable, unless it is empty.
+pub fn variable(name: impl AsRef<OsStr>) -> Option<OsString> {
+    std::env::var_os(name).filter(|value| !value.is_empty())
+}
+
+/// Makes the flags of `command` and of its subcommands ignore their variables if these are empty.
+fn without_empty_variables(command: Command) -> Command {
+    let adjust = |flag: Arg| {
+        let value = flag.get_env().and_then(std::env::var_os);
+        if value.is_some_and(|value| value.is_empty()) { flag.env(None) } else { flag }
+    };
+    command.mut_args(adjust).mut_subcommands(without_empty_variables)
 }
 
 /// Returns the elements of a list, which commas, white space or both separate. This doesn't suit

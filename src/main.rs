@@ -4,6 +4,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::absolute;
 use std::process::ExitCode;
 
+use raftcache::command_line;
 use raftcache::server::commands::CommandLine;
 use raftcache::server::config::EXIT_WITH_STDIN;
 use raftcache::server::system::allocator::Allocator;
@@ -61,7 +62,7 @@ fn start_log(flags: &Flags) -> std::io::Result<()> {
 /// that starts nodes can rely on this, even if it is killed: the system then closes its end of the
 /// pipe, so that no node outlives it.
 fn end_with_stdin() {
-    if std::env::var_os(EXIT_WITH_STDIN).is_none() {
+    if command_line::variable(EXIT_WITH_STDIN).is_none() {
         return;
     }
     std::thread::spawn(|| {

@@ -2,11 +2,11 @@
 //!
 //! No flag takes the password itself, because any user can see the arguments of a process.
 
-use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use raftcache::command_line::variable;
 use raftcache::request::security::{DEFAULT_USER, MAX_PASSWORD_BYTES, Password};
 
 use crate::commands::Failure;
@@ -54,10 +54,6 @@ impl LoginFlags {
         let user = user.unwrap_or_else(|| DEFAULT_USER.to_owned());
         Ok(found.map(|(password, source)| Login { user, password, source }))
     }
-}
-
-fn variable(name: &str) -> Option<OsString> {
-    std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
 /// Returns the password in a file, or else in the variable of this name, and its source.

@@ -4,6 +4,7 @@
 use std::io::{BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 
+use raftcache::command_line::variable;
 use raftcache::protocol::Limits;
 use raftcache::protocol::calls::{declaration_of, needs_resp};
 use raftcache::request::Category;
@@ -112,7 +113,7 @@ fn may_hold_password(line: &str) -> bool {
 }
 
 fn history_file() -> Option<PathBuf> {
-    let home = std::env::var_os("HOME")?;
+    let home = variable("HOME")?;
     Some(PathBuf::from(home).join(".cachecli_history"))
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use clap::{Arg, CommandFactory};
 
 use super::Flags;
+use crate::command_line::variable;
 
 static BY_DATA_DIR: Mutex<BTreeMap<PathBuf, Extras>> = Mutex::new(BTreeMap::new());
 
@@ -46,7 +47,7 @@ impl Extras {
         let command = Flags::command();
         let is_file = |flag: &&Arg| flag.get_value_names().is_some_and(|it| it == ["FILE"]);
         let names = command.get_arguments().filter(is_file).filter_map(Arg::get_env);
-        let files = names.filter_map(std::env::var_os).map(PathBuf::from).collect();
+        let files = names.filter_map(variable).map(PathBuf::from).collect();
         Self { files, ..Self::default() }
     }
 

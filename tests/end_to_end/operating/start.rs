@@ -3,7 +3,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 use clap::CommandFactory;
 use raftcache::server::Flags;
@@ -14,9 +15,9 @@ use crate::support::processes::{Cluster, Node, User, cached, contents, eventuall
 fn run(mut command: Command) -> Output {
     let mut child = command
         .env("CACHED_EXIT_WITH_STDIN", "1")
-        .stdin(std::process::Stdio::piped())
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
         .spawn()
         .expect("cached can be started");
     eventually("the process ends", || {
@@ -269,6 +270,37 @@ fn a_subcommand_ignores_the_variables_that_only_a_node_uses() {
 }
 
 #[test]
+fn a_subcommand_takes_an_empty_variable_for_unset() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for subcommand in ["new-node-key", "reset-password"] {
+        let mut command = cached();
+        command.envs([("CACHED_DATA_DIR", ""), ("CACHED_PASSWORD_FILE", ""), ("CACHED_USER", "")]);
+        command.current_dir(&dir).arg(subcommand);
+        assert_refuses(command, &["cannot find a member in data"]);
+    }
+}
+
+#[test]
+fn an_empty_variable_does_not_end_the_node_with_its_input() {
+    let mut cluster = Cluster::empty(&[]);
+    cluster.add();
+    let node = &cluster.nodes[0];
+    let mut command = command_like(node, "a", &node.data_dir);
+    command.env("CACHED_EXIT_WITH_STDIN", "").stdin(Stdio::null()).stderr(Stdio::null());
+    let mut child = command.spawn().expect("cached can be started");
+    // This node doesn't end with the test, so nothing may panic before it is killed.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut serves = false;
+    while !serves && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
+        std::thread::sleep(Duration::from_millis(50));
+        serves = User::new([&node.address]).status().is_ok();
+    }
+    child.kill().expect("the process can be killed");
+    let status = child.wait().expect("the process ends");
+    assert!(serves && status.code().is_none(), "{status}");
+}
+
+#[test]
 fn the_help_names_every_flag() {
     let mut command = cached();
     command.arg("--help");
@@ -311,8 +343,8 @@ fn variables_replace_missing_flags() {
         .env("CACHED_REQUEST_TIMEOUT_MS", "")
         .arg("--data-dir")
         .arg(&data_dir)
-        .stdin(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::null());
+        .stdin(Stdio::piped())
+        .stderr(Stdio::null());
     let mut child = command.spawn().expect("cached can be started");
     let status = eventually("the node serves clients", || {
         User::new([&address]).status().map_err(|e| e.to_string())

@@ -8,6 +8,7 @@ use flate2::bufread::MultiGzDecoder;
 use indicatif::ProgressBar;
 use percent_encoding::percent_decode_str;
 use raftcache::client::Trust;
+use raftcache::command_line;
 use raftcache::request::call::rdb::{Converter, Key, Record, libraries_in};
 
 use super::PATIENCE;
@@ -57,7 +58,7 @@ impl Server {
             None => format!("{host}:6379"),
         };
         let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
-        let variable = std::env::var_os("CACHECLI_SOURCE_PASSWORD").filter(|it| !it.is_empty());
+        let variable = command_line::variable("CACHECLI_SOURCE_PASSWORD");
         let login = match (login.split_once(':'), variable) {
             (Some((user, password)), _) => [decode(user), decode(password)],
             (None, Some(password)) => [decode(login), password.into_encoded_bytes()],
