@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use raftcache::command_line;
 use raftcache::server::commands::CommandLine;
-use raftcache::server::config::EXIT_WITH_STDIN;
+use raftcache::server::config::{EXIT_WITH_STDIN, variables};
 use raftcache::server::system::allocator::Allocator;
 use raftcache::server::system::{logging, os};
 use raftcache::server::{Flags, ServerConfig, run};
@@ -16,8 +16,15 @@ static ALLOCATOR: Allocator = Allocator::unstarted();
 
 fn main() -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
-    let CommandLine { command, flags } = CommandLine::read(&args).unwrap_or_else(|it| it.exit());
+    let CommandLine { command, flags } = CommandLine::read(&args).unwrap_or_else(|error| {
+        // A misspelt variable may be the reason why a flag is missing.
+        if error.use_stderr() {
+            print_warnings();
+        }
+        error.exit()
+    });
     if let Some(command) = command {
+        print_warnings();
         match command.run() {
             Ok(next_step) => println!("{next_step}"),
             Err(reason) => return fail(&reason),
@@ -33,9 +40,8 @@ fn main() -> ExitCode {
         let file = log_file.unwrap_or_default();
         return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
     }
-    let variables = std::env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
-    for name in Flags::unknown_variables(variables) {
-        log::warn!("the variable {name} is ignored, because no flag has this name; see --help");
+    for warning in variables::warnings_of_node() {
+        log::warn!("{warning}");
     }
     let config = ServerConfig::try_from(flags);
     let Err(reason) = config.and_then(|config| run(config).map_err(|error| error.to_string()))
@@ -45,6 +51,13 @@ fn main() -> ExitCode {
     };
     logging::finish(format!("cached: {reason}\n"));
     if log_file.is_some() { fail(&reason) } else { ExitCode::FAILURE }
+}
+
+/// Prints the warnings about variables, in a process that has no log.
+fn print_warnings() {
+    for warning in variables::warnings_of_node() {
+        eprintln!("cached: warning: {warning}");
+    }
 }
 
 /// Starts the log. Its file may lie in a data directory that doesn't exist yet.

@@ -712,3 +712,28 @@ fn lists_take_commas_and_spaces() {
         }
     }
 }
+
+#[test]
+fn a_variable_that_is_nearly_known_gets_a_warning_without_its_value() {
+    let fakes = cluster(1);
+    let stderr_with = |name: &str| {
+        let mut command = command(&fakes[0].address, &["set", "a", "1"]);
+        command.env(name, "sesame");
+        let ran = run_with(command, b"");
+        assert_eq!((ran.code, &*ran.stdout), (0, "OK\n"), "{name}: {ran:?}");
+        ran.stderr
+    };
+    for (name, meant) in [
+        ("CACHECLI_ADRR", "CACHECLI_ADDR"),
+        ("CACHED_ADDR", "CACHECLI_ADDR"),
+        ("CACHECLI_PASS", "CACHECLI_PASSWORD"),
+        ("CACHECLI_SOURCE_PASWORD", "CACHECLI_SOURCE_PASSWORD"),
+        ("CACHED_PASWORD", "CACHED_PASSWORD"),
+    ] {
+        let warning = format!("the variable {name} is ignored; did you mean {meant}?");
+        assert_eq!(stderr_with(name), format!("cachecli: warning: {warning}\n"));
+    }
+    for name in ["CACHED_TLS_CA", "CACHED_LISTN", "CACHECLI_SOURCE_PASSWORD", "CACHECLI_BIN"] {
+        assert_eq!(stderr_with(name), "", "{name}");
+    }
+}

@@ -13,6 +13,7 @@ use raftcache::client::{Trust, without_scheme};
 use raftcache::command_line;
 use raftcache::format::LONG_VERSION;
 use raftcache::request::operation;
+use raftcache::server::config::variables;
 use raftcache::units::{self, duration};
 
 use crate::backup::Backup;
@@ -21,12 +22,21 @@ use crate::export::Export;
 use crate::import::Import;
 use crate::login::{Login, LoginFlags};
 use crate::passwd::Passwd;
-use crate::{data_words, shards};
+use crate::{data_words, import, login, shards};
 
 /// The port of an address that names none. It is the default of `cached --listen`.
 const DEFAULT_PORT: u16 = 3001;
 
 const NO_LOGIN: &str = "an address has no login: use --user and CACHECLI_PASSWORD";
+
+/// The variables that are read by name.
+const VARIABLES_WITHOUT_FLAG: [&str; 5] = [
+    login::PASSWORD,
+    import::SOURCE_PASSWORD,
+    login::NODE_PASSWORD,
+    login::NODE_PASSWORD_FILE,
+    login::NODE_USER,
+];
 
 /// Talk to a raftcache cluster.
 #[derive(Debug, Parser)]
@@ -45,6 +55,9 @@ impl Args {
     /// Reads the command line and the variables.
     pub fn read() -> Result<Self, clap::Error> {
         let program = Self::command();
+        for warning in variables::warnings_of_client(&program, &VARIABLES_WITHOUT_FLAG) {
+            eprintln!("cachecli: warning: {warning}");
+        }
         let arranged = data_words::arrange(&program, std::env::args_os().collect())?;
         let mut args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
         args.may_have_password = arranged.may_have_password;

@@ -32,6 +32,9 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The time between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The variable with the password of the source.
+pub const SOURCE_PASSWORD: &str = "CACHECLI_SOURCE_PASSWORD";
+
 const EXISTS: &str = "it exists already, and --replace isn't given";
 
 #[derive(Debug, Clone, clap::Args)]

@@ -11,6 +11,14 @@ use raftcache::request::security::{DEFAULT_USER, MAX_PASSWORD_BYTES, Password};
 
 use crate::commands::Failure;
 
+/// The variable with the password.
+pub const PASSWORD: &str = "CACHECLI_PASSWORD";
+
+// These variables of a node count if those of `cachecli` give no password.
+pub const NODE_PASSWORD: &str = "CACHED_PASSWORD";
+pub const NODE_PASSWORD_FILE: &str = "CACHED_PASSWORD_FILE";
+pub const NODE_USER: &str = "CACHED_USER";
+
 #[derive(Debug, Clone, clap::Args)]
 pub struct LoginFlags {
     /// The user to log in as, instead of `default`
@@ -43,11 +51,11 @@ impl LoginFlags {
         let mut user = self.user.clone();
         let mut found = match self.ask_password {
             true => Some((ask("Password: ")?, "the terminal".to_owned())),
-            false => find(self.password_file.clone(), "CACHECLI_PASSWORD")?,
+            false => find(self.password_file.clone(), PASSWORD)?,
         };
         if found.is_none() {
-            found = find(variable("CACHED_PASSWORD_FILE").map(PathBuf::from), "CACHED_PASSWORD")?;
-            let of_node = variable("CACHED_USER").filter(|_| found.is_some());
+            found = find(variable(NODE_PASSWORD_FILE).map(PathBuf::from), NODE_PASSWORD)?;
+            let of_node = variable(NODE_USER).filter(|_| found.is_some());
             user = user.or(of_node.map(|name| name.to_string_lossy().into_owned()));
         }
         let found = found.or(user.as_ref().map(|_| (Password::of_file(b""), String::new())));

@@ -4,10 +4,11 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::builder::{FalseyValueParser, PossibleValuesParser, TypedValueParser};
-use clap::{Arg, CommandFactory, Parser, ValueEnum};
+use clap::{CommandFactory, Parser, ValueEnum};
 
 use super::clients::ClientFlags;
-use super::credentials::{CredentialFlags, PASSWORD_VARIABLE};
+use super::credentials::CredentialFlags;
+use super::variables;
 use crate::format::LONG_VERSION;
 use crate::request::{EvictionPolicy, SMALLEST_MEMORY_BYTES};
 use crate::tls::TlsFlags;
@@ -234,17 +235,7 @@ impl Flags {
 
     /// Returns the variables among `names` that look like flags but aren't, such as `CACHED_LISTN`.
     pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
-        let command = Self::command();
-        let known: Vec<_> = command.get_arguments().filter_map(Arg::get_env).collect();
-        // Kubernetes sets these in every container if a service is called "cached".
-        let is_of_kubernetes =
-            |name: &str| name.starts_with("CACHED_SERVICE_") || name.starts_with("CACHED_PORT");
-        let is_known = |name: &str| {
-            [EXIT_WITH_STDIN, PASSWORD_VARIABLE].contains(&name)
-                || is_of_kubernetes(name)
-                || known.iter().any(|&env| env == name)
-        };
-        names.filter(|name| name.starts_with("CACHED_") && !is_known(name)).collect()
+        variables::unknown_to_node(&names.collect::<Vec<_>>())
     }
 }
 

@@ -10,6 +10,7 @@ pub mod credentials;
 pub(super) mod extras;
 mod flags;
 mod peer_limits;
+pub mod variables;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -257,7 +257,13 @@ fn a_misspelt_variable_is_reported() {
     // The node stops after the warning, because its name is invalid.
     command.env("CACHED_LISTN", ":3001").args(["--id", ""]);
     let stderr = String::from_utf8(run(command).stderr).expect("the log is text");
-    assert!(stderr.contains("CACHED_LISTN is ignored"), "{stderr}");
+    let is_warning = |line: &&str| line.contains("CACHED_LISTN is ignored");
+    let line = stderr.lines().find(is_warning).unwrap_or_default();
+    assert!(line.contains("WARN") && line.ends_with("did you mean CACHED_LISTEN?"), "{stderr}");
+    for args in [&[][..], &["new-node-key"], &["--tls=only"]] {
+        let text = printed(("CACHED_PASWORD", "sesame"), args);
+        assert!(text.contains("mean CACHED_PASSWORD?") && !text.contains("sesame"), "{text}");
+    }
 }
 
 #[test]

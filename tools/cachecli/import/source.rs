@@ -11,8 +11,8 @@ use raftcache::client::Trust;
 use raftcache::command_line;
 use raftcache::request::call::rdb::{Converter, Key, Record, libraries_in};
 
-use super::PATIENCE;
 use super::link::{Link, Reply, line};
+use super::{PATIENCE, SOURCE_PASSWORD};
 use crate::commands::Failure;
 
 /// Reads a whole file, which may be compressed with gzip.
@@ -58,7 +58,7 @@ impl Server {
             None => format!("{host}:6379"),
         };
         let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
-        let variable = command_line::variable("CACHECLI_SOURCE_PASSWORD");
+        let variable = command_line::variable(SOURCE_PASSWORD);
         let login = match (login.split_once(':'), variable) {
             (Some((user, password)), _) => [decode(user), decode(password)],
             (None, Some(password)) => [decode(login), password.into_encoded_bytes()],
