@@ -118,7 +118,7 @@ verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) mutants
 	$(MAKE) soak MINUTES=5 SHARDS=1
-	FUZZ_SECONDS=60 $(CARGO) test --locked --lib call::dump
+	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
 	$(MAKE) upgrades RELEASE=a436f22
 	$(MAKE) upgrades RELEASE=d5b30b7

@@ -78,11 +78,11 @@
 //! | When is a write on disk? | [`wal`], `storage/journal.rs` |
 //! | What happens when the disk is full? | [`wal`] notices it; a leader hands over (`raft/leadership_transfer.rs`); only if a majority is full, `group/capacity/admission.rs` refuses writes |
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
-//! | What does a command do? | on a collection, the file of its type in `request/call/`; otherwise `fsm/execution/execute.rs` |
+//! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
 //! | How does a script run? | `group/requests/scripts.rs`, on `fsm/costs/preview.rs`; `protocol/resp/in_script.rs` has its commands |
 //! | How does a blocked client get its element? | `router/waiters.rs` |
-//! | How does a message reach its subscribers? | `request/call/pubsub.rs`, `router/subscribers.rs` |
+//! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
 //! | When does a key expire? | `group/time/log_clock.rs` has the clock, [`fsm`] removes the keys, ticks in `group/time/ticks.rs` advance an idle log |
 //! | When does a write wait, or get OOM? | `group/capacity/admission.rs`, by the cost from `fsm/costs/forecast.rs` or from `group/requests/scripts/trial.rs` |
@@ -97,7 +97,7 @@
 //! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/commands/restore.rs`, `storage/backup.rs` |
 //! | How does a slot move to another shard? | `shards/coordinator.rs`, `fsm/sharding/shard.rs`, `fsm/sharding/moves.rs` |
-//! | How does an import survive a failover? | `request/call/import.rs`, `fsm/execution/import.rs` |
+//! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
 //! | How do nodes with the same list found one cluster? | [`server::lifecycle::founding`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
 //! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
@@ -183,9 +183,11 @@ pub mod router;
 pub mod server;
 #[cfg(feature = "server")]
 mod shards;
+mod slots;
 #[cfg(feature = "server")]
 pub mod storage;
 pub mod tls;
+mod types;
 pub mod units;
 #[cfg(feature = "server")]
 pub mod wal;

@@ -193,7 +193,7 @@ impl User {
     /// The native commands, the operations and the calls that the user may run.
     fn commands(&self) -> impl Iterator<Item = &'static Declaration> {
         let operations = definitions().map(|definition| &definition.declaration);
-        let calls = crate::request::call::definitions().map(|definition| &definition.declaration);
+        let calls = crate::types::definitions().map(|definition| &definition.declaration);
         NATIVE_COMMANDS.iter().copied().chain(operations).chain(calls).filter(|it| self.may_run(it))
     }
 

@@ -17,9 +17,9 @@ use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::call::Unblock;
 use crate::request::{Answer, Reply};
 use crate::tls::Tls;
+use crate::types::Unblock;
 
 /// A value for each connection, by its number.
 pub type ByConnection<T> = hashbrown::HashMap<u64, T, foldhash::fast::FixedState>;

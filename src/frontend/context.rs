@@ -26,10 +26,10 @@ use crate::protocol::node_context::{
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
-use crate::request::call::Unblock;
 use crate::request::sentinel::Directory;
 use crate::request::tracking::Note;
 use crate::request::{Availability, Health, Security, Status};
+use crate::types::Unblock;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
 pub const BYTES_PER_COMMAND: usize = 1 << 10;

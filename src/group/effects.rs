@@ -44,7 +44,7 @@ pub enum Input {
     /// The client has taken the replies before this request, which [`Effects::paused`] has named.
     Resume(Ticket),
     /// The blocking command of the connection with this number has to end, if it has one.
-    Unblock(u64, crate::request::call::Unblock),
+    Unblock(u64, crate::types::Unblock),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
     /// The connection with this number is that of a client of Redis Cluster.

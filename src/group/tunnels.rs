@@ -3,9 +3,9 @@
 use super::pushes::SharedPush;
 use super::requests::pending::Ticket;
 use crate::acl::Claim;
-use crate::request::call::Unblock;
 use crate::request::shards::ShardId;
 use crate::request::{Reply, Request};
+use crate::types::Unblock;
 
 /// An event of a tunnel: a connection on which a node, the *guest*, is a client of a node in another
 /// shard, the *host*. Events arrive in order and at most once, and none is lost before its end.

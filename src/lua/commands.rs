@@ -14,11 +14,11 @@ use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
 use super::sandbox::{Sandbox, Source};
 use super::shebang;
-use crate::request::call::Words;
-use crate::request::call::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
-use crate::request::call::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
+use crate::types::Words;
+use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
+use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
 
 /// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
 const MAX_TEXT_BYTES: usize = 1 << 20;

@@ -15,9 +15,9 @@ use mlua::ffi::{self, LUA_TBOOLEAN, LUA_TNIL, LUA_TNUMBER, LUA_TSTRING, LUA_TTAB
 use smallvec::SmallVec;
 
 use super::guard::{Guard, MAX_MEMORY_BYTES, NO_MEMORY, unwind};
-use crate::request::call::scripts::number_text;
-use crate::request::call::{Budget, Words};
 use crate::request::value::{MAX_LEVELS, Token, Value};
+use crate::types::hidden::scripts::number_text;
+use crate::types::{Budget, Words};
 
 /// The slots of Lua's stack that the deepest value needs.
 const SLOTS: c_int = 4 * MAX_LEVELS as c_int;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::request::Value;
-use crate::request::call::Words;
+use crate::types::Words;
 
 /// The error with which a script ends without any effect. The script can't catch it.
 #[derive(Debug, Clone, PartialEq, Eq)]

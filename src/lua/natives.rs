@@ -17,7 +17,7 @@ use super::guard::{Guard, Guarded, NO_MEMORY, set_interval};
 use super::host::{Host, Mode, Stop};
 use crate::encoding::digest;
 use crate::request::Value;
-use crate::request::call::Words;
+use crate::types::Words;
 
 /// The limits of `redis.log` for one run of a script.
 const MAX_LOGGED_LINES: usize = 100;

@@ -15,10 +15,10 @@ use super::guard::{Guard, Guarded, NO_MEMORY};
 use super::host::Host;
 use super::shebang::BAD_NAME;
 use super::{libraries, natives};
-use crate::request::call::Words;
-use crate::request::call::functions::FLAGS;
-use crate::request::call::scripts::REDIS_VERSION;
 use crate::request::value::{Token, Value};
+use crate::types::Words;
+use crate::types::hidden::functions::FLAGS;
+use crate::types::hidden::scripts::REDIS_VERSION;
 
 /// What a text is. A script gets its keys and arguments as globals, a function as parameters.
 #[derive(Clone, Copy, PartialEq, Eq)]

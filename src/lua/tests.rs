@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 
 use super::*;
-use crate::request::call::Words;
-use crate::request::call::tests::{Keys, show};
+use crate::types::Words;
+use crate::types::tests::{Keys, show};
 
 #[derive(Default)]
 struct Node {

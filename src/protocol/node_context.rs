@@ -14,13 +14,13 @@ use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
-use crate::request::call::Unblock;
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::sentinel::Directory;
 use crate::request::tracking::{Note, Tracked};
 use crate::request::{Availability, Health, MemoryLimit, Status};
+use crate::types::Unblock;
 
 /// The maximum number of connections of a node that have sent MONITOR.
 pub(crate) const MAX_MONITORS: usize = 8;

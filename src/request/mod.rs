@@ -34,24 +34,17 @@
 //! | [`glob`] | the patterns of KEYS and SCAN |
 //! | [`expected`] | keys to load into the processor's caches in advance |
 
-pub mod answer;
 mod backup;
 mod batch;
 pub mod bytes;
 pub mod call;
 pub mod command;
 mod condition;
-pub mod decimal;
-pub mod declaration;
 mod error;
-pub mod event;
 pub mod eviction;
 pub mod expected;
-pub mod glob;
 mod health;
-pub(crate) mod key;
 pub mod many;
-pub mod notification;
 pub mod operation;
 mod rule;
 pub mod security;
@@ -59,9 +52,7 @@ pub(crate) mod sentinel;
 pub mod settings;
 #[doc(hidden)]
 pub mod shards;
-pub mod syntax;
 pub mod tracking;
-pub mod value;
 
 use std::time::Duration;
 
@@ -84,6 +75,10 @@ pub use settings::{ElectionTimeout, SettingsChange};
 pub use value::Value;
 
 use crate::format::{Format, Program};
+pub(crate) use crate::types::base::key;
+pub use crate::types::base::{
+    answer, decimal, declaration, event, glob, notification, syntax, value,
+};
 
 /// Identifies a write of a session, so that a retry of the same write is recognized.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,9 @@
 //! What a node tells the clients that use it as a sentinel of Redis.
 
+pub use crate::types::hidden::subscriptions::SWITCH_CHANNEL;
+
 /// The name under which clients ask for the cluster, unless `--sentinel-name` gives another.
 pub const DEFAULT_NAME: &str = "mymaster";
-
-/// The channel that tells clients the address of their next node.
-pub const SWITCH_CHANNEL: &str = "+switch-master";
 
 /// The cluster as a sentinel shows it.
 #[derive(Debug, Default)]

@@ -1,19 +1,17 @@
 //! What shards and `cachecli shards` ask of a node. It is no promised API.
 
-mod crc16;
-mod map;
 mod place;
-mod slots;
 
 use bytes::Bytes;
 
-pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage, Standing};
 #[cfg(feature = "server")]
 pub(crate) use place::Place;
-pub use slots::{SLOTS, Slots, slot_of};
 
 use super::{Answer, ErrorKind, Reply, Request, Value};
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+pub use crate::slots::{
+    MAX_SHARDS, Map, Move, Node, SLOTS, Shard, ShardId, Slots, Stage, Standing, slot_of,
+};
 
 /// The name of the first shard.
 pub const FIRST_NAME: &str = "first";

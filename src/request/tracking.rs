@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+pub use super::event::Writer;
+
 /// The options that decide which invalidations a connection gets, and where.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mode {
@@ -28,15 +30,6 @@ pub enum Note {
     Ended,
     /// The node tracks at most this many keys; 0 for any number.
     Limit(usize),
-}
-
-/// The client of an entry, if it may be one of this node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Writer {
-    /// The number of its connection.
-    Connection(u64),
-    /// The id under which this node has forwarded the write.
-    Forward(u64),
 }
 
 /// What a node tracks, for INFO and the metrics.

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use crate::group::SharedPush;
 use crate::mutants::{self, Mutant};
 use crate::request::event::{Event, put_bulk};
-use crate::request::key::HIDDEN;
 use crate::request::tracking::{Mode, Note, Tracked, Writer};
+use crate::types::base::key::HIDDEN;
 
 /// The default of `tracking-table-max-keys`.
 const MAX_KEYS: usize = 1_000_000;

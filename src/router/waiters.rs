@@ -20,12 +20,12 @@ use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
-use crate::request::call::Unblock;
 use crate::request::event::Event;
 use crate::request::shards::ELSEWHERE;
 use crate::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Key, Reply, Request, Value,
 };
+use crate::types::Unblock;
 
 /// The memory that all queued waiters may take. Each of their keys counts [`KEY_BYTES`] besides.
 const MAX_BYTES: usize = 256 << 20;

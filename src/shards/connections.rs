@@ -19,10 +19,10 @@ use crate::group::Ticket;
 use crate::group::requests::pending::PendingRequest;
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
-use crate::request::call::Unblock;
-use crate::request::call::scripts::NO_SCRIPT;
 use crate::request::shards::{ShardId, elsewhere};
 use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
+use crate::types::Unblock;
+use crate::types::hidden::scripts::NO_SCRIPT;
 
 /// Waiting requests are paused once the client has got replies of this size while they waited.
 const UNTAKEN_BYTES: usize = 4 << 20;

@@ -8,8 +8,8 @@ use crate::group::{Input, SharedPush, Ticket, Tunnel};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
 use crate::request::Reply;
-use crate::request::call::Unblock;
 use crate::request::event::MAX_PUSHED_BYTES;
+use crate::types::Unblock;
 
 #[derive(Debug, Default)]
 struct Guest {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::net::{is_elsewhere, unknown};
 use super::task::{Cx, Outcome, all, answers_of, refused, run_all};
-use crate::request::call::import::{MIXED, follows};
 use crate::request::shards::{CROSSSLOT, Map, Order, Place, Report, ShardId};
 use crate::request::{Answer, Batch, Call, Command, Reply, Request, Value};
+use crate::types::hidden::import::{MIXED, follows};
 
 /// Returns the newest map, with only the shards that have slots. This node's own may be old.
 async fn map(cx: &Cx) -> Outcome<Map> {

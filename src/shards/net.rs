@@ -11,10 +11,10 @@ use crate::acl::{Calls, Claim};
 use crate::group::requests::pending::{OUTCOME_UNKNOWN, is_one_entry, is_retryable};
 use crate::group::{Group, Input, SharedPush, Ticket, Tunnel};
 use crate::raft::Time;
-use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::shards::{ELSEWHERE, ShardId, Standing};
 use crate::request::{Consistency, ErrorKind, Reply, Request};
+use crate::types::Unblock;
 
 /// The numbers of this layer's requests and streams begin here, above those of clients.
 pub const FIRST_NUMBER: u64 = 1 << 60;

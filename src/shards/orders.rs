@@ -6,12 +6,12 @@ use super::task::{Cx, Outcome, answers_of, refused, run_all};
 use crate::encoding::Wire;
 use crate::fsm::sharding::moves::Departure;
 use crate::group::Group;
-use crate::request::call::scripts;
-use crate::request::call::shards::{MESSAGES, OUTBOX};
 use crate::request::shards::{
     Change, FIRST_NAME, Map, Move, Node, Order, Report, SLOTS, Shard, Slots, Stage, answer,
 };
 use crate::request::{Call, Command, Request};
+use crate::types::hidden::outbox::{MESSAGES, OUTBOX};
+use crate::types::hidden::scripts;
 
 /// The size up to which slots share a move, and up to which one moves alone.
 const MOVE_BYTES: u64 = 4 << 20;

@@ -16,10 +16,10 @@ use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Effects, Group, Input, SharedPush, Ticket};
 use crate::raft::Time;
-use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::shards::{Order, Place, ShardId};
 use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
+use crate::types::Unblock;
 
 /// The purposes of the node's own tasks. Each has at most one task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

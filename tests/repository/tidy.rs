@@ -8,11 +8,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 16] = [
+const PURE: [&str; 18] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
     "src/collection",
+    "src/slots",
+    "src/types",
     "src/request",
     "src/acl",
     "src/lua",
@@ -47,23 +49,25 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 16] = [
+const LAYERS: [(&str, &str); 18] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
     ("collection", "encoding"),
-    ("request", "encoding format collection"),
-    ("acl", "encoding request format"),
-    ("lua", "encoding request acl"),
+    ("slots", "encoding"),
+    ("types", "encoding format collection slots"),
+    ("request", "encoding format collection slots types"),
+    ("acl", "encoding types request format"),
+    ("lua", "encoding types request acl"),
     ("raft", "encoding format"),
-    ("fsm", "encoding format collection request acl old_paths"),
+    ("fsm", "encoding format collection types request acl old_paths"),
     ("wal", "encoding format raft"),
-    ("group", "encoding format request acl lua raft fsm old_paths"),
-    ("shards", "encoding format request acl raft fsm group"),
-    ("router", "format request acl raft group shards"),
-    ("protocol", "encoding format units collection request acl lua"),
-    ("storage", "encoding format request raft fsm wal group"),
-    ("frontend", "address format request acl group protocol tls"),
+    ("group", "encoding format types request acl lua raft fsm old_paths"),
+    ("shards", "encoding format types request acl raft fsm group"),
+    ("router", "format types request acl raft group shards"),
+    ("protocol", "encoding format units collection types request acl lua"),
+    ("storage", "encoding format types request raft fsm wal group"),
+    ("frontend", "address format types request acl group protocol tls"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the

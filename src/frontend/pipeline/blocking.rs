@@ -11,9 +11,9 @@ use crate::frontend::replies::SlotReply;
 use crate::group::{Input, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::protocol::Protocol;
-use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
+use crate::types::Unblock;
 
 const HUNG_UP: &str =
     "the client has closed its sending side, not applied: keep it open during a blocking command";

@@ -12,9 +12,9 @@ use crate::acl::Claim;
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
 use crate::group::{SharedPush, Ticket, Tunnel};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
-use crate::request::call::Unblock;
 use crate::request::event::Push;
 use crate::request::{ErrorKind, Reply, Request, TOO_LARGE_TO_SEND};
+use crate::types::Unblock;
 
 wire_enum! { Tunnel, "unknown event of a tunnel";
     0 (Tunnel::Open(shard, address)) shard, address;

@@ -13,13 +13,13 @@ use crate::acl::Denial;
 use crate::encoding::parse_i64;
 use crate::protocol::Limits;
 use crate::protocol::node_context::NodeContext;
-use crate::request::call as calls;
 use crate::request::call::pubsub::{Changes, request_for};
 use crate::request::syntax::{CommandError, NOT_AN_INTEGER, SYNTAX};
 use crate::request::{
     Answer, Batch, Command, Consistency, DATABASES, Declaration, FORMAT_1_PARTS, Key, Many,
     Request, Status, Verb,
 };
+use crate::types as calls;
 
 /// Declares the commands of a file as `COMMANDS`. Each has a summary, a name, an arity, [`flags`],
 /// ACL categories, keys, and the function that plans it; see [`Declaration`].

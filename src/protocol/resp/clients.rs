@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::call::{Call, PlanResult, commands};
 use crate::encoding::parse_i64;
 use crate::protocol::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
-use crate::request::call::Unblock;
 use crate::request::syntax::{CommandError, SYNTAX};
+use crate::types::Unblock;
 
 commands! {
     group "connection"

@@ -12,7 +12,6 @@ use crate::encoding::parse_i64;
 use crate::format::Format;
 use crate::protocol::node_context::{ClientSettings, NodeContext};
 use crate::protocol::slow_log::LatencySettings;
-use crate::request::call as calls;
 use crate::request::notification::{Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::Note;
@@ -20,6 +19,7 @@ use crate::request::{
     Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
     SettingsChange, glob::Pattern,
 };
+use crate::types as calls;
 use crate::units;
 
 commands! {

@@ -4,9 +4,9 @@ use super::call::{Call, Plan, PlanResult};
 use super::format;
 use super::scripts::LoadedTexts;
 use crate::format::Format;
-pub(super) use crate::request::call::scripts::NO_SCRIPT;
-use crate::request::call::scripts::key_count;
 use crate::request::{Answer, Command, Value};
+pub(super) use crate::types::hidden::scripts::NO_SCRIPT;
+use crate::types::hidden::scripts::key_count;
 
 /// Plans a command about scripts, unless it has to become a call.
 pub(super) fn without_lua(call: &mut Call<'_>) -> Option<PlanResult> {

@@ -20,9 +20,9 @@ use crate::lua::{Engine, Host, Mode, Oom, Stop};
 use crate::protocol::Limits;
 use crate::protocol::node_context::{NoNode, NodeContext};
 use crate::protocol::slow_log::SlowLog;
-use crate::request::call as calls;
 use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
 use crate::request::{Answer, Batch, Category, Command, Consistency, Reply, Request, Value};
+use crate::types as calls;
 
 /// Returns what a replica needs to run scripts. With no `clock`, their time is counted in steps.
 pub fn interpreter(clock: Option<fn() -> Duration>) -> Interpreter {

@@ -11,9 +11,9 @@ use super::scripts::LoadedTexts;
 use crate::acl::Calls;
 use crate::protocol::node_context::{ClientDescription, NodeContext};
 use crate::request::call::pubsub::Topic;
-pub use crate::request::call::scripts::REDIS_VERSION;
 use crate::request::tracking::Mode;
 use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
+pub use crate::types::hidden::scripts::REDIS_VERSION;
 
 /// Which replies the client wants, as CLIENT REPLY sets it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

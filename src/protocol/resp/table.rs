@@ -12,12 +12,12 @@ use super::subscriptions;
 use super::unknown::unknown_command;
 use super::write::Writer;
 use super::{acl, clients, config, connection, eval, info, keys, server, slow, strings};
-use crate::request::call::{self as calls, Memory};
 use crate::request::declaration::{Extent, KeySpec};
 use crate::request::glob::Pattern;
 use crate::request::operation::{self, Definition};
 use crate::request::syntax::{CommandError, SYNTAX, wrong_arity};
 use crate::request::{Category, Command, Declaration, Operation};
+use crate::types::{self as calls, Memory};
 
 commands! {
     group "server"

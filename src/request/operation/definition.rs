@@ -8,9 +8,9 @@ use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::Format;
 use crate::request::answer::Failure;
 use crate::request::declaration::Declaration;
-use crate::request::key::Expiry;
 use crate::request::syntax::CommandError;
 use crate::request::value::Value;
+use crate::types::base::key::Expiry;
 
 /// The type of the values that an operation works on. The numbers are a part of the log's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

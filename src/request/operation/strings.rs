@@ -9,9 +9,9 @@ use crate::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
 use crate::format::Format;
 use crate::request::decimal::{self, Decimal};
 use crate::request::declaration::{Access, Category, Declaration};
-use crate::request::key::Expiry;
 use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed};
 use crate::request::value::Value;
+use crate::types::base::key::Expiry;
 
 pub(super) static DEFINITIONS: &[Definition] = &[
     // INCREX is that of Redis 8.8.

@@ -1,8 +1,8 @@
 //! The place of a command in a cluster with shards.
 
-use super::slots::slot_of;
-use crate::request::key::HIDDEN;
 use crate::request::{Batch, Command};
+use crate::slots::slot_of;
+use crate::types::base::key::HIDDEN;
 
 /// The data that a command needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

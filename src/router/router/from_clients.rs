@@ -6,11 +6,11 @@ use super::Router;
 use crate::acl::Claim;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Now, Ticket};
-use crate::request::call::Unblock;
 use crate::request::call::pubsub::changes_of;
 use crate::request::{Reply, Request};
 use crate::router::clients::{Clients, no_leader};
 use crate::router::windows::Released;
+use crate::types::Unblock;
 
 impl Router {
     /// Begins a new request, or holds it until its connection has room for the reply.

@@ -1,0 +1,9 @@
+//! The slots into which Redis Cluster divides all keys, and the map that gives them to the shards.
+//!
+//! `request::shards` exports these types for `cachecli`.
+
+mod map;
+mod set;
+
+pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage, Standing};
+pub use set::{SLOTS, Slots, slot_of};

@@ -1,0 +1,142 @@
+//! What hashes, sets and sorted sets share: scans and random choices among their members.
+
+use std::collections::BTreeSet;
+
+use super::data::{Data, Outcome};
+use super::glob::Pattern;
+use super::syntax::{SYNTAX, parse_cursor};
+use super::value::Value;
+use super::words::Words;
+use crate::collection::{Kind, MEMBERS, Name, Row, Rows};
+
+/// Up to this many members, Redis keeps a collection in a compact form. Programs rely on what
+/// follows from that: one scan returns all members, and they have an order.
+pub const SMALL: usize = 128;
+
+const MAX_PATTERN_BYTES: usize = 1024;
+
+/// Whether a member or a value is short enough for the compact form of Redis.
+pub fn is_short(bytes: &[u8]) -> bool {
+    bytes.len() <= 64
+}
+
+/// The members that one call of HSCAN, SSCAN or ZSCAN has found.
+#[derive(Default)]
+pub struct Page<'a> {
+    pub rows: Vec<Row<'a>>,
+    /// Whether the collection is [`SMALL`], so that the caller has to sort the rows.
+    pub is_whole: bool,
+    /// Whether the call has the option NOVALUES.
+    pub omits_values: bool,
+    cursor: u64,
+}
+
+impl<'a> Page<'a> {
+    /// Scans from the cursor, which is a digest. So a page never ends between equal digests.
+    pub fn scan(words: &Words, data: &'a Data, kind: Kind) -> Outcome<Self> {
+        Self::scan_live(words, data, kind, |_| true)
+    }
+
+    /// Scans as if the members whose deadline has passed were removed.
+    pub fn scan_live(
+        words: &Words,
+        data: &'a Data,
+        kind: Kind,
+        is_live: impl Fn(Row) -> bool,
+    ) -> Outcome<Self> {
+        // SCAN still takes an empty or negative cursor, as older versions of Redis did.
+        if words[2].is_empty() || words.integer(2).is_ok_and(i64::is_negative) {
+            return Err("ERR invalid cursor".into());
+        }
+        let cursor = parse_cursor(&words[2])?;
+        let (rows, mut page) = (data.get(&words[1], kind)?, Self::default());
+        let (mut count, mut pattern, mut options) = (10, None, 3..words.len());
+        while let Some(i) = options.next().filter(|_| !rows.is_empty()) {
+            match &words.keyword(i)[..] {
+                b"count" if options.next().is_some() => {
+                    count = words.integer(i + 1).and(words.at_least(i + 1, 1).ok_or(SYNTAX))?;
+                }
+                b"match" if options.next().is_some() => pattern = Some(&words[i + 1]),
+                b"novalues" if kind == Kind::Hash => page.omits_values = true,
+                b"novalues" => return Err("ERR NOVALUES option can only be used in HSCAN".into()),
+                _ => return Err(SYNTAX),
+            }
+        }
+        let pattern_bytes = pattern.map_or(0, <[u8]>::len);
+        if pattern_bytes > MAX_PATTERN_BYTES {
+            return Err(format!("ERR a pattern has at most {MAX_PATTERN_BYTES} bytes").into());
+        }
+        let (mut pattern, len) = (pattern.map(Pattern::new), rows.section(MEMBERS).end);
+        page.is_whole = len <= SMALL + rows.due(data.now_ms).len();
+        let start = if page.is_whole { 0 } else { rows.rank(Name::new(MEMBERS, cursor, &[])) };
+        let (mut seen, mut last_digest) = (0, 0);
+        for row in rows.range(start..len) {
+            if !is_live(row) {
+                data.spend(1)?;
+                continue;
+            } else if seen >= count && row.name.number != last_digest && !page.is_whole {
+                page.cursor = row.name.number;
+                break;
+            }
+            (seen, last_digest) = (seen + 1, row.name.number);
+            data.spend_row(row.name.bytes.len() * pattern_bytes.min(64))?;
+            if pattern.as_mut().is_none_or(|pattern| pattern.matches(row.name.bytes)) {
+                page.rows.push(row);
+            }
+        }
+        Ok(page)
+    }
+
+    /// The reply with the next cursor and these elements.
+    pub fn reply(&self, elements: Value) -> Value {
+        Value::List(vec![Value::Bytes(self.cursor.to_string().into()), elements])
+    }
+}
+
+/// Parses a count whose sign is an option, and which can be negated.
+pub fn signed_count(words: &Words, i: usize) -> Outcome<i64> {
+    let error = || format!("ERR value is out of range, value must between -{0} and {0}", i64::MAX);
+    Ok(Some(words.integer(i)?).filter(|&count| count != i64::MIN).ok_or_else(error)?)
+}
+
+/// Parses `count [option]` from word 2 on, for HRANDFIELD and ZRANDMEMBER. Also returns whether
+/// the option is given.
+pub fn random_count(words: &Words, option: &str) -> Outcome<(i64, bool)> {
+    let (count, has_option) = (signed_count(words, 2)?, words.len() > 3);
+    if words.len() > 4 || (has_option && !words.is(3, option)) {
+        Err(SYNTAX)
+    } else if has_option && count.abs() > i64::MAX / 2 {
+        Err("ERR value is out of range".into())
+    } else {
+        Ok((count, has_option))
+    }
+}
+
+/// Draws positions below `len`. They are distinct and sorted, unless `count` is negative.
+pub fn random_positions(data: &Data, len: usize, count: i64) -> Outcome<Vec<usize>> {
+    let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    if count < 0 && len > 0 {
+        data.check_reply(wanted.saturating_mul(size_of::<u64>()))?;
+        data.spend(wanted)?;
+        return Ok((0..wanted).map(|_| data.random(len)).collect());
+    }
+    data.spend(wanted.min(len))?;
+    // This is Floyd's algorithm, which needs one draw for each position.
+    let mut chosen = BTreeSet::new();
+    for highest in len.saturating_sub(wanted)..len {
+        if !chosen.insert(data.random(highest + 1)) {
+            chosen.insert(highest);
+        }
+    }
+    Ok(chosen.into_iter().collect())
+}
+
+/// Draws members, as [`random_positions`] does.
+pub fn random_rows<'a>(
+    data: &Data,
+    rows: &'a Rows,
+    count: i64,
+) -> Outcome<impl Iterator<Item = Row<'a>> + use<'a>> {
+    let ranks = random_positions(data, rows.section(MEMBERS).end, count)?;
+    Ok(ranks.into_iter().filter_map(|rank| rows.at(rank)))
+}

@@ -1,0 +1,277 @@
+//! Bitmaps, which are strings. Bit 0 is the highest bit of the first byte.
+//!
+//! A string of more than 4 KiB becomes rows when one of its bits changes:
+//!
+//! ```text
+//! 0 | number → 1 KiB of the string
+//! ```
+
+mod bits;
+
+use std::ops::Range;
+
+use super::base::data::{Content, Data, Object, Outcome};
+use super::base::declaration::Access;
+use super::base::definition::commands;
+use super::base::key::GROWN_VALUE_BYTES;
+use super::base::reply::count;
+use super::base::syntax::SYNTAX;
+use super::base::value::Value;
+use super::base::words::{Words, positions};
+use crate::collection::CHUNK_BYTES;
+use crate::encoding::parse_i64;
+use bits::Bits;
+
+commands! {
+    group "bitmap"
+    /// Counts the bits that are 1.
+    "bitcount" -2 PLAIN [Read Bitmap] [READ.at(1)] => Query(bitcount);
+    /// Reads, writes and increments integers of any width in a string.
+    "bitfield" -2 GROWS [Write Bitmap] [MODIFY.at(1).without(&["SET", "INCRBY"], Access::READ)] =>
+        Change(bitfield), size: |words| size(parse_steps(words).map(|steps| needed_len(&steps)));
+    /// Reads integers of any width from a string.
+    "bitfield_ro" -2 PLAIN [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
+    /// Stores the AND, OR or XOR of strings, or the NOT of one.
+    "bitop" -4 STORES [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] => Change(bitop);
+    /// Returns the offset of the first 0 or 1.
+    "bitpos" -3 PLAIN [Read Bitmap] [READ.at(1)] => Query(bitpos);
+    /// Returns the bit at an offset.
+    "getbit" 3 PLAIN [Read Bitmap Fast] [READ.at(1)] => Query(getbit);
+    /// Writes the bit at an offset, and returns the old one.
+    "setbit" 4 GROWS [Write Bitmap] [MODIFY.at(1)] =>
+        Change(setbit), size: |words| size(parse_offset(&words[2], 1).map(|at| at / 8 + 1));
+}
+
+/// The memory for a string that grows to `len` bytes. A call that will fail needs none.
+fn size(len: Outcome<usize>) -> u64 {
+    len.ok().filter(|&len| len <= GROWN_VALUE_BYTES).unwrap_or(0) as u64
+}
+
+/// Parses an offset that counts in units of this many bits.
+fn parse_offset(word: &[u8], unit: usize) -> Outcome<usize> {
+    let offset = parse_i64(word).and_then(|it| u32::try_from(it.checked_mul(unit as i64)?).ok());
+    Ok(offset.ok_or("ERR bit offset is not an integer or out of range")? as usize)
+}
+
+fn getbit(words: &Words, data: &Data) -> Outcome {
+    let at = parse_offset(&words[2], 1)?;
+    Ok(count(Bits::open(data, &words[1])?.get(at..at + 1) == 1))
+}
+
+fn setbit(words: &Words, data: &mut Data) -> Outcome {
+    let (at, new) = (parse_offset(&words[2], 1)?, words.at_least(3, 0).filter(|&bit| bit <= 1));
+    let new = new.ok_or("ERR bit is not an integer or out of range")?;
+    let mut bits = Bits::open(data, &words[1])?;
+    bits.grow(data, at / 8 + 1)?;
+    let old = bits.get(at..at + 1);
+    bits.flip(at..at + 1, old ^ new as u64);
+    bits.save(data, &words[1]).map(|()| count(old == 1))
+}
+
+/// Parses the optional word BYTE or BIT as a number of bits.
+fn parse_unit(words: &Words, i: usize) -> Outcome<usize> {
+    if i >= words.len() || words.is(i, "byte") {
+        Ok(8)
+    } else {
+        words.is(i, "bit").then_some(1).ok_or(SYNTAX)
+    }
+}
+
+/// The bits from `start` to `stop`. Unlike in a list, a `stop` before the beginning counts as 0.
+fn bit_range(bits: &Bits, start: i64, stop: i64, unit: usize) -> Range<usize> {
+    let len = bits.len * 8 / unit;
+    let units = positions(start, stop.max(-(len as i64)), len);
+    units.start * unit..units.end * unit
+}
+
+fn bitcount(words: &Words, data: &Data) -> Outcome {
+    let (start, stop) = match words.len() {
+        2 => (0, -1),
+        4 | 5 => (words.integer(2)?, words.integer(3)?),
+        _ => return Err(SYNTAX),
+    };
+    let (unit, bits) = (parse_unit(words, 4)?, Bits::open(data, &words[1])?);
+    let range = if stop < start && start < 0 { 0..0 } else { bit_range(&bits, start, stop, unit) };
+    data.spend_bytes(range.len() / 8)?;
+    let ones = |piece: Vec<u8>| piece.into_iter().map(u8::count_ones).sum::<u32>() as usize;
+    Ok(count(bits.matches(range, true).map(|(_, piece)| ones(piece)).sum::<usize>()))
+}
+
+fn bitpos(words: &Words, data: &Data) -> Outcome {
+    let bit = match words.integer(2)? {
+        0 | 1 if words.len() > 6 => return Err(SYNTAX),
+        bit @ (0 | 1) => bit == 1,
+        _ => return Err("ERR The bit argument must be 1 or 0.".into()),
+    };
+    let optional = |i| words.get(i).map(|_| words.integer(i)).transpose();
+    let (start, unit, stop) = (optional(3)?, parse_unit(words, 5)?, optional(4)?);
+    let bits = Bits::open(data, &words[1])?;
+    let range = bit_range(&bits, start.unwrap_or(0), stop.unwrap_or(-1), unit);
+    for (offset, piece) in bits.matches(range.clone(), bit) {
+        data.spend_bytes(piece.len())?;
+        if let Some(at) = piece.iter().position(|&byte| byte != 0) {
+            return Ok(count(offset + at * 8 + piece[at].leading_zeros() as usize));
+        }
+    }
+    let zeros_follow = data.object(&words[1])?.is_none() || (stop.is_none() && !range.is_empty());
+    Ok(if zeros_follow && !bit { count(range.end) } else { Value::Integer(-1) })
+}
+
+fn bitop(words: &Words, data: &mut Data) -> Outcome {
+    match &words.keyword(1)[..] {
+        b"and" => combine(words, data, 0xff, |a, b| a & b),
+        b"or" => combine(words, data, 0, |a, b| a | b),
+        b"xor" => combine(words, data, 0, |a, b| a ^ b),
+        b"not" if words.len() == 4 => combine(words, data, 0, |_, b| !b),
+        b"not" => Err("ERR BITOP NOT must be called with a single source key.".into()),
+        _ => Err(SYNTAX),
+    }
+}
+
+/// Folds the sources of BITOP byte by byte. Shorter ones are padded with zeros.
+fn combine(words: &Words, data: &mut Data, first: u8, fold: impl Fn(u8, u8) -> u8) -> Outcome {
+    let sources = words.from(3).map(|key| Bits::open(data, key)).collect::<Outcome<Vec<_>>>()?;
+    let len = sources.iter().map(|source| source.len).max().unwrap_or(0);
+    data.spend_bytes(len.saturating_mul(sources.len() + 1))?;
+    let mut result = vec![first; len];
+    for (number, part) in result.chunks_mut(CHUNK_BYTES).enumerate() {
+        for chunk in sources.iter().map(|source| source.chunk(number)) {
+            part.iter_mut().zip(chunk).for_each(|(byte, &other)| *byte = fold(*byte, other));
+            part.iter_mut().skip(chunk.len()).for_each(|byte| *byte = fold(*byte, 0));
+        }
+    }
+    if len > 0 || data.object(&words[2])?.is_some() {
+        let object = Object { content: Content::String(result.into()), deadline_ms: None };
+        *data.object_mut(&words[2]) = (len > 0).then_some(object);
+    }
+    Ok(count(len))
+}
+
+/// A subcommand of BITFIELD, with the integer that it works on.
+struct Step {
+    action: Action,
+    bits: Range<usize>,
+    is_signed: bool,
+    overflow: Overflow,
+}
+
+#[derive(PartialEq, Eq)]
+enum Action {
+    Get,
+    Set(i64),
+    Add(i64),
+}
+
+#[derive(Clone, Copy)]
+enum Overflow {
+    Wrap,
+    Saturate,
+    Fail,
+}
+
+impl Step {
+    fn run(&self, bits: &mut Bits) -> Value {
+        let modulus = 1i128 << self.bits.len();
+        let least = if self.is_signed { -modulus / 2 } else { 0 };
+        let wrap = |number: i128| (number - least).rem_euclid(modulus) + least;
+        let old = wrap(bits.get(self.bits.clone()).into());
+        let exact = match self.action {
+            Action::Get => old,
+            Action::Set(new) if self.is_signed => new.into(),
+            Action::Set(new) => new.cast_unsigned().into(),
+            Action::Add(by) => old + i128::from(by),
+        };
+        let new = match self.overflow {
+            Overflow::Saturate => exact.clamp(least, least + modulus - 1),
+            Overflow::Fail if wrap(exact) != exact => return Value::Null,
+            Overflow::Fail | Overflow::Wrap => wrap(exact),
+        };
+        bits.flip(self.bits.clone(), (old ^ new) as u64);
+        Value::Integer(if let Action::Set(_) = self.action { old } else { new } as i64)
+    }
+}
+
+fn parse_steps(words: &Words) -> Outcome<Vec<Step>> {
+    const INVALID_TYPE: &str = "ERR Invalid bitfield type. Use something like i16 u8. \
+        Note that u64 is not supported but i64 is.";
+    let (mut steps, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, 2..words.len());
+    while let Some(i) = rest.next() {
+        let action = match &words.keyword(i)[..] {
+            b"get" if rest.nth(1).is_some() => Ok(Action::Get),
+            b"set" if rest.nth(2).is_some() => words.integer(i + 3).map(Action::Set),
+            b"incrby" if rest.nth(2).is_some() => words.integer(i + 3).map(Action::Add),
+            b"overflow" if rest.next().is_some() => {
+                overflow = match &words.keyword(i + 1)[..] {
+                    b"wrap" => Overflow::Wrap,
+                    b"sat" => Overflow::Saturate,
+                    b"fail" => Overflow::Fail,
+                    _ => return Err("ERR Invalid OVERFLOW type specified".into()),
+                };
+                continue;
+            }
+            _ => return Err(SYNTAX),
+        };
+        let (sign, width) = words[i + 1].split_first().ok_or(INVALID_TYPE)?;
+        let width = match (sign, parse_i64(width)) {
+            (b'i', Some(width @ 1..=64)) | (b'u', Some(width @ 1..=63)) => width as usize,
+            _ => return Err(INVALID_TYPE.into()),
+        };
+        let at = match &words[i + 2] {
+            [b'#', index @ ..] => parse_offset(index, width)?,
+            offset => parse_offset(offset, 1)?,
+        };
+        steps.push(Step {
+            action: action?,
+            bits: at..at + width,
+            is_signed: *sign == b'i',
+            overflow,
+        });
+    }
+    Ok(steps)
+}
+
+/// The length of a string that has room for all writes; 0 if the steps only read.
+fn needed_len(steps: &[Step]) -> usize {
+    let writes = steps.iter().filter(|step| step.action != Action::Get);
+    writes.map(|step| step.bits.end.div_ceil(8)).max().unwrap_or(0)
+}
+
+fn bitfield(words: &Words, data: &mut Data) -> Outcome {
+    let (steps, mut bits) = (parse_steps(words)?, Bits::open(data, &words[1])?);
+    bits.grow(data, needed_len(&steps))?;
+    let reply = data.list(steps.iter().map(|step| step.run(&mut bits)))?;
+    bits.save(data, &words[1]).map(|()| reply)
+}
+
+fn bitfield_ro(words: &Words, data: &Data) -> Outcome {
+    let steps = parse_steps(words)?;
+    if needed_len(&steps) > 0 {
+        return Err("ERR BITFIELD_RO only supports the GET subcommand".into());
+    }
+    let mut bits = Bits::open(data, &words[1])?;
+    data.list(steps.iter().map(|step| step.run(&mut bits)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::tests::Keys;
+
+    #[test]
+    fn a_bitmap_becomes_chunks_with_the_same_deadline_and_grows_to_16_mib() {
+        let mut keys = Keys::default();
+        keys.check("SETBIT b 32767 1 => 0");
+        assert!(matches!(keys.find(b"b").unwrap().content, Content::String(_)));
+        keys.objects.values_mut().for_each(|object| object.deadline_ms = Some(9));
+        keys.check("BITFIELD b INCRBY u4 32766 1 => [5]");
+        let object = keys.find(b"b").unwrap();
+        assert!(matches!(object, Object { content: Content::Rows(..), deadline_ms: Some(9) }));
+        keys.check(
+            "BITCOUNT b 32767 32768 BIT => 1
+             SETBIT b 134217727 1 => 0
+             BITPOS b 1 -2000 => 134217727
+             SETBIT b 134217728 1 => ERR string exceeds maximum allowed size (proto-max-bulk-len)
+             GETBIT b 4294967295 => 0",
+        );
+    }
+}

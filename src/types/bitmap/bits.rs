@@ -1,0 +1,125 @@
+//! Reads and writes the bits of a string, whether it is stored whole or in chunks.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::collection::{CHUNK_BYTES, Kind, Rows, chunk_name, joined_len};
+use crate::types::base::answer::Failure;
+use crate::types::base::data::{Content, Data, Outcome};
+use crate::types::base::key::GROWN_VALUE_BYTES;
+use crate::types::base::syntax::{WRONG_TYPE, failed};
+
+/// A longer string is split into chunks when a bit changes. A part of the format.
+const WHOLE_BYTES: usize = 4 * CHUNK_BYTES;
+
+/// A string with changes that aren't saved yet. So a command can make its reply before it edits.
+pub struct Bits {
+    /// The length in bytes.
+    pub len: usize,
+    stored: Content,
+    /// The changed chunks by their numbers.
+    changed: BTreeMap<usize, Vec<u8>>,
+}
+
+impl Bits {
+    /// Opens the string of a key, which is empty if the key is absent.
+    pub fn open(data: &Data, key: &[u8]) -> Outcome<Self> {
+        let stored =
+            data.object(key)?.map_or(Content::String(Bytes::new()), |it| it.content.clone());
+        let len = match &stored {
+            Content::String(bytes) => bytes.len(),
+            Content::Rows(Kind::String, chunks) => joined_len(chunks),
+            Content::Rows(..) => return Err(WRONG_TYPE),
+        };
+        Ok(Self { len, stored, changed: BTreeMap::new() })
+    }
+
+    /// The chunk with this number, which is empty beyond the end.
+    pub fn chunk(&self, number: usize) -> &[u8] {
+        match (self.changed.get(&number), &self.stored) {
+            (Some(chunk), _) => chunk,
+            (_, Content::String(bytes)) => bytes.chunks(CHUNK_BYTES).nth(number).unwrap_or(&[]),
+            (_, Content::Rows(_, chunks)) => chunks.get(chunk_name(number)).unwrap_or(&[]),
+        }
+    }
+
+    fn chunk_mut(&mut self, number: usize) -> &mut [u8] {
+        let mut chunk = self.changed.remove(&number).unwrap_or_else(|| self.chunk(number).to_vec());
+        chunk.resize(CHUNK_BYTES.min(self.len - number * CHUNK_BYTES), 0);
+        self.changed.entry(number).or_insert(chunk)
+    }
+
+    /// Marks the chunks from a byte to the end as changed.
+    fn change_from(&mut self, data: &Data, start: usize) -> Outcome<()> {
+        let numbers = start / CHUNK_BYTES..self.len.div_ceil(CHUNK_BYTES);
+        data.spend(2 * numbers.len())?;
+        numbers.for_each(|number| _ = self.chunk_mut(number));
+        Ok(())
+    }
+
+    /// Appends zeros if the string has fewer than `len` bytes.
+    pub fn grow(&mut self, data: &Data, len: usize) -> Outcome<()> {
+        if len <= self.len {
+            return Ok(());
+        } else if len > GROWN_VALUE_BYTES {
+            return Err(failed("", Failure::TooLong));
+        }
+        let old_len = std::mem::replace(&mut self.len, len);
+        self.change_from(data, old_len)
+    }
+
+    /// Reads up to 64 bits as a number. Bits beyond the end are 0.
+    pub fn get(&self, bits: Range<usize>) -> u64 {
+        let byte = |at: usize| *self.chunk(at / CHUNK_BYTES).get(at % CHUNK_BYTES).unwrap_or(&0);
+        let bytes = bits.start / 8..bits.end.div_ceil(8);
+        let number = bytes.clone().fold(0, |number, at| number << 8 | u128::from(byte(at)));
+        (number >> (bytes.end * 8 - bits.end) & ((1 << bits.len()) - 1)) as u64
+    }
+
+    /// Inverts those of up to 64 bits that are 1 in `mask`. They have to lie within the string.
+    pub fn flip(&mut self, bits: Range<usize>, mask: u64) {
+        let bytes = bits.start / 8..bits.end.div_ceil(8);
+        let mask = (u128::from(mask) & ((1 << bits.len()) - 1)) << (bytes.end * 8 - bits.end);
+        for (at, mask) in bytes.rev().zip(mask.to_le_bytes()).filter(|&(_, mask)| mask != 0) {
+            self.chunk_mut(at / CHUNK_BYTES)[at % CHUNK_BYTES] ^= mask;
+        }
+    }
+
+    /// Returns a range of bits in pieces, each with the offset of its first bit. A piece is whole
+    /// bytes, in which a bit is 1 if it lies in the range and equals `bit`.
+    pub fn matches(&self, bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, Vec<u8>)> {
+        const CHUNK_BITS: usize = 8 * CHUNK_BYTES;
+        let inversion = if bit { 0 } else { 0xff };
+        (bits.start / CHUNK_BITS..bits.end.div_ceil(CHUNK_BITS)).filter_map(move |number| {
+            let base = number * CHUNK_BITS;
+            let (start, end) = (bits.start.saturating_sub(base), CHUNK_BITS.min(bits.end - base));
+            let piece = self.chunk(number).get(start / 8..end.div_ceil(8))?;
+            let mut piece: Vec<u8> = piece.iter().map(|byte| byte ^ inversion).collect();
+            *piece.first_mut()? &= 0xff >> (start % 8);
+            *piece.last_mut()? &= 0xff << (end.next_multiple_of(8) - end);
+            Some((base + start / 8 * 8, piece))
+        })
+    }
+
+    /// Writes the changes to a key, if there are any.
+    pub fn save(mut self, data: &mut Data, key: &[u8]) -> Outcome<()> {
+        if self.changed.is_empty() {
+            return Ok(());
+        } else if let Content::String(_) = self.stored {
+            self.change_from(data, 0)?;
+            if self.len <= WHOLE_BYTES {
+                let whole = self.changed.into_values().collect::<Vec<_>>().concat();
+                data.update(key, Content::String(whole.into()));
+                return Ok(());
+            }
+            data.update(key, Content::Rows(Kind::String, Rows::default()));
+        }
+        // While this clone exists, a write would copy nodes of the tree.
+        drop(self.stored);
+        let chunks = data.edit(key, Kind::String);
+        self.changed.into_iter().for_each(|(number, it)| _ = chunks.put(chunk_name(number), &it));
+        Ok(())
+    }
+}

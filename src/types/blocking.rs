@@ -1,0 +1,142 @@
+//! Blocking commands. Their functions never wait: they run the plain command, which may reply nil.
+//! The router then repeats them; see `router/waiters.rs`.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::{Blocking, Code, commands};
+use super::base::syntax::SYNTAX;
+use super::base::value::Value;
+use super::base::words::Words;
+use super::sorted_set::parse_score;
+use super::{Call, find};
+use crate::collection::Kind::{self, List, SortedSet};
+use crate::mutants::{self, Mutant};
+
+commands! {
+    group "list"
+    /// Waits for an element, and moves it from an end of one list to an end of another.
+    "blmove" 6 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
+        Change(|words, data| run_plain(words, data, 1..5)), blocking: ON_SOURCE, uses_reserve: true;
+    /// Waits until one of several lists has elements, and removes and returns some.
+    "blmpop" -5 PLAIN [Write List Blocking] [TAKE.counted(2, 1)] =>
+        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_LISTS;
+    /// Waits until one of several lists has elements, and removes and returns its first.
+    "blpop" -3 PLAIN [Write List Blocking] [TAKE.all_but_last(1)] =>
+        Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
+    /// Waits until one of several lists has elements, and removes and returns its last.
+    "brpop" -3 PLAIN [Write List Blocking] [TAKE.all_but_last(1)] =>
+        Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
+    /// Waits for an element, and moves it from the back of one list to the front of another.
+    "brpoplpush" 4 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
+        Change(|words, data| run_plain(words, data, 1..3)), blocking: ON_SOURCE, uses_reserve: true;
+    group "sorted-set"
+    /// Waits until one of several sorted sets has members, and removes and returns some.
+    "bzmpop" -5 PLAIN [Write SortedSet Blocking] [TAKE.counted(2, 1)] =>
+        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_SORTED_SETS;
+    /// Waits until one of several sorted sets has members, and removes and returns its highest.
+    "bzpopmax" -3 PLAIN [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
+        Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
+    /// Waits until one of several sorted sets has members, and removes and returns its lowest.
+    "bzpopmin" -3 PLAIN [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
+        Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
+}
+
+const ON_LISTS: Option<Blocking> = in_seconds(|_, keys| lengths(b"llen", keys));
+const ON_SOURCE: Option<Blocking> = in_seconds(|_, keys| lengths(b"llen", &keys[..1]));
+const ON_SORTED_SETS: Option<Blocking> = in_seconds(|_, keys| lengths(b"zcard", keys));
+
+const fn in_seconds(queries: fn(&Words, &[&[u8]]) -> Vec<Words>) -> Option<Blocking> {
+    Some(Blocking { timeout_ms: |words| timeout_ms(words, 0).ok(), queries })
+}
+
+fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Words> {
+    keys.iter().map(|&key| Words::of([command, key].into_iter())).collect()
+}
+
+/// Parses the timeout, which is in seconds.
+fn timeout_ms(words: &Words, unix_ms: u64) -> Outcome<u64> {
+    let word = &words[if words.keyword(0).ends_with(b"mpop") { 1 } else { words.len() - 1 }];
+    // Unlike a score, a timeout may be rounded to zero or to infinity.
+    let rounded = || str::from_utf8(word).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
+    let seconds = parse_score(word).or_else(rounded);
+    let seconds = seconds.ok_or("ERR timeout is not a float or out of range")?;
+    check_timeout((seconds * 1000.0).ceil() as i64, unix_ms)
+}
+
+pub(super) fn check_timeout(ms: i64, unix_ms: u64) -> Outcome<u64> {
+    ms.checked_add_unsigned(unix_ms).ok_or("ERR timeout is out of range")?;
+    Ok(u64::try_from(ms).or(Err("ERR timeout is negative"))?)
+}
+
+/// Runs the command whose name lacks the B, on the words at these positions.
+fn run_plain(words: &Words, data: &mut Data, arguments: Range<usize>) -> Outcome {
+    timeout_ms(words, data.unix_ms())?;
+    let plain = Words::of([&words[0][1..]].into_iter().chain(arguments.map(|i| &words[i])));
+    let Some(Code::Change(change)) = find(&plain).map(|it| it.code) else { return Err(SYNTAX) };
+    change(&plain, data)
+}
+
+/// Pops from the first key that exists. The reply begins with that key.
+fn pop(words: &Words, data: &mut Data, kind: Kind) -> Outcome {
+    timeout_ms(words, data.unix_ms())?;
+    for i in 1..words.len() - 1 {
+        let rows = data.get(&words[i], kind)?;
+        if rows.is_empty() {
+            continue;
+        }
+        let kept = mutants::on(Mutant::WaiterOnlyPeeks).then(|| rows.clone());
+        let mut reply = vec![Value::Bytes(words.bytes(i))];
+        match run_plain(words, data, i..i + 1)?.unpacked() {
+            Ok(Value::List(member_and_score)) => reply.extend(member_and_score),
+            element => reply.extend(element),
+        }
+        kept.into_iter().for_each(|rows| data.store(&words[i], kind, rows));
+        return Ok(Value::List(reply));
+    }
+    Ok(data.no_list())
+}
+
+/// A way in which a blocking command ends without an element.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unblock {
+    /// It replies nil.
+    Timeout,
+    /// It replies the error of CLIENT UNBLOCK.
+    Error,
+    /// It is refused, because its connection ends or its node can't serve it.
+    Close,
+}
+
+impl Call {
+    /// The time for which the call may block, if it blocks at all.
+    pub(crate) fn timeout(&self) -> Option<Duration> {
+        let ms = (self.definition().blocking?.timeout_ms)(self.words())?;
+        Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) })
+    }
+
+    /// The queries that count how many such calls each key can serve.
+    pub(crate) fn queries(&self) -> Vec<Self> {
+        let keys: Vec<_> = self.keys().iter().map(|(key, _)| &key.name[..]).collect();
+        let all = self.definition().blocking.map(|it| (it.queries)(self.words(), &keys));
+        all.into_iter().flatten().flat_map(|words| Self::new(self.db(), true, words)).collect()
+    }
+
+    /// The query that finds what each `$` of an XREAD stands for, if the call needs that.
+    pub(crate) fn last_ids(&self) -> Option<Self> {
+        self.words().from(1).find(|word| !self.is_write() && *word == b"$")?;
+        let keys = self.keys().iter().map(|(key, _)| &key.name[..]);
+        Self::new(self.db(), true, Words::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
+    }
+
+    /// Replaces each `$` by its id in the reply to [`Self::last_ids`].
+    pub(crate) fn with_last_ids(&self, ids: Value) -> Option<Self> {
+        let Ok(Value::List(ids)) = ids.unpacked() else { return None };
+        let mut words: Vec<_> = self.words().from(0).collect();
+        for (word, id) in words.iter_mut().rev().zip(ids.iter().rev()).filter(|it| *it.0 == b"$") {
+            *word = id.text()?;
+        }
+        Self::new(self.db(), self.resp3(), Words::of(words.into_iter())).ok()
+    }
+}

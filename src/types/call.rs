@@ -1,0 +1,183 @@
+//! A call: a command with its words and its keys, as the log holds it.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
+use super::base::declaration::{Access, Category, Declaration};
+use super::base::definition::{Code, Definition};
+use super::base::event::Events;
+use super::base::key::{DATABASES, HIDDEN, Key};
+use super::base::notices;
+use super::base::syntax::{CommandError, wrong_arity};
+use super::base::value::Value;
+use super::base::words::Words;
+use super::find;
+use crate::encoding::{Malformed, Reader, Wire};
+
+/// The maximum number of keys of a call. A part of the log's format.
+const MAX_KEYS: usize = 10_000;
+
+/// A command with its words, such as `HSET user:1 name Ada`. A clone shares them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Call(Arc<Parts>);
+
+#[derive(Debug, PartialEq, Eq)]
+struct Parts {
+    definition: &'static Definition,
+    db: u8,
+    /// Whether the reply has the shape of RESP3, in which some commands nest their pairs.
+    resp3: bool,
+    words: Words,
+    /// The keys follow from the declaration, never from the sender.
+    keys: SmallVec<[(Key, Access); 1]>,
+}
+
+impl Call {
+    /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
+    pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
+        let call = Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))?;
+        if call.definition().is_internal() { Err("ERR unknown command".into()) } else { Ok(call) }
+    }
+
+    /// Makes a call that a node needs for itself.
+    pub(crate) fn internal<'a>(words: impl IntoIterator<Item = &'a [u8], IntoIter: Clone>) -> Self {
+        Self::new(0, true, Words::of(words.into_iter())).expect("the command is declared")
+    }
+
+    pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
+        let definition = find(&words).ok_or("ERR unknown command")?;
+        let declaration = &definition.declaration;
+        if !declaration.fits(words.len()) {
+            return Err(wrong_arity(declaration.name));
+        } else if db >= DATABASES {
+            return Err("ERR DB index is out of range".into());
+        }
+        let mut keys = SmallVec::new();
+        let fits = declaration.keys_of(words.len(), |i| &words[i]).all(|(i, access)| {
+            keys.push((Key { db, name: words.bytes(i) }, access));
+            keys.len() <= MAX_KEYS
+        });
+        if !fits {
+            return Err(format!("ERR this command takes at most {MAX_KEYS} keys").into());
+        }
+        for &name in definition.hidden {
+            let reads = matches!(definition.code, Code::Query(_));
+            let access = if reads { Access::READ } else { Access::MODIFY };
+            keys.push((Key { db: HIDDEN, name: name.into() }, access));
+        }
+        Ok(Self(Arc::new(Parts { definition, db, resp3, words, keys })))
+    }
+
+    /// The facts about the command.
+    pub fn declaration(&self) -> &'static Declaration {
+        &self.0.definition.declaration
+    }
+
+    /// The database of all keys.
+    pub fn db(&self) -> u8 {
+        self.0.db
+    }
+
+    /// The keys, each with the most that the call does to it.
+    pub fn keys(&self) -> &[(Key, Access)] {
+        &self.0.keys
+    }
+
+    /// Whether the call can change data.
+    pub fn is_write(&self) -> bool {
+        !matches!(self.0.definition.code, Code::Query(_))
+    }
+
+    /// Whether the call needs Lua.
+    pub fn is_script(&self) -> bool {
+        matches!(self.0.definition.code, Code::Script(()))
+    }
+
+    /// Whether the reply has the shape of RESP3.
+    pub(crate) fn resp3(&self) -> bool {
+        self.0.resp3
+    }
+
+    /// The keys that the words name.
+    pub(crate) fn named_keys(&self) -> &[(Key, Access)] {
+        if self.0.definition.hidden.is_empty() { self.keys() } else { &[] }
+    }
+
+    pub(crate) fn definition(&self) -> &'static Definition {
+        self.0.definition
+    }
+
+    pub(crate) fn words(&self) -> &Words {
+        &self.0.words
+    }
+
+    /// Whether the call also reads keys that its words don't name, as SORT does with a pattern.
+    pub(crate) fn reads_other_keys(&self) -> bool {
+        (self.0.definition.reads_other_keys)(self.words())
+    }
+
+    /// The most rows that the call visits besides its words; `usize::MAX` if only the size of its
+    /// keys limits that.
+    pub(crate) fn visited_rows(&self) -> usize {
+        let rows = (self.0.definition.visits)(self.words());
+        let is_fast_query =
+            || !self.is_write() && self.declaration().categories.contains(&Category::Fast);
+        if rows > 0 && is_fast_query() { 0 } else { rows }
+    }
+
+    /// Whether the call names a deadline by the wall clock.
+    pub(crate) fn has_absolute_deadline(&self) -> bool {
+        (self.0.definition.has_absolute_deadline)(self.words())
+    }
+
+    /// Returns a slot for each key, with what `open` finds there.
+    pub(crate) fn slots(&self, mut open: impl FnMut(&Key) -> Option<Object>) -> Vec<Slot> {
+        let slot = |(key, _): &(Key, _)| Slot { key: key.clone(), object: None, is_changed: false };
+        let mut slots: Vec<Slot> = self.keys().iter().map(slot).collect();
+        slots.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        slots.dedup_by(|a, b| a.key == b.key);
+        slots.iter_mut().for_each(|slot| slot.object = open(&slot.key));
+        slots
+    }
+
+    /// Runs the function, and takes its cost from the budget. Returns `None`, and changes nothing,
+    /// if the call needs more rows than it may take on this thread.
+    pub(crate) fn run(
+        &self,
+        slots: &mut [Slot],
+        others: OtherKeys,
+        context: Context,
+        budget: &mut Budget,
+        events: &mut Events,
+    ) -> Option<Value> {
+        let words = self.words();
+        let others = self.reads_other_keys().then_some(others);
+        let mut data = Data::new(slots, others, context, *budget, self.0.resp3, events);
+        let spent = data.spend(words.len()).and_then(|()| data.spend_bytes(words.size_bytes()));
+        let result = spent.and_then(|()| match self.0.definition.code {
+            Code::Query(query) => query(words, &data),
+            Code::Change(change) => change(words, &mut data),
+            Code::Script(()) => Err("ERR only the leader runs scripts".into()),
+        });
+        if result.is_ok() {
+            notices::record(&mut data, self.declaration().name, self.keys());
+        }
+        let reply = result.map_or_else(|error| Value::Error(error.0.into_owned()), Value::packed);
+        data.finish(reply, budget)
+    }
+}
+
+/// The encoding is `database u8 | RESP3 u8 | length u32 | words …`.
+impl Wire for Call {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        (self.0.db, self.0.resp3).encode(buffer);
+        self.0.words.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        let (db, resp3, words) = Wire::decode(reader)?;
+        Self::new(db, resp3, words).map_err(|_| Malformed("unknown command"))
+    }
+}

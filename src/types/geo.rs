@@ -1,0 +1,314 @@
+//! Positions on the earth. They are the members of a sorted set, and have its rows.
+//!
+//! ```text
+//! score | 26 bits of the longitude and 26 of the latitude, in turns
+//! ```
+
+mod earth;
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::commands;
+use super::base::syntax::SYNTAX;
+use super::base::value::Value;
+use super::base::words::Words;
+use super::sorted_set::{self, Add, NOT_A_FLOAT, Order, Score, parse_score, rank, score_of};
+use crate::collection::Kind::SortedSet;
+use crate::collection::Rows;
+use earth::{Point, Shape};
+
+commands! {
+    group "geo"
+    /// Adds members with their positions, or moves them.
+    "geoadd" -5 GROWS [Write Geo] [UPDATE.at(1)] => Change(geoadd);
+    /// Measures how far two members are apart.
+    "geodist" -4 PLAIN [Read Geo] [READ.at(1)] => Query(geodist);
+    /// Returns the positions of members as geohashes.
+    "geohash" -2 PLAIN [Read Geo] [READ.at(1)] => Query(geohash);
+    /// Returns the positions of members in degrees.
+    "geopos" -2 PLAIN [Read Geo] [READ.at(1)] => Query(geopos);
+    /// Returns or stores the members near a position.
+    "georadius" -6 STORES [Write Geo]
+        [READ.at(1), REPLACE.after("STORE", 6), REPLACE.after("STOREDIST", 6)] =>
+        Change(|words, data| store(words, data, Form::Position));
+    /// Returns the members near a position.
+    "georadius_ro" -6 PLAIN [Read Geo] [READ.at(1)] =>
+        Query(|words, data| Search::parse(words, data, Form::Position, false)?.reply(data));
+    /// Returns or stores the members near a member.
+    "georadiusbymember" -5 STORES [Write Geo]
+        [READ.at(1), REPLACE.after("STORE", 5), REPLACE.after("STOREDIST", 5)] =>
+        Change(|words, data| store(words, data, Form::Member));
+    /// Returns the members near a member.
+    "georadiusbymember_ro" -5 PLAIN [Read Geo] [READ.at(1)] =>
+        Query(|words, data| Search::parse(words, data, Form::Member, false)?.reply(data));
+    /// Returns the members in a circle or a box.
+    "geosearch" -7 PLAIN [Read Geo] [READ.at(1)] =>
+        Query(|words, data| Search::parse(words, data, Form::Options, false)?.reply(data));
+    /// Stores the members in a circle or a box.
+    "geosearchstore" -8 STORES [Write Geo] [REPLACE.at(1), READ.at(2)] =>
+        Change(|words, data| store(words, data, Form::Options));
+}
+
+fn parse_point(words: &Words, i: usize) -> Outcome<Point> {
+    let degrees = parse_score(&words[i]).zip(parse_score(&words[i + 1]));
+    let (longitude, latitude) = degrees.ok_or(NOT_A_FLOAT)?;
+    let invalid = || format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
+    Ok(Some(Point { longitude, latitude }).filter(|it| it.is_on_map()).ok_or_else(invalid)?)
+}
+
+/// Returns the meters in a unit.
+fn parse_unit(words: &Words, i: usize) -> Outcome<f64> {
+    match &words.keyword(i)[..] {
+        b"m" => Ok(1.0),
+        b"km" => Ok(1000.0),
+        b"ft" => Ok(0.3048),
+        b"mi" => Ok(1609.34),
+        _ => Err("ERR unsupported unit provided. please use M, KM, FT, MI".into()),
+    }
+}
+
+/// Returns a circle and its unit.
+fn parse_circle(words: &Words, i: usize) -> Outcome<(Shape, f64)> {
+    let radius = parse_score(&words[i]).ok_or("ERR need numeric radius")?;
+    if radius < 0.0 {
+        return Err("ERR radius cannot be negative".into());
+    }
+    parse_unit(words, i + 1).map(|unit| (Shape::Circle(radius * unit), unit))
+}
+
+/// Returns a box and its unit.
+fn parse_box(words: &Words, i: usize) -> Outcome<(Shape, f64)> {
+    let width = parse_score(&words[i]).ok_or("ERR need numeric width")?;
+    let height = parse_score(&words[i + 1]).ok_or("ERR need numeric height")?;
+    if width < 0.0 || height < 0.0 {
+        return Err("ERR height or width cannot be negative".into());
+    }
+    let unit = parse_unit(words, i + 2)?;
+    Ok((Shape::Box { east: width * unit / 2.0, north: height * unit / 2.0 }, unit))
+}
+
+fn position(set: &Rows, member: &[u8]) -> Option<Point> {
+    score_of(set, member).map(Point::from_score)
+}
+
+/// The position of the member at the center of a search. An absent key is no error.
+fn center_at(set: &Rows, member: &[u8]) -> Outcome<Point> {
+    let center = position(set, member).or(set.is_empty().then(Point::default));
+    Ok(center.ok_or("ERR could not decode requested zset member")?)
+}
+
+fn coordinates(point: Point) -> Value {
+    Value::List(vec![Score(point.longitude).into(), Score(point.latitude).into()])
+}
+
+fn rounded(distance: f64) -> Value {
+    Value::Bytes(format!("{distance:.4}").into())
+}
+
+fn geoadd(words: &Words, data: &mut Data) -> Outcome {
+    let (add, first) = Add::parse(words, true);
+    let left = words.len() - first;
+    if left == 0 || !left.is_multiple_of(3) || (add.only_new && add.only_existing) {
+        return Err(SYNTAX);
+    }
+    let entry = |i| Ok((&words[i + 2], parse_point(words, i)?.score()));
+    let entries: Outcome<Vec<_>> = (first..words.len()).step_by(3).map(entry).collect();
+    add.apply(data, &words[1], &entries?)
+}
+
+fn geodist(words: &Words, data: &Data) -> Outcome {
+    let unit = match words.len() {
+        4 => 1.0,
+        5 => parse_unit(words, 4)?,
+        _ => return Err(SYNTAX),
+    };
+    let set = data.get(&words[1], SortedSet)?;
+    let ends = position(set, &words[2]).zip(position(set, &words[3]));
+    Ok(ends.map_or(Value::Null, |(from, to)| rounded(from.meters_to(to) / unit)))
+}
+
+fn geohash(words: &Words, data: &Data) -> Outcome {
+    let set = data.get(&words[1], SortedSet)?;
+    data.list(words.from(2).map(|it| Some(Value::Bytes(position(set, it)?.geohash().into()))))
+}
+
+fn geopos(words: &Words, data: &Data) -> Outcome {
+    let set = data.get(&words[1], SortedSet)?;
+    data.list(words.from(2).map(|it| position(set, it).map_or(data.no_list(), coordinates)))
+}
+
+/// What follows the key of a search.
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    Position,
+    Member,
+    Options,
+}
+
+#[derive(Default)]
+struct Search<'a> {
+    source: &'a [u8],
+    target: Option<&'a [u8]>,
+    center: Option<Point>,
+    /// The shape, with the meters in its unit.
+    area: Option<(Shape, f64)>,
+    order: Option<Order>,
+    limit: Option<usize>,
+    /// Whether the search ends at the limit, although it could still find nearer members.
+    takes_any: bool,
+    stores_distance: bool,
+    with_distance: bool,
+    with_score: bool,
+    with_position: bool,
+}
+
+struct Found<'a> {
+    member: &'a [u8],
+    score: f64,
+    /// In the unit of the search.
+    distance: f64,
+}
+
+impl<'a> Search<'a> {
+    fn parse(words: &'a Words, data: &Data, form: Form, may_store: bool) -> Outcome<Self> {
+        let is_geosearch = form == Form::Options;
+        let target = (is_geosearch && may_store).then(|| &words[1]);
+        let key = 1 + usize::from(target.is_some());
+        let set = data.get(&words[key], SortedSet)?;
+        let (center, area, first) = match form {
+            Form::Position => (Some(parse_point(words, 2)?), Some(parse_circle(words, 4)?), 6),
+            Form::Member if set.is_empty() => (None, None, 5),
+            Form::Member => (Some(center_at(set, &words[2])?), Some(parse_circle(words, 3)?), 5),
+            Form::Options => (None, None, key + 1),
+        };
+        let mut search = Self { source: &words[key], target, center, area, ..Self::default() };
+        let (mut from, mut by, mut options) = (None, None, first..words.len());
+        while let Some(i) = options.next() {
+            let option = words.keyword(i);
+            // An option for the center or the shape can be repeated, but excludes its alternative.
+            let sets = |chosen: &mut Option<_>| {
+                is_geosearch && *chosen.get_or_insert(option.clone()) == option
+            };
+            match &option[..] {
+                b"withdist" => search.with_distance = true,
+                b"withhash" => search.with_score = true,
+                b"withcoord" => search.with_position = true,
+                b"any" => search.takes_any = true,
+                b"asc" => search.order = Some(Order::Ascending),
+                b"desc" => search.order = Some(Order::Descending),
+                b"count" if options.next().is_some() => {
+                    words.integer(i + 1)?;
+                    search.limit = Some(words.at_least(i + 1, 1).ok_or("ERR COUNT must be > 0")?);
+                }
+                b"storedist" if may_store && is_geosearch => search.stores_distance = true,
+                b"store" | b"storedist"
+                    if may_store && !is_geosearch && options.next().is_some() =>
+                {
+                    search.target = Some(&words[i + 1]);
+                    search.stores_distance = words.is(i, "storedist");
+                }
+                b"frommember" if sets(&mut from) && options.next().is_some() => {
+                    search.center = Some(center_at(set, &words[i + 1])?);
+                }
+                b"fromlonlat" if sets(&mut from) && options.nth(1).is_some() => {
+                    search.center = Some(parse_point(words, i + 1)?);
+                }
+                b"byradius" if sets(&mut by) && options.nth(1).is_some() => {
+                    search.area = Some(parse_circle(words, i + 1)?);
+                }
+                b"bybox" if sets(&mut by) && options.nth(2).is_some() => {
+                    search.area = Some(parse_box(words, i + 1)?);
+                }
+                _ => return Err(SYNTAX),
+            }
+        }
+        search.checked(words, is_geosearch)
+    }
+
+    /// Refuses options that are missing or don't go together.
+    fn checked(self, words: &Words, is_geosearch: bool) -> Outcome<Self> {
+        let needs = |it| format!("ERR exactly one of {it} can be specified for {}", words.shown(0));
+        if self.target.is_some() && self.has_details() {
+            let it = if is_geosearch { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            Err(format!("ERR {it} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+                .into())
+        } else if is_geosearch && self.center.is_none() {
+            Err(needs("FROMMEMBER or FROMLONLAT").into())
+        } else if is_geosearch && self.area.is_none() {
+            Err(needs("BYRADIUS and BYBOX").into())
+        } else if self.takes_any && self.limit.is_none() {
+            Err("ERR the ANY argument requires COUNT argument".into())
+        } else {
+            Ok(self)
+        }
+    }
+
+    fn has_details(&self) -> bool {
+        self.with_distance || self.with_score || self.with_position
+    }
+
+    fn run<'d>(&self, data: &'d Data) -> Outcome<Vec<Found<'d>>> {
+        let (set, mut found) = (data.get(self.source, SortedSet)?, Vec::new());
+        let Some((center, (shape, unit))) = self.center.zip(self.area) else { return Ok(found) };
+        let cells =
+            shape.scores(center).map(|it| rank(set, (&[], it.start))..rank(set, (&[], it.end)));
+        for (member, score) in cells.flat_map(|ranks| sorted_set::slice(set, ranks)) {
+            data.spend(1)?;
+            let meters = shape.locate(center, Point::from_score(score));
+            found.extend(meters.map(|meters| Found { member, score, distance: meters / unit }));
+            if self.takes_any && self.limit == Some(found.len()) {
+                break;
+            }
+        }
+        if self.order == Some(Order::Descending) {
+            found.sort_by(|a, b| b.distance.total_cmp(&a.distance));
+        } else if self.order.is_some() || (self.limit.is_some() && !self.takes_any) {
+            found.sort_by(|a, b| a.distance.total_cmp(&b.distance));
+        }
+        found.truncate(self.limit.unwrap_or(usize::MAX));
+        Ok(found)
+    }
+
+    fn reply(&self, data: &Data) -> Outcome {
+        let details = |Found { member, score, distance }| {
+            let mut parts = vec![data.bulk(Some(member))?];
+            parts.extend(self.with_distance.then(|| rounded(distance)));
+            parts.extend(self.with_score.then_some(Value::Integer(score as i64)));
+            parts.extend(self.with_position.then(|| coordinates(Point::from_score(score))));
+            Ok(Value::List(parts))
+        };
+        let found = self.run(data)?.into_iter();
+        if self.has_details() {
+            data.list(found.map(details))
+        } else {
+            data.list(found.map(|it| it.member))
+        }
+    }
+}
+
+/// Runs a search, and stores the result if the call names a key for it.
+fn store(words: &Words, data: &mut Data, form: Form) -> Outcome {
+    let search = Search::parse(words, data, form, true)?;
+    let Some(target) = search.target else { return search.reply(data) };
+    let score = |it: &Found| if search.stores_distance { it.distance } else { it.score };
+    let set = sorted_set::collect(data, search.run(data)?.iter().map(|it| (it.member, score(it))))?;
+    Ok(sorted_set::store(data, target, set))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::types::tests::{Keys, show};
+    use crate::types::{Budget, Call};
+
+    #[test]
+    fn a_search_across_the_date_line_visits_only_members_nearby() {
+        let mut keys = Keys::default();
+        keys.run(&(-179..180).fold("GEOADD g".to_owned(), |line, i| format!("{line} {i} 10 {i}")));
+        let call =
+            Call::parse(0, &["GEORADIUS_RO", "g", "179.9", "10", "150", "km", "ASC"]).unwrap();
+        let mut slots = call.slots(|key| keys.find(&key.name));
+        let budget = &mut Budget { rows: 40, ..Budget::QUERY };
+        let reply =
+            call.run(&mut slots, &|_| None, keys.context, budget, &mut Default::default()).unwrap();
+        assert_eq!(show(&reply), "[179 -179]");
+    }
+}

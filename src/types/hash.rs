@@ -1,0 +1,220 @@
+//! Hashes. Each field is a row, and a field with a TTL has a second one.
+//!
+//! ```text
+//! MEMBERS   | digest, field   → 2 × serial + has a deadline, varint | deadline, varint | value …
+//! DEADLINES | deadline, field →
+//! ```
+//!
+//! A small hash replies in the order of the serials, in which its fields were added. A field is
+//! *due* from its deadline on, and *live* before. The store removes due fields a few at a time, so
+//! no result may depend on whether they still have rows.
+
+mod expiry;
+mod field;
+#[cfg(test)]
+mod tests;
+
+pub(super) use field::{Field, encoding, fields, insert, value};
+
+pub(super) use expiry::MAX_UNIX_MS;
+#[cfg(feature = "server")]
+pub(crate) use field::put_shifted;
+
+use super::base::data::{Data, Outcome};
+use super::base::decimal::Decimal;
+use super::base::definition::commands;
+use super::base::members::{Page, random_count, random_positions};
+use super::base::reply::{count, ok};
+use super::base::syntax::wrong_arity;
+use super::base::value::Value;
+use super::base::words::Words;
+use crate::collection::Kind::Hash;
+use crate::collection::Name;
+use crate::encoding::parse_i64;
+use expiry::{EX, EXAT, PX, PXAT, has_absolute_option, hexpire, httl};
+use field::{edit_to_add, find, live_len, put, remove, serial, spend_values};
+
+commands! {
+    group "hash"
+    /// Removes fields from a hash.
+    "hdel" -3 PLAIN [Write Hash Fast] [DELETE_IF.at(1)] => Change(hdel);
+    /// Says whether a hash has a field.
+    "hexists" 3 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(named_value(words, data)?.is_some())));
+    /// Gives fields a TTL in seconds.
+    "hexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hexpire(words, data, EX)), uses_reserve: true;
+    /// Gives fields a deadline in seconds since 1970.
+    "hexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hexpire(words, data, EXAT)),
+        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
+    /// Returns the deadlines of fields in seconds since 1970.
+    "hexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
+        Query(|words, data| httl(words, data, EXAT));
+    /// Returns the value of a field.
+    "hget" 3 PLAIN [Read Hash Fast] [READ.at(1)] =>
+        Query(|words, data| data.bulk(named_value(words, data)?));
+    /// Returns all fields of a hash with their values.
+    "hgetall" 2 PLAIN [Read Hash] [READ.at(1)] =>
+        Query(|words, data| data.map(all_fields(words, data)?.map(Field::pair)));
+    /// Removes fields and returns their values.
+    "hgetdel" -5 PLAIN [Write Hash Fast] [TAKE.at(1)] => Change(expiry::hgetdel);
+    /// Returns the values of fields, and can change their TTL.
+    "hgetex" -5 PLAIN [Write Hash Fast] [MODIFY.at(1)] =>
+        Change(expiry::hgetex), has_absolute_deadline: has_absolute_option, uses_reserve: true;
+    /// Adds an integer to the value of a field.
+    "hincrby" 4 GROWS [Write Hash Fast] [MODIFY.at(1)] => Change(hincrby);
+    /// Adds a decimal number to the value of a field.
+    "hincrbyfloat" 4 GROWS [Write Hash Fast] [MODIFY.at(1)] => Change(hincrbyfloat);
+    /// Returns the names of all fields.
+    "hkeys" 2 PLAIN [Read Hash] [READ.at(1)] =>
+        Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.name)));
+    /// Counts the fields of a hash.
+    "hlen" 2 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(live_len(data.get(&words[1], Hash)?, data.now_ms))));
+    /// Returns the values of several fields.
+    "hmget" -3 PLAIN [Read Hash Fast] [READ.at(1)] => Query(hmget);
+    /// Writes fields like HSET, but replies OK.
+    "hmset" -4 GROWS [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hset(words, data).map(|_| ok()));
+    /// Removes the TTL of fields.
+    "hpersist" -5 PLAIN [Write Hash Fast] [UPDATE.at(1)] => Change(expiry::hpersist);
+    /// Gives fields a TTL in milliseconds.
+    "hpexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hexpire(words, data, PX)), uses_reserve: true;
+    /// Gives fields a deadline in milliseconds since 1970.
+    "hpexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hexpire(words, data, PXAT)),
+        has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
+    /// Returns the deadlines of fields in milliseconds since 1970.
+    "hpexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
+        Query(|words, data| httl(words, data, PXAT));
+    /// Returns the milliseconds until fields expire.
+    "hpttl" -5 PLAIN [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, PX));
+    /// Returns random fields.
+    "hrandfield" -2 PLAIN [Read Hash] [READ.at(1)] => Query(hrandfield);
+    /// Returns the fields of a hash in several steps.
+    "hscan" -3 PLAIN [Read Hash] [READ.at(1)] => Query(hscan);
+    /// Writes fields, and counts the new ones.
+    "hset" -4 GROWS [Write Hash Fast] [UPDATE.at(1)] => Change(hset);
+    /// Writes fields with a TTL or on a condition.
+    "hsetex" -6 GROWS [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(expiry::hsetex), has_absolute_deadline: has_absolute_option;
+    /// Writes a field if it is absent.
+    "hsetnx" 4 GROWS [Write Hash Fast] [EXTEND.at(1)] => Change(hsetnx);
+    /// Counts the bytes in the value of a field.
+    "hstrlen" 3 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(named_value(words, data)?.map_or(0, <[u8]>::len))));
+    /// Returns the seconds until fields expire.
+    "httl" -5 PLAIN [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, EX));
+    /// Returns the values of all fields.
+    "hvals" 2 PLAIN [Read Hash] [READ.at(1)] =>
+        Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.value)));
+}
+
+/// The value of the field that word 2 names.
+fn named_value<'a>(words: &Words, data: &'a Data) -> Outcome<Option<&'a [u8]>> {
+    Ok(value(data.get(&words[1], Hash)?, &words[2], data.now_ms))
+}
+
+fn all_fields<'a>(words: &Words, data: &'a Data) -> Outcome<impl Iterator<Item = Field<'a>>> {
+    let hash = data.get(&words[1], Hash)?;
+    data.spend(hash.due(data.now_ms).len())?;
+    Ok(fields(hash, data.now_ms))
+}
+
+fn hmget(words: &Words, data: &Data) -> Outcome {
+    let hash = data.get(&words[1], Hash)?;
+    data.list(words.from(2).map(|name| value(hash, name, data.now_ms)))
+}
+
+fn hset(words: &Words, data: &mut Data) -> Outcome {
+    if words.len() % 2 == 1 {
+        return Err(wrong_arity(&words.name()));
+    }
+    // Dropping one old value never takes long, so the usual call saves a look-up.
+    spend_values(data, &words[1], words.from(4).step_by(2))?;
+    let (now_ms, hash) = (data.now_ms, edit_to_add(data, &words[1])?);
+    let fields = words.pairs(2).map(|(name, value)| Field { name, value, deadline_ms: None });
+    Ok(count(fields.filter(|&field| put(hash, field, now_ms)).count()))
+}
+
+fn hsetnx(words: &Words, data: &mut Data) -> Outcome {
+    if named_value(words, data)?.is_some() { Ok(count(false)) } else { hset(words, data) }
+}
+
+fn hdel(words: &Words, data: &mut Data) -> Outcome {
+    if spend_values(data, &words[1], words.from(2))? == 0 {
+        return Ok(count(false));
+    }
+    let (now_ms, hash) = (data.now_ms, data.edit(&words[1], Hash));
+    Ok(count(words.from(2).filter(|name| remove(hash, name, now_ms)).count()))
+}
+
+fn hincrby(words: &Words, data: &mut Data) -> Outcome {
+    let by = words.integer(3)?;
+    let sum = change_number(words, data, |old| {
+        let old = parse_i64(old).ok_or("ERR hash value is not an integer")?;
+        old.checked_add(by).ok_or("ERR increment or decrement would overflow")
+    })?;
+    Ok(Value::Integer(sum))
+}
+
+fn hincrbyfloat(words: &Words, data: &mut Data) -> Outcome {
+    if let b"inf" | b"+inf" | b"-inf" = &words.keyword(3)[..] {
+        return Err("ERR value is NaN or Infinity".into());
+    }
+    let by = Decimal::parse(&words[3]).ok_or("ERR value is not a valid float")?;
+    let sum = change_number(words, data, |old| {
+        let old = Decimal::parse(old).ok_or("ERR hash value is not a float")?;
+        old.checked_add(by).ok_or("ERR increment would produce NaN or Infinity")
+    })?;
+    Ok(Value::Bytes(sum.to_string().into()))
+}
+
+/// Replaces the number in a field, which keeps its deadline. An absent field counts as 0.
+fn change_number<T: ToString>(
+    words: &Words,
+    data: &mut Data,
+    change: impl FnOnce(&[u8]) -> Result<T, &'static str>,
+) -> Outcome<T> {
+    let (key, name, now_ms) = (&words[1], &words[2], data.now_ms);
+    let old = find(data.get(key, Hash)?, name, now_ms);
+    let new = change(old.map_or(b"0", |old| old.value))?;
+    let (text, deadline_ms) = (new.to_string(), old.and_then(|old| old.deadline_ms));
+    put(edit_to_add(data, key)?, Field { name, value: text.as_bytes(), deadline_ms }, now_ms);
+    Ok(new)
+}
+
+fn hrandfield(words: &Words, data: &Data) -> Outcome {
+    let has_count = words.len() > 2;
+    let (wanted, has_values) =
+        if has_count { random_count(words, "withvalues")? } else { (1, false) };
+    let hash = data.get(&words[1], Hash)?;
+    // The draw is among the live fields. A hole is the number of live fields before a due one.
+    let mut holes = Vec::new();
+    for due in hash.range(hash.due(data.now_ms)) {
+        data.spend_row(due.name.bytes.len())?;
+        holes.push(hash.rank(Name::member(due.name.bytes)));
+    }
+    holes.sort_unstable();
+    holes.iter_mut().enumerate().for_each(|(i, hole)| *hole = hole.saturating_sub(i));
+    let live_row = |position| hash.at(position + holes.partition_point(|&hole| hole <= position));
+    let positions = random_positions(data, live_len(hash, data.now_ms), wanted)?;
+    let mut drawn = positions.into_iter().filter_map(live_row).map(Field::of);
+    match (has_count, has_values) {
+        (false, _) => data.bulk(drawn.next().map(|field| field.name)),
+        (true, false) => data.list(drawn.map(|field| field.name)),
+        (true, true) => data.pairs(drawn.map(Field::pair)),
+    }
+}
+
+fn hscan(words: &Words, data: &Data) -> Outcome {
+    let mut page = Page::scan_live(words, data, Hash, |row| Field::of(row).is_live(data.now_ms))?;
+    if page.is_whole {
+        page.rows.sort_by_key(|row| serial(row.value));
+    }
+    let pairs = page.rows.iter().map(|&row| Field::of(row).pair());
+    let found = if page.omits_values { data.list(pairs.map(|it| it.0)) } else { data.flat(pairs) };
+    Ok(page.reply(found?))
+}

@@ -1,0 +1,164 @@
+//! Reads and writes the rows of a hash, and hides its due fields.
+
+use smallvec::SmallVec;
+
+use crate::collection::Kind::Hash;
+use crate::collection::{DEADLINES, MEMBERS, Name, Row, Rows, put_varint, take_varint};
+use crate::types::base::answer::Encoding;
+use crate::types::base::data::{Data, Outcome};
+use crate::types::base::members::{SMALL, is_short};
+
+/// A field of a hash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Field<'a> {
+    pub name: &'a [u8],
+    pub value: &'a [u8],
+    /// The log time at which the field expires.
+    pub deadline_ms: Option<u64>,
+}
+
+impl<'a> Field<'a> {
+    pub(super) fn of(Row { name, mut value }: Row<'a>) -> Self {
+        let deadline_ms = (take_varint(&mut value) & 1 == 1).then(|| take_varint(&mut value));
+        Self { name: name.bytes, value, deadline_ms }
+    }
+
+    pub(super) fn is_live(self, now_ms: u64) -> bool {
+        self.deadline_ms.is_none_or(|deadline_ms| deadline_ms > now_ms)
+    }
+
+    pub(super) fn pair(self) -> (&'a [u8], &'a [u8]) {
+        (self.name, self.value)
+    }
+
+    /// The value of the field's row.
+    fn encode(self, serial: u64) -> SmallVec<[u8; 128]> {
+        const TWO_VARINTS: usize = 20;
+        let mut encoded = SmallVec::with_capacity(TWO_VARINTS + self.value.len());
+        encoded.extend_from_slice(&[0; TWO_VARINTS]);
+        let mut free = &mut encoded[..];
+        put_varint(&mut free, serial << 1 | u64::from(self.deadline_ms.is_some()));
+        self.deadline_ms.inspect(|&deadline_ms| put_varint(&mut free, deadline_ms));
+        let used = TWO_VARINTS - free.len();
+        encoded.truncate(used);
+        encoded.extend_from_slice(self.value);
+        encoded
+    }
+}
+
+/// The serial in the value of a row.
+pub fn serial(mut encoded: &[u8]) -> u64 {
+    take_varint(&mut encoded) >> 1
+}
+
+/// The serial for a new field. A hash that isn't small keeps no order.
+fn next_serial(hash: &Rows) -> u64 {
+    if hash.len() >= 2 * SMALL || hash.section(MEMBERS).len() >= SMALL {
+        return 0;
+    }
+    hash.in_section(MEMBERS).map(|row| serial(row.value) + 1).max().unwrap_or(0)
+}
+
+/// The number of live fields.
+pub fn live_len(hash: &Rows, now_ms: u64) -> usize {
+    let due = hash.due(now_ms);
+    due.start.saturating_sub(due.len())
+}
+
+/// The live fields, in the order of replies. This also visits the due ones.
+pub fn fields(hash: &Rows, now_ms: u64) -> impl Iterator<Item = Field<'_>> {
+    let is_live = move |&row: &Row| Field::of(row).is_live(now_ms);
+    let mut rows = hash.in_section(MEMBERS).filter(is_live);
+    let is_small = live_len(hash, now_ms) <= SMALL;
+    let mut sorted = if is_small { rows.by_ref().collect() } else { Vec::new() };
+    sorted.sort_by_key(|row| serial(row.value));
+    rows.chain(sorted).map(Field::of)
+}
+
+/// The live field with this name.
+pub fn find<'a>(hash: &'a Rows, name: &'a [u8], now_ms: u64) -> Option<Field<'a>> {
+    let name = Name::member(name);
+    Some(Field::of(Row { name, value: hash.get(name)? })).filter(|field| field.is_live(now_ms))
+}
+
+/// The value of a live field. Unlike the result of [`find`], it doesn't borrow the name.
+pub fn value<'a>(hash: &'a Rows, name: &[u8], now_ms: u64) -> Option<&'a [u8]> {
+    let value = hash.get(Name::member(name))?;
+    let field = Field::of(Row { name: Name::new(MEMBERS, 0, &[]), value });
+    field.is_live(now_ms).then_some(field.value)
+}
+
+/// Writes a field of a hash that is being built. Returns whether it is new.
+pub fn insert(hash: &mut Rows, field: Field) -> bool {
+    let old_len = hash.section(MEMBERS).len();
+    put(hash, field, 0);
+    hash.section(MEMBERS).len() > old_len
+}
+
+/// Writes a field. Returns whether it was absent or due, in which case the rows have to come from
+/// [`edit_to_add`].
+pub fn put(hash: &mut Rows, field: Field, now_ms: u64) -> bool {
+    let name = Name::member(field.name);
+    let old = hash.get(name).map(|value| (Field::of(Row { name, value }), serial(value)));
+    let old_ms = old.and_then(|(old, _)| old.deadline_ms);
+    let serial = old.and_then(|(old, serial)| old.is_live(now_ms).then_some(serial));
+    if old_ms != field.deadline_ms {
+        old_ms.map(|old_ms| hash.remove(Name::new(DEADLINES, old_ms, field.name)));
+        field.deadline_ms.map(|new_ms| hash.put(Name::new(DEADLINES, new_ms, field.name), &[]));
+    }
+    hash.put(name, &field.encode(serial.unwrap_or_else(|| next_serial(hash))));
+    serial.is_none()
+}
+
+/// Adds the row of a hash from another shard, whose deadlines `shift` turns into this log time.
+pub fn put_shifted(hash: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
+    if row.name.section == MEMBERS {
+        let field = Field::of(row);
+        let deadline_ms = field.deadline_ms.map(shift);
+        deadline_ms.map(|ms| hash.put(Name::new(DEADLINES, ms, field.name), &[]));
+        hash.put(row.name, &Field { deadline_ms, ..field }.encode(serial(row.value)));
+    }
+}
+
+/// Removes a field if it is live, and returns whether it was.
+pub fn remove(hash: &mut Rows, name: &[u8], now_ms: u64) -> bool {
+    let Some(Field { deadline_ms, .. }) = find(hash, name, now_ms) else { return false };
+    deadline_ms.map(|deadline_ms| hash.remove(Name::new(DEADLINES, deadline_ms, name)));
+    hash.remove(Name::member(name))
+}
+
+/// Opens a hash for a change that may add fields. A small hash first loses its due fields, because
+/// the next serial must not depend on them.
+pub fn edit_to_add<'a>(data: &'a mut Data, key: &[u8]) -> Outcome<&'a mut Rows> {
+    let hash = data.get(key, Hash)?;
+    let due = hash.due(data.now_ms);
+    if !due.is_empty() && live_len(hash, data.now_ms) < SMALL {
+        data.spend_all(hash)?;
+        data.edit(key, Hash)
+            .remove_range(due, |hash, due| _ = hash.remove(Name::member(due.bytes)));
+    }
+    Ok(data.edit(key, Hash))
+}
+
+/// Spends for values that a command will copy or drop. Returns how many of these fields are live.
+pub fn spend_values<'a>(
+    data: &Data,
+    key: &[u8],
+    names: impl Iterator<Item = &'a [u8]>,
+) -> Outcome<usize> {
+    let hash = data.get(key, Hash)?;
+    let values = names.filter_map(|name| value(hash, name, data.now_ms));
+    values.map(|value| data.spend_row(value.len()).map(|()| 1)).sum()
+}
+
+/// The encoding that Redis would choose for a hash of this size.
+pub fn encoding(hash: &Rows) -> Encoding {
+    let mut fields = hash.in_section(MEMBERS).map(Field::of);
+    if fields.len() > 512 || !fields.all(|field| is_short(field.name) && is_short(field.value)) {
+        Encoding::Hashtable
+    } else if hash.section(DEADLINES).is_empty() {
+        Encoding::Listpack
+    } else {
+        Encoding::ListpackEx
+    }
+}

@@ -1,0 +1,216 @@
+//! FCALL and FUNCTION, and the hidden collection of libraries.
+//!
+//! The leader runs the text of a library to learn its functions, and stores them beside the text.
+//! So the commands in this file need no Lua.
+//!
+//! | section | name | value |
+//! |---|---|---|
+//! | `LIBRARIES` | library | text |
+//! | `FUNCTIONS` | library, a space, function | flags u8, description |
+//! | `OWNERS` | function in lower case | SHA-1 of the text in hexadecimal, library |
+
+use super::scripts::{self, Digest, kill};
+use crate::collection::{Iter, Kind, Name, Row, Rows};
+use crate::types::base::data::{Content, Data, Outcome};
+use crate::types::base::definition::commands;
+use crate::types::base::glob::Pattern;
+use crate::types::base::reply::{count, ok};
+use crate::types::base::syntax::SYNTAX;
+use crate::types::base::value::Value;
+use crate::types::base::words::Words;
+#[cfg(feature = "server")]
+pub use crate::types::rdb::libraries::from_payload;
+use crate::types::rdb::libraries::to_payload;
+
+commands! {
+    group "scripting"
+    /// Runs a function of a library.
+    "fcall" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    /// Runs a function that only reads.
+    "fcall_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    /// Removes a library with its functions.
+    "function|delete" 3 PLAIN [Write Scripting] [] => Change(delete), hidden: HIDDEN;
+    /// Returns all libraries as a payload for FUNCTION RESTORE.
+    "function|dump" 2 PLAIN [Scripting] [] => Query(dump), hidden: HIDDEN;
+    /// Removes all libraries.
+    "function|flush" -2 PLAIN [Write Scripting] [] => Change(flush), hidden: HIDDEN;
+    /// Does nothing, because a function ends by itself at its time limit.
+    "function|kill" 2 PLAIN [Scripting] [] => Query(kill);
+    /// Describes the libraries and their functions.
+    "function|list" -2 PLAIN [Scripting] [] => Query(list), hidden: HIDDEN;
+    /// Stores a library of Lua functions.
+    "function|load" -3 PLAIN [Write Scripting] [] => Script(());
+    /// Stores the libraries in a payload of FUNCTION DUMP.
+    "function|restore" -3 PLAIN [Write Scripting] [] => Script(());
+    /// Counts the libraries and the functions.
+    "function|stats" 2 PLAIN [Scripting] [] => Query(stats), hidden: HIDDEN;
+    /// Returns the DIGEST or the TEXT of the library that has a function.
+    "_getlibrary" 3 PLAIN [] [] => Query(get), hidden: HIDDEN;
+    /// Stores libraries, all or none.
+    "_putlibraries" -2 PLAIN [] [] => Change(put), hidden: HIDDEN;
+}
+
+pub const HIDDEN: &[&str] = &["functions"];
+const KEY: &[u8] = HIDDEN[0].as_bytes();
+
+const LIBRARIES: u8 = 0;
+const FUNCTIONS: u8 = 1;
+const OWNERS: u8 = 2;
+
+/// The maximum memory of all libraries. A part of the log's format.
+pub const MAX_BYTES: usize = 16 << 20;
+pub const TOO_LARGE: &str = "ERR the libraries would exceed 16 MiB, use FUNCTION DELETE";
+pub const NOT_FOUND: &str = "ERR Function not found";
+
+/// The flags of scripts and functions, from the lowest bit on.
+pub const FLAGS: [&str; 5] =
+    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+pub const NO_WRITES: u8 = 1;
+pub const ALLOW_OOM: u8 = 2;
+/// The function has a description, which may be empty.
+pub const DESCRIBED: u8 = 128;
+
+fn functions_of<'a>(rows: &'a Rows, library: &[u8]) -> Iter<'a> {
+    let rank = |end| rows.rank(Name::new(FUNCTIONS, 0, &[library, &[end]].concat()));
+    rows.range(rank(b' ')..rank(b' ' + 1))
+}
+
+/// Removes a library from a copy of the stored rows. Returns whether it existed.
+fn remove(data: &Data, copy: &mut Rows, library: &[u8]) -> Outcome<bool> {
+    for Row { name, .. } in functions_of(data.get(KEY, Kind::Set)?, library) {
+        data.spend(2)?;
+        copy.remove(name);
+        copy.remove(Name::new(OWNERS, 0, &name.bytes[library.len() + 1..].to_ascii_lowercase()));
+    }
+    Ok(copy.remove(Name::new(LIBRARIES, 0, library)))
+}
+
+fn delete(words: &Words, data: &mut Data) -> Outcome {
+    let mut rows = data.get(KEY, Kind::Set)?.clone();
+    if !remove(data, &mut rows, &words[2])? {
+        return Err("ERR Library not found".into());
+    }
+    data.store(KEY, Kind::Set, rows);
+    Ok(ok())
+}
+
+fn flush(words: &Words, data: &mut Data) -> Outcome {
+    if words.len() > 3 {
+        return Err(words.bad_options());
+    }
+    scripts::flush(words, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+}
+
+/// Word 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest text` that follows has a
+/// `FUNCTION name flags description` for each of its functions.
+fn put(words: &Words, data: &mut Data) -> Outcome {
+    let mut rows =
+        if words.is(1, "flush") { Rows::default() } else { data.get(KEY, Kind::Set)?.clone() };
+    let starts = (2..words.len()).step_by(4);
+    for i in starts.clone().filter(|&i| words.is(1, "replace") && words.is(i, "library")) {
+        remove(data, &mut rows, &words[i + 1])?;
+    }
+    let mut owner = None;
+    for i in starts {
+        let (name, shown) = (&words[i + 1], words.shown(i + 1));
+        if words.is(i, "library") {
+            owner = Some((name, &words[i + 2]));
+            if !rows.put(Name::new(LIBRARIES, 0, name), &words[i + 3]) {
+                let quote = if words.is(1, "load") { "'" } else { "" };
+                return Err(format!("ERR Library {quote}{shown}{quote} already exists").into());
+            }
+        } else {
+            let (library, digest) = owner.ok_or(SYNTAX)?;
+            data.spend_bytes(2 * library.len())?;
+            let details = [&words[i + 2], &words[i + 3]].concat();
+            rows.put(Name::new(FUNCTIONS, 0, &[library, name].join(&b' ')), &details);
+            let lower = name.to_ascii_lowercase();
+            if !rows.put(Name::new(OWNERS, 0, &lower), &[digest, library].concat()) {
+                return Err(format!("ERR Function {shown} already exists").into());
+            }
+        }
+        if rows.totals().memory_bytes > MAX_BYTES as u64 {
+            return Err(TOO_LARGE.into());
+        }
+    }
+    data.store(KEY, Kind::Set, rows);
+    Ok(ok())
+}
+
+fn get(words: &Words, data: &Data) -> Outcome {
+    let rows = data.get(KEY, Kind::Set)?;
+    let owner = rows.get(Name::new(OWNERS, 0, &words[1]));
+    let (digest, library): (&Digest, _) =
+        owner.and_then(<[u8]>::split_first_chunk).ok_or(NOT_FOUND)?;
+    let text = || rows.get(Name::new(LIBRARIES, 0, library));
+    data.bulk(if words.is(2, "text") { text() } else { Some(digest) })
+}
+
+fn dump(_: &Words, data: &Data) -> Outcome {
+    let rows = data.get(KEY, Kind::Set)?;
+    data.spend_all(rows)?;
+    Ok(Value::Bytes(to_payload(data, texts(rows))?.into()))
+}
+
+fn texts(rows: &Rows) -> impl Iterator<Item = &[u8]> {
+    rows.in_section(LIBRARIES).map(|row| row.value)
+}
+
+/// Returns the texts of the libraries that a key of the hidden database holds, if any.
+pub fn texts_in<'a>(name: &[u8], content: &'a Content) -> Vec<&'a [u8]> {
+    match content {
+        Content::Rows(_, rows) if name == KEY => texts(rows).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn map(fields: impl IntoIterator<Item = (&'static str, Value)>) -> Value {
+    Value::Map(fields.into_iter().map(|(name, it)| (Value::Bytes(name.into()), it)).collect())
+}
+
+fn list(words: &Words, data: &Data) -> Outcome {
+    let (mut with_code, mut pattern, mut positions) = (false, None, 2..words.len());
+    while let Some(i) = positions.next() {
+        match &words.keyword(i)[..] {
+            b"withcode" if !with_code => with_code = true,
+            b"libraryname" if pattern.is_none() => {
+                pattern = Some(positions.next().ok_or("ERR library name argument was not given")?);
+            }
+            _ => return Err(format!("ERR Unknown argument {}", words.shown(i)).into()),
+        }
+    }
+    let text = pattern.map_or_else(|| b"*".to_vec(), |i| words[i].to_ascii_lowercase());
+    let (rows, mut pattern) = (data.get(KEY, Kind::Set)?, Pattern::new(&text));
+    let mut found = Vec::new();
+    for Row { name: Name { bytes: library, .. }, value } in rows.in_section(LIBRARIES) {
+        data.spend_row(library.len().saturating_mul(text.len()))?;
+        if pattern.matches(&library.to_ascii_lowercase()) {
+            let functions = functions_of(rows, library).map(|row| describe(data, library, row));
+            let fields = [
+                ("library_name", data.bulk(Some(library))?),
+                ("engine", Value::Bytes("LUA".into())),
+                ("functions", data.list(functions)?),
+                ("library_code", data.bulk(with_code.then_some(value))?),
+            ];
+            found.push(map(fields.into_iter().filter(|(_, it)| *it != Value::Null)));
+        }
+    }
+    data.list(found)
+}
+
+fn describe(data: &Data, library: &[u8], function: Row) -> Outcome {
+    let (flags, description) = function.value.split_first().ok_or(SYNTAX)?;
+    let bits = (0..FLAGS.len()).filter(|bit| flags >> bit & 1 == 1);
+    Ok(map([
+        ("name", data.bulk(function.name.bytes.get(library.len() + 1..))?),
+        ("description", data.bulk((flags & DESCRIBED != 0).then_some(description))?),
+        ("flags", data.set(bits.map(|bit| Value::Status(FLAGS[bit].to_owned())))?),
+    ]))
+}
+
+fn stats(_: &Words, data: &Data) -> Outcome {
+    let rows = data.get(KEY, Kind::Set)?;
+    let counts = [("libraries_count", LIBRARIES), ("functions_count", FUNCTIONS)];
+    let counts = map(counts.map(|(name, section)| (name, count(rows.section(section).len()))));
+    Ok(map([("running_script", Value::Null), ("engines", map([("LUA", counts)]))]))
+}

@@ -1,0 +1,77 @@
+//! IMPORT, by which `cachecli import` keeps its position in the data that it writes.
+//!
+//! The position is a text in the hidden database, and is empty while no import is under way. Each
+//! transaction of an import begins with `IMPORT STEP old new`. It runs only if the position is
+//! `old`, so it can be sent again after a failover. `fsm/execution/import.rs` holds that rule.
+
+use bytes::Bytes;
+
+use crate::types::base::data::{Content, Data, Outcome};
+use crate::types::base::definition::commands;
+use crate::types::base::reply::ok;
+use crate::types::base::value::Value;
+use crate::types::base::words::Words;
+
+commands! {
+    group "server"
+    /// Returns the position of an unfinished import, and the number of its failed commands.
+    "import|state" 2 PLAIN [Admin] [] => Query(state), hidden: &[KEY];
+    /// Moves an import from one position to the next, or cancels the transaction.
+    "import|step" 4 PLAIN [Admin Write] [] => Change(step), hidden: &[KEY];
+}
+
+/// The name of the hidden key.
+pub const KEY: &str = "import";
+
+/// The end of the position that stands for different ones in several shards.
+pub const MIXED: &str = "mixed";
+
+/// The maximum length of a position.
+pub const POSITION_BYTES: usize = 256;
+
+/// The value of the hidden key.
+#[derive(Clone, Copy, Default)]
+pub struct State<'a> {
+    pub position: &'a [u8],
+    /// The number of commands in the import's transactions that have failed or stored nothing.
+    pub failures: u64,
+}
+
+impl<'a> State<'a> {
+    pub fn decode(value: &'a [u8]) -> Self {
+        let (position, failures) = value.split_last_chunk().unwrap_or((&[], &[0; 8]));
+        Self { position, failures: u64::from_le_bytes(*failures) }
+    }
+
+    pub fn encode(self) -> Vec<u8> {
+        [self.position, &self.failures.to_le_bytes()].concat()
+    }
+
+    fn of(data: &'a Data) -> Outcome<Self> {
+        Ok(match data.object(KEY.as_bytes())?.map(|it| &it.content) {
+            Some(Content::String(value)) => Self::decode(value),
+            _ => Self::default(),
+        })
+    }
+}
+
+/// Whether this is the position of an import that follows its source.
+pub fn follows(position: &[u8]) -> bool {
+    position.starts_with(b"follow ")
+}
+
+fn state(_: &Words, data: &Data) -> Outcome {
+    let State { position, failures } = State::of(data)?;
+    let position = Value::Bytes(Bytes::copy_from_slice(position));
+    Ok(Value::List(vec![position, Value::Integer(failures as i64)]))
+}
+
+fn step(words: &Words, data: &mut Data) -> Outcome {
+    let new = State { position: &words[3], ..State::of(data)? };
+    if new.position.is_empty() {
+        *data.object_mut(KEY.as_bytes()) = None;
+    } else {
+        data.update(KEY.as_bytes(), Content::String(new.encode().into()));
+    }
+    Ok(ok())
+}

@@ -1,0 +1,15 @@
+//! The setting that chooses the keyspace notifications. CONFIG SET changes it with this call.
+
+use crate::types::base::data::Content;
+use crate::types::base::definition::commands;
+use crate::types::base::notification::SETTING;
+use crate::types::base::reply::ok;
+
+commands! {
+    group "server"
+    /// Chooses the keyspace notifications of the cluster.
+    "_notify" 2 PLAIN [] [] => Change(|words, data| {
+        data.update(SETTING.as_bytes(), Content::String(words.bytes(1)));
+        Ok(ok())
+    }), hidden: &[SETTING];
+}

@@ -1,0 +1,97 @@
+//! The calls that shards make on each other.
+//!
+//! All subscriptions are in the first shard. A script or transaction of another shard puts its
+//! messages into an *outbox*, whose rows are numbered. The first shard publishes each number once.
+//!
+//! ```text
+//! key      section  number               bytes     value
+//! outbox   0        that of the message            shard channel u8, channel, payload
+//! outbox   1        the next number
+//! relayed  0        0                    shard id  the last published number u64
+//! ```
+
+use bytes::Bytes;
+
+use crate::collection::{Kind, Name, Rows};
+use crate::encoding::Wire;
+use crate::slots::Standing;
+use crate::types::base::data::{Content, Data, Outcome};
+use crate::types::base::definition::commands;
+use crate::types::base::event::Event;
+use crate::types::base::reply::{count, ok};
+use crate::types::base::syntax::SYNTAX;
+use crate::types::base::value::Value;
+use crate::types::base::words::Words;
+
+commands! {
+    group "cluster"
+    /// Returns the slots that the shard serves, and those whose keys it stores.
+    "_slots" 1 PLAIN [] [] => Query(slots), hidden: &[Standing::KEY];
+    /// Publishes a shard's messages, which begin at a number, unless that was done before.
+    "_relay" -3 PLAIN [] [] => Change(relay), hidden: &[RELAYED];
+    /// Removes the messages below a number from the outbox.
+    "_relayed" 2 PLAIN [] [] => Change(trim), hidden: &[OUTBOX];
+}
+
+pub const OUTBOX: &str = "outbox";
+const RELAYED: &str = "relayed";
+pub const MESSAGES: u8 = 0;
+const NEXT: u8 = 1;
+
+/// The size at which an outbox takes no more. A part of the log's format.
+const OUTBOX_BYTES: usize = 15 << 20;
+
+/// Returns the rows of a new outbox.
+pub fn empty_outbox() -> Rows {
+    let mut rows = Rows::default();
+    rows.put(Name::new(NEXT, 1, &[]), &[]);
+    rows
+}
+
+/// Keeps the message of a PUBLISH, if this shard has an outbox.
+pub(super) fn post(words: &Words, data: &mut Data, is_shard: bool) -> Option<Outcome> {
+    let rows = data.get(OUTBOX.as_bytes(), Kind::Set).ok()?;
+    let number = rows.at(rows.len().checked_sub(1)?)?.name.number;
+    if rows.totals().memory_bytes as usize + words.size_bytes() > OUTBOX_BYTES {
+        return Some(Err("ERR the messages that wait for the first shard exceed 15 MiB".into()));
+    }
+    let (rows, message) =
+        (data.edit(OUTBOX.as_bytes(), Kind::Set), (words.bytes(1), words.bytes(2)));
+    rows.remove(Name::new(NEXT, number, &[]));
+    rows.put(Name::new(NEXT, number + 1, &[]), &[]);
+    rows.put(Name::new(MESSAGES, number, &[]), &(is_shard, message).encoded());
+    Some(Ok(count(0_usize)))
+}
+
+fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
+    T::decode_all(bytes).or(Err(SYNTAX))
+}
+
+fn slots(_: &Words, data: &Data) -> Outcome {
+    let content = data.object(Standing::KEY.as_bytes())?.map(|it| &it.content);
+    let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
+    let standing: Standing = decoded(bytes.clone())?;
+    Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
+}
+
+fn relay(words: &Words, data: &mut Data) -> Outcome {
+    let (shard, first): (_, u64) = (Name::member(&words[1]), decoded(words.bytes(2))?);
+    let stored = data.get(RELAYED.as_bytes(), Kind::Set)?.get(shard);
+    let mut last = stored.and_then(<[u8]>::first_chunk).map_or(0, |&it| u64::from_le_bytes(it));
+    for (i, number) in (3..words.len()).zip(first..u64::MAX) {
+        if let (true, Ok((is_shard, channel, payload))) = (number > last, decoded(words.bytes(i))) {
+            data.emit(|| Event::Message { channel, payload, is_shard });
+            last = number;
+        }
+    }
+    data.edit(RELAYED.as_bytes(), Kind::Set).put(shard, &last.to_le_bytes());
+    Ok(ok())
+}
+
+fn trim(words: &Words, data: &mut Data) -> Outcome {
+    let end = Name::new(MESSAGES, decoded(words.bytes(1))?, &[]);
+    let count = data.get(OUTBOX.as_bytes(), Kind::Set)?.rank(end);
+    data.spend(count)?;
+    data.edit(OUTBOX.as_bytes(), Kind::Set).remove_range(0..count, |_, _| ());
+    Ok(ok())
+}

@@ -1,0 +1,159 @@
+//! EVAL and SCRIPT, and the hidden collection in which the texts of scripts survive a failover.
+//!
+//! | section | name | value |
+//! |---|---|---|
+//! | `TEXTS` | SHA-1 in hexadecimal | text |
+//! | `EVICTABLE` | serial, SHA-1 of a text that only EVAL has brought | its memory, varint |
+
+use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
+use crate::types::Call;
+use crate::types::base::data::{Data, Outcome};
+use crate::types::base::definition::commands;
+use crate::types::base::reply::{count, ok};
+use crate::types::base::words::Words;
+use crate::types::sorted_set::Score;
+
+commands! {
+    group "scripting"
+    /// Runs a Lua script.
+    "eval" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    /// Runs a Lua script that only reads.
+    "eval_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    /// Runs a stored script, given its digest.
+    "evalsha" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    /// Runs a stored script that only reads, given its digest.
+    "evalsha_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    /// Says which digests belong to stored scripts.
+    "script|exists" -3 PLAIN [Scripting] [] => Query(exists), hidden: HIDDEN;
+    /// Removes all stored scripts.
+    "script|flush" -2 PLAIN [Scripting] [] => Change(|words, data| {
+        flush(words, data, KEY, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    }), hidden: HIDDEN;
+    /// Does nothing, because a script ends by itself at its time limit.
+    "script|kill" 2 PLAIN [Scripting] [] => Query(kill);
+    /// Stores a script, and returns its digest.
+    "script|load" 3 PLAIN [Scripting] [] => Script(());
+    /// Returns the text of a stored script.
+    "script|show" 3 PLAIN [Scripting] [] =>
+        Query(|words, data| show(data, &words[2])), hidden: HIDDEN;
+    /// Says whether a digest belongs to a stored script.
+    "_hasscript" 2 PLAIN [] [] => Query(|words, data| has(data, &words[1])), hidden: HIDDEN;
+    /// Returns the text for a digest.
+    "_getscript" 2 PLAIN [] [] => Query(|words, data| show(data, &words[1])), hidden: HIDDEN;
+    /// Stores a digest and a text, for EVAL or for LOAD.
+    "_putscript" 4 PLAIN [] [] => Change(put), hidden: HIDDEN;
+}
+
+pub const HIDDEN: &[&str] = &["scripts"];
+const KEY: &[u8] = HIDDEN[0].as_bytes();
+
+const TEXTS: u8 = 0;
+const EVICTABLE: u8 = 1;
+
+/// The limits for the texts of EVAL and for those of SCRIPT LOAD. A part of the log's format.
+const MAX_EVICTABLE: usize = 500;
+const MAX_EVICTABLE_BYTES: u64 = 16 << 20;
+const MAX_LOADED_BYTES: u64 = 32 << 20;
+
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// The version of Redis that clients and scripts see, and whose replies they get.
+pub const REDIS_VERSION: &str = "7.2.4";
+
+/// Checks the number of keys that an EVAL or an FCALL with this many words names.
+pub fn key_count(named: i64, words: usize) -> Outcome<usize> {
+    match usize::try_from(named) {
+        Ok(count) if count <= words - 3 => Ok(count),
+        Ok(_) => Err("ERR Number of keys can't be greater than number of args".into()),
+        Err(_) => Err("ERR Number of keys can't be negative".into()),
+    }
+}
+
+/// The SHA-1 of a text, in hexadecimal and lower case.
+pub type Digest = [u8; 40];
+
+pub fn parse_digest(word: &[u8]) -> Option<Digest> {
+    Digest::try_from(word).ok().map(|digest| digest.map(|digit| digit.to_ascii_lowercase()))
+}
+
+/// Prints a number of a script with all its digits.
+pub fn number_text(number: f64) -> String {
+    if number.is_nan() { "nan".to_owned() } else { Score(number).to_string() }
+}
+
+/// Returns the calls that store these scripts in another shard.
+pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
+    rows.in_section(TEXTS).map(|Row { name, value }| {
+        let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
+        let way = if is_evictable { b"eval" } else { b"load" };
+        Call::internal([b"_putscript", name.bytes, value, way])
+    })
+}
+
+fn text<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {
+    let rows = data.get(KEY, Kind::Set)?;
+    Ok(parse_digest(digest).and_then(|digest| rows.get(Name::new(TEXTS, 0, &digest))))
+}
+
+fn has(data: &Data, digest: &[u8]) -> Outcome {
+    Ok(count(text(data, digest)?.is_some()))
+}
+
+fn exists(words: &Words, data: &Data) -> Outcome {
+    data.list(words.from(2).map(|digest| has(data, digest)))
+}
+
+fn show(data: &Data, digest: &[u8]) -> Outcome {
+    data.bulk(Some(text(data, digest)?.ok_or(NO_SCRIPT)?))
+}
+
+pub(super) fn kill(_: &Words, _: &Data) -> Outcome {
+    Err("NOTBUSY No scripts in execution right now.".into())
+}
+
+pub(super) fn flush(words: &Words, data: &mut Data, key: &[u8], usage: &'static str) -> Outcome {
+    if !matches!((words.len(), &words.keyword(2)[..]), (2, _) | (3, b"sync" | b"async")) {
+        return Err(usage.into());
+    } else if data.object(key)?.is_some() {
+        *data.object_mut(key) = None;
+    }
+    Ok(ok())
+}
+
+fn put(words: &Words, data: &mut Data) -> Outcome {
+    let (digest, is_loaded) = (&words[1], words.is(3, "load"));
+    let new = Row { name: Name::new(TEXTS, 0, digest), value: &words[2] };
+    let old = data.get(KEY, Kind::Set)?;
+    let mut evictable = old.in_section(EVICTABLE);
+    data.spend(evictable.len())?;
+    let mark = evictable.clone().find(|row| row.name.bytes == digest);
+    if old.get(new.name).is_some() && !(is_loaded && mark.is_some()) {
+        return Ok(ok());
+    }
+    let size = |mut mark: Row| mark.memory_bytes() + take_varint(&mut mark.value);
+    let mut evictable_bytes: u64 = evictable.clone().map(size).sum();
+    let mut rows = old.clone();
+    rows.put(new.name, new.value);
+    if is_loaded {
+        if old.totals().memory_bytes + new.memory_bytes() > MAX_LOADED_BYTES + evictable_bytes {
+            return Err("ERR the loaded scripts would exceed 32 MiB, use SCRIPT FLUSH".into());
+        } else if let Some(mark) = mark {
+            rows.remove(mark.name);
+        }
+    } else {
+        let serial = evictable.clone().next_back().map_or(0, |last| last.name.number + 1);
+        let mut value = Vec::new();
+        put_varint(&mut value, new.memory_bytes());
+        rows.put(Name::new(EVICTABLE, serial, digest), &value);
+        evictable_bytes += new.memory_bytes();
+        while (evictable.len() >= MAX_EVICTABLE || evictable_bytes > MAX_EVICTABLE_BYTES)
+            && let Some(oldest) = evictable.next()
+        {
+            evictable_bytes -= size(oldest);
+            rows.remove(oldest.name);
+            rows.remove(Name::new(TEXTS, 0, oldest.name.bytes));
+        }
+    }
+    data.store(KEY, Kind::Set, rows);
+    Ok(ok())
+}

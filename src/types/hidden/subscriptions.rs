@@ -1,0 +1,282 @@
+//! Pub/sub: messages, and the subscriptions of the whole cluster.
+//!
+//! A message is only an [event](crate::types::base::event), which each router delivers to its own
+//! clients. The subscriptions are replicated so that PUBLISH and PUBSUB can count them. They are the
+//! rows of one hidden collection:
+//!
+//! ```text
+//! section      number  bytes                          value
+//! 0 to 2: kind 0       channel or pattern             number of subscribers u64
+//! 3            run     connection u64, kind u8, name  sequence u64, node u128
+//! ```
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::outbox::{OUTBOX, post};
+use crate::collection::{Kind, Name, Rows};
+use crate::encoding::{Malformed, Reader, Wire, wire_structs};
+use crate::types::Call;
+use crate::types::base::data::{Content, Data, Object, Outcome};
+use crate::types::base::definition::{ALL_ROWS, commands};
+use crate::types::base::event::Event;
+use crate::types::base::glob::Pattern;
+use crate::types::base::key::{HIDDEN, Key};
+use crate::types::base::reply::{count, ok};
+use crate::types::base::syntax::SYNTAX;
+use crate::types::base::words::Words;
+
+commands! {
+    group "pubsub"
+    /// Sends a message to the subscribers of a channel, on all nodes.
+    "publish" 3 PLAIN [PubSub Fast] [] =>
+        Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
+        visits: ALL_ROWS;
+    /// Lists the channels that have subscribers.
+    "pubsub|channels" -2 PLAIN [PubSub] [] =>
+        Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
+    /// Counts the patterns that have subscribers.
+    "pubsub|numpat" 2 PLAIN [PubSub] [] =>
+        Query(|_, data| Ok(count(data.get(KEY, Kind::Set)?.section(PATTERNS).len()))), hidden: KEYS;
+    /// Counts the subscribers of channels.
+    "pubsub|numsub" -2 PLAIN [PubSub] [] =>
+        Query(|words, data| numsub(words, data, TopicKind::Channel)), hidden: KEYS;
+    /// Lists the shard channels that have subscribers.
+    "pubsub|shardchannels" -2 PLAIN [PubSub] [] =>
+        Query(|words, data| channels(words, data, TopicKind::Shard)), hidden: KEYS;
+    /// Counts the subscribers of shard channels.
+    "pubsub|shardnumsub" -2 PLAIN [PubSub] [] =>
+        Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
+    /// Sends a message to the subscribers of a shard channel, on all nodes.
+    "spublish" 3 PLAIN [PubSub Fast] [] =>
+        Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
+        visits: ALL_ROWS;
+    /// Adds and removes subscriptions of a connection.
+    "_subscriptions" -2 PLAIN [] [] => Change(change), hidden: KEYS;
+    /// Removes all subscriptions of a run.
+    "_endrun" 2 PLAIN [] [] => Change(end_run), hidden: KEYS;
+}
+
+const KEYS: &[&str] = &["subscriptions"];
+const KEY: &[u8] = KEYS[0].as_bytes();
+
+const PATTERNS: u8 = TopicKind::Pattern as u8;
+const SUBSCRIPTIONS: u8 = 3;
+
+/// The size of the rows at which no subscription is added. A part of the log's format.
+const MAX_BYTES: u64 = 128 << 20;
+
+/// The maximum number of different patterns, each of which a PUBLISH tries. A part of the format.
+const MAX_PATTERNS: usize = 50_000;
+
+/// The three separate spaces of names to which a client can subscribe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TopicKind {
+    /// The channels of PUBLISH.
+    Channel,
+    /// Patterns of these channels.
+    Pattern,
+    /// The channels of SPUBLISH.
+    Shard,
+}
+
+impl TopicKind {
+    pub(crate) const ALL: [Self; 3] = [Self::Channel, Self::Pattern, Self::Shard];
+
+    /// Checks the length of a name. The limits are a part of the log's format.
+    pub(crate) fn check(self, name: &[u8]) -> Outcome<()> {
+        match self {
+            Self::Pattern if name.len() > 1 << 10 => Err("ERR a pattern has at most 1 KiB".into()),
+            _ if name.len() > 64 << 10 => Err("ERR a channel's name has at most 64 KiB".into()),
+            _ => Ok(()),
+        }
+    }
+
+    fn row(self, name: &[u8]) -> Name<'_> {
+        Name::new(self as u8, 0, name)
+    }
+}
+
+/// A channel, a pattern or a shard channel.
+pub type Topic = (TopicKind, Bytes);
+
+/// The channel on which a sentinel announces a new master.
+pub const SWITCH_CHANNEL: &str = "+switch-master";
+
+/// The channels of tracking and of Sentinel. Their subscriptions stay out of the log, so that they
+/// work without a leader.
+const LOCAL_CHANNELS: &str = "__redis__:invalidate __sentinel__:hello +switch-master +sdown -sdown \
+    +odown -odown +slave +sentinel +reboot +reset-master +failover-end +slave-reconf-done \
+    +replica-reconf-done +convert-to-slave";
+
+/// Whether the subscriptions to a topic go through the log.
+pub(crate) fn is_replicated((kind, name): &Topic) -> bool {
+    *kind != TopicKind::Channel || !LOCAL_CHANNELS.split(' ').any(|local| name == local)
+}
+
+/// Topics, each with whether a connection subscribes to it from now on.
+pub type Changes = BTreeMap<Topic, bool>;
+
+/// The connection whose subscriptions change.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Owner {
+    pub node: u128,
+    pub run: u64,
+    pub connection: u64,
+    /// Counts the changes of the run. A repeated removal spares the subscriptions of later changes.
+    pub sequence: u64,
+}
+
+wire_structs! { Owner { node, run, connection, sequence } }
+
+impl Owner {
+    /// The call that makes these changes.
+    pub fn call(self, changes: &Changes) -> Call {
+        let owner = self.encoded();
+        let marks: Vec<_> = changes.iter().map(|(it, &is_on)| [it.0 as u8, is_on.into()]).collect();
+        let topics = marks.iter().zip(changes.keys()).flat_map(|(mark, it)| [&mark[..], &it.1[..]]);
+        Call::internal([&b"_subscriptions"[..], &owner].into_iter().chain(topics))
+    }
+}
+
+/// Whether a call was made by [`Owner::call`].
+#[inline]
+pub fn is_change(call: &Call) -> bool {
+    call.declaration().name == "_subscriptions"
+}
+
+/// Reads the changes of such a call. They don't keep its words in memory.
+pub fn changes_in(call: &Call) -> Changes {
+    let copy = |(kind, name, is_on)| ((kind, Bytes::copy_from_slice(name)), is_on);
+    topics(call.words()).map(copy).collect()
+}
+
+fn topics(words: &Words) -> impl Iterator<Item = (TopicKind, &[u8], bool)> {
+    words.pairs(2).filter_map(|(mark, name)| {
+        let &[kind, is_on] = mark else { return None };
+        Some((*TopicKind::ALL.get(usize::from(kind))?, name, is_on != 0))
+    })
+}
+
+/// The call that removes all subscriptions of a run.
+pub fn call_to_end(run: u64) -> Call {
+    Call::internal([&b"_endrun"[..], &run.to_le_bytes()])
+}
+
+/// Returns each run that has subscriptions, after its node. `find` opens a key.
+pub(crate) fn runs(find: impl FnOnce(&Key) -> Option<Object>) -> Vec<(u128, u64)> {
+    let content = find(&Key { db: HIDDEN, name: KEY.into() }).map(|it| it.content);
+    let Some(Content::Rows(_, rows)) = content else { return Vec::new() };
+    let (mut runs, mut rank) = (Vec::new(), rows.section(SUBSCRIPTIONS).start);
+    while let Some(row) = rows.at(rank) {
+        runs.extend(row.value.last_chunk().map(|&it| (u128::from_le_bytes(it), row.name.number)));
+        rank = ranks_of(&rows, row.name.number).end.max(rank + 1);
+    }
+    runs
+}
+
+fn ranks_of(rows: &Rows, run: u64) -> std::ops::Range<usize> {
+    let start = |run| rows.rank(Name::new(SUBSCRIPTIONS, run, &[]));
+    start(run)..run.checked_add(1).map_or(rows.len(), start)
+}
+
+/// The number with which a value begins.
+fn number(value: &[u8]) -> u64 {
+    value.first_chunk().map_or(0, |&bytes| u64::from_le_bytes(bytes))
+}
+
+fn subscribers(rows: &Rows, topic: Name) -> usize {
+    rows.get(topic).map_or(0, number) as usize
+}
+
+fn add_subscribers(rows: &mut Rows, topic: Name, added: isize) {
+    match subscribers(rows, topic).saturating_add_signed(added) {
+        0 => rows.remove(topic),
+        count => rows.put(topic, &(count as u64).to_le_bytes()),
+    };
+}
+
+fn change(words: &Words, data: &mut Data) -> Outcome {
+    let Owner { node, run, connection, sequence } =
+        Owner::decode(&mut Reader::new(words.bytes(1))).map_err(|_| SYNTAX)?;
+    data.spend(2 * words.len())?;
+    let rows = data.get(KEY, Kind::Set)?;
+    let mut patterns = rows.section(PATTERNS).len();
+    for (kind, name, _) in topics(words).filter(|it| it.2) {
+        patterns += usize::from(kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none());
+        if patterns > MAX_PATTERNS {
+            return Err(format!("ERR a cluster has at most {MAX_PATTERNS} patterns").into());
+        } else if rows.totals().memory_bytes >= MAX_BYTES {
+            let limit = MAX_BYTES >> 20;
+            return Err(format!("ERR the cluster's subscriptions have reached {limit} MiB").into());
+        }
+    }
+    let rows = data.edit(KEY, Kind::Set);
+    let value = [&sequence.to_le_bytes()[..], &node.to_le_bytes()].concat();
+    for (kind, name, is_on) in topics(words) {
+        let bytes = [&connection.to_le_bytes()[..], &[kind as u8], name].concat();
+        let row = Name::new(SUBSCRIPTIONS, run, &bytes);
+        if is_on && rows.put(row, &value) {
+            add_subscribers(rows, kind.row(name), 1);
+        } else if !is_on && rows.get(row).is_some_and(|value| number(value) <= sequence) {
+            rows.remove(row);
+            add_subscribers(rows, kind.row(name), -1);
+        }
+    }
+    data.emit(|| Event::Subscriptions { run, sequence });
+    Ok(ok())
+}
+
+fn end_run(words: &Words, data: &mut Data) -> Outcome {
+    let (run, rows) = (number(&words[1]), data.get(KEY, Kind::Set)?);
+    let ranks = ranks_of(rows, run);
+    if !ranks.is_empty() {
+        data.spend_all(rows)?;
+        data.edit(KEY, Kind::Set).remove_range(ranks, |rows, row| {
+            if let Some([kind @ ..SUBSCRIPTIONS, name @ ..]) = row.bytes.get(size_of::<u64>()..) {
+                add_subscribers(rows, Name::new(*kind, 0, name), -1);
+            }
+        });
+        data.emit(|| Event::RunEnded(run));
+    }
+    Ok(ok())
+}
+
+fn publish(words: &Words, data: &mut Data, kind: TopicKind) -> Outcome {
+    let (channel, is_shard) = (&words[1], kind == TopicKind::Shard);
+    kind.check(channel)?;
+    // Some clients would connect, and log in, to any address in such a message.
+    if channel == SWITCH_CHANNEL.as_bytes() {
+        return Err(format!("ERR only nodes publish to {SWITCH_CHANNEL}").into());
+    } else if let Some(outcome) = post(words, data, is_shard) {
+        return outcome;
+    }
+    let rows = data.get(KEY, Kind::Set)?;
+    let mut receivers = subscribers(rows, kind.row(channel));
+    for row in rows.range(if is_shard { 0..0 } else { rows.section(PATTERNS) }) {
+        data.spend_row(row.name.bytes.len() * channel.len())?;
+        if Pattern::new(row.name.bytes).matches(channel) {
+            receivers = receivers.saturating_add(number(row.value) as usize);
+        }
+    }
+    data.emit(|| Event::Message { channel: words.bytes(1), payload: words.bytes(2), is_shard });
+    Ok(count(receivers))
+}
+
+fn channels(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
+    if words.len() > 3 {
+        return Err(words.bad_options());
+    }
+    let (rows, text) = (data.get(KEY, Kind::Set)?, words.get(2).unwrap_or(b"*"));
+    TopicKind::Pattern.check(text)?;
+    let names = rows.in_section(kind as u8).map(|row| row.name.bytes);
+    names.clone().try_for_each(|name| data.spend_row(name.len() * text.len()))?;
+    let mut pattern = Pattern::new(text);
+    data.list(names.filter(|name| pattern.matches(name)))
+}
+
+fn numsub(words: &Words, data: &Data, kind: TopicKind) -> Outcome {
+    let rows = data.get(KEY, Kind::Set)?;
+    data.flat(words.from(2).map(|name| (name, count(subscribers(rows, kind.row(name))))))
+}

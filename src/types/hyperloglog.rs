@@ -1,0 +1,284 @@
+//! HyperLogLogs, which estimate the number of distinct elements. Such a *sketch* is a string in the
+//! layout of Redis, so GET and SET carry it between the two.
+//!
+//! ```text
+//! sketch | "HYLL" | is sparse u8 | 3 unused bytes | cached count u64, top bit if stale | registers
+//! dense  | 6 bits for each register, the lowest bit first
+//! sparse | runs of n + 1 equal registers: 00nnnnnn or 01nnnnnn nnnnnnnn for 0, 1vvvvvnn for v + 1
+//! ```
+//!
+//! The hash of an element selects a register. That holds the highest position at which the rest of
+//! such a hash had its first 1.
+
+use std::borrow::Cow;
+
+use super::base::data::{Content, Data, Outcome};
+use super::base::declaration::Access;
+use super::base::definition::{ALL_ROWS, commands};
+use super::base::reply::{count, ok};
+use super::base::syntax::WRONG_TYPE;
+use super::base::value::Value;
+use super::base::words::Words;
+use crate::collection::{Kind, joined_len};
+
+commands! {
+    group "hyperloglog"
+    /// Notes elements in a HyperLogLog.
+    "pfadd" -2 GROWS [Write HyperLogLog Fast] [EXTEND.at(1)] =>
+        Change(pfadd), size: |_| DENSE_BYTES as u64;
+    /// Estimates the number of distinct elements in HyperLogLogs.
+    "pfcount" -2 PLAIN [Read HyperLogLog] [READ.rest(1, 1)] => Query(pfcount);
+    /// Adds the elements of other HyperLogLogs to the first.
+    "pfmerge" -2 GROWS [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
+        Change(pfmerge), size: |_| DENSE_BYTES as u64, visits: ALL_ROWS;
+}
+
+impl Access {
+    /// Reads a value and adds to it.
+    const MERGE: Self = Self(&["RW", "access", "insert"]);
+}
+
+const INDEX_BITS: usize = 14;
+const REST_BITS: usize = 64 - INDEX_BITS;
+const REGISTERS: usize = 1 << INDEX_BITS;
+
+const HEADER_BYTES: usize = 16;
+const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
+
+/// A longer sketch becomes dense, as with the default setting of Redis.
+const SPARSE_BYTES: usize = 3000;
+
+/// Visiting all registers takes about as long as this many rows.
+const SKETCH_ROWS: usize = 32;
+
+enum Sketch<'a> {
+    /// The index and the value of each register that isn't 0, in order.
+    Sparse(Vec<(u16, u8)>),
+    /// The string after its header.
+    Dense(Cow<'a, [u8]>),
+}
+
+impl<'a> Sketch<'a> {
+    /// Reads the sketch of a key, which is empty if the key is absent.
+    fn open(data: &'a Data, key: &[u8]) -> Outcome<Self> {
+        let Some(object) = data.object(key)? else { return Ok(Self::Sparse(Vec::new())) };
+        if let Content::Rows(Kind::String, chunks) = &object.content {
+            data.spend_bytes(joined_len(chunks))?;
+        }
+        let string = object.content.string().ok_or(WRONG_TYPE)?;
+        if string.starts_with(b"HYLL\0") && string.len() == DENSE_BYTES {
+            Ok(Self::Dense(match string {
+                Cow::Borrowed(string) => string[HEADER_BYTES..].into(),
+                Cow::Owned(mut string) => string.split_off(HEADER_BYTES).into(),
+            }))
+        } else if string.starts_with(b"HYLL\x01") && string.len() >= HEADER_BYTES {
+            data.spend_bytes(4 * string.len())?;
+            let registers = decode_runs(&string[HEADER_BYTES..]);
+            Ok(Self::Sparse(registers.ok_or("INVALIDOBJ Corrupted HLL object detected")?))
+        } else {
+            Err("WRONGTYPE Key is not a valid HyperLogLog string value.".into())
+        }
+    }
+
+    /// Raises a register to a value. Returns whether it was lower.
+    fn raise(&mut self, index: u16, value: u8) -> bool {
+        match self {
+            Self::Sparse(registers) => match registers.binary_search_by_key(&index, |it| it.0) {
+                Ok(at) if registers[at].1 >= value => return false,
+                Ok(at) => registers[at].1 = value,
+                Err(at) => registers.insert(at, (index, value)),
+            },
+            Self::Dense(bytes) => {
+                let (group, at) = (usize::from(index / 4), usize::from(index % 4));
+                let mut values = unpack(bytes.as_chunks().0[group]);
+                if std::mem::replace(&mut values[at], value) >= value {
+                    return false;
+                }
+                bytes.to_mut().as_chunks_mut().0[group] = pack(values);
+            }
+        }
+        true
+    }
+
+    /// Raises each of `all` to the register with its index.
+    fn merge_into(&self, all: &mut [u8; REGISTERS]) {
+        let mut raise = |index: usize, value: u8| all[index] = value.max(all[index]);
+        match self {
+            Self::Sparse(registers) => registers.iter().for_each(|it| raise(it.0.into(), it.1)),
+            Self::Dense(bytes) => {
+                let values = bytes.as_chunks().0.iter().copied().flat_map(unpack);
+                values.enumerate().for_each(|(index, value)| raise(index, value));
+            }
+        }
+    }
+
+    fn dense(all: &[u8; REGISTERS]) -> Self {
+        Self::Dense(all.as_chunks().0.iter().copied().flat_map(pack).collect())
+    }
+
+    /// Makes the string, whose cached count is stale.
+    fn encode(&self) -> Content {
+        let string = |is_sparse, registers: &[u8]| {
+            let parts = [b"HYLL", &[is_sparse, 0, 0, 0][..], &i64::MIN.to_le_bytes(), registers];
+            Content::String(parts.concat().into())
+        };
+        match self {
+            Self::Dense(bytes) => string(0, bytes),
+            Self::Sparse(registers) => {
+                if let Some(runs) = encode_runs(registers) {
+                    return string(1, &runs);
+                }
+                let mut all = [0; REGISTERS];
+                self.merge_into(&mut all);
+                Self::dense(&all).encode()
+            }
+        }
+    }
+}
+
+/// Three bytes of a dense sketch hold four registers.
+fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
+    [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]
+}
+
+fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
+    [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+}
+
+/// Returns `None` unless the runs cover exactly all registers.
+fn decode_runs(mut runs: &[u8]) -> Option<Vec<(u16, u8)>> {
+    let (mut registers, mut next) = (Vec::new(), 0);
+    while usize::from(next) < REGISTERS {
+        let head = *runs.split_off_first()?;
+        next += 1 + match head >> 6 {
+            0 => u16::from(head),
+            1 => u16::from_be_bytes([head & 63, *runs.split_off_first()?]),
+            _ => {
+                let (value, more) = ((head >> 2 & 31) + 1, u16::from(head & 3));
+                registers.extend((next..=next + more).map(|index| (index, value)));
+                more
+            }
+        };
+    }
+    (usize::from(next) == REGISTERS && runs.is_empty()).then_some(registers)
+}
+
+/// Returns `None` if the sketch has to be dense.
+fn encode_runs(registers: &[(u16, u8)]) -> Option<Vec<u8>> {
+    let put_zeros = |runs: &mut Vec<u8>, zeros: u16| match zeros {
+        0 => (),
+        1..=64 => runs.push(zeros as u8 - 1),
+        _ => runs.extend((0x4000 | (zeros - 1)).to_be_bytes()),
+    };
+    let (mut runs, mut next) = (Vec::new(), 0);
+    for run in registers.chunk_by(|a, b| (a.0 + 1, a.1) == *b).flat_map(|run| run.chunks(4)) {
+        let (index, value @ 1..=32) = run[0] else { return None };
+        put_zeros(&mut runs, index - next);
+        runs.push(0x80 | (value - 1) << 2 | (run.len() as u8 - 1));
+        next = index + run.len() as u16;
+    }
+    put_zeros(&mut runs, REGISTERS as u16 - next);
+    (HEADER_BYTES + runs.len() <= SPARSE_BYTES).then_some(runs)
+}
+
+fn pfadd(words: &Words, data: &mut Data) -> Outcome {
+    let mut sketch = Sketch::open(data, &words[1])?;
+    let mut is_changed = data.object(&words[1])?.is_none();
+    for hash in words.from(2).map(murmur) {
+        let first_one = (hash >> INDEX_BITS | 1 << REST_BITS).trailing_zeros() + 1;
+        is_changed |= sketch.raise((hash % REGISTERS as u64) as u16, first_one as u8);
+    }
+    if is_changed {
+        data.spend_bytes(DENSE_BYTES)?;
+        data.update(&words[1], sketch.encode());
+    }
+    Ok(count(is_changed))
+}
+
+/// The highest registers of all keys of a call, and whether one of the sketches is dense.
+fn union(words: &Words, data: &Data) -> Outcome<([u8; REGISTERS], bool)> {
+    data.spend(words.len() * SKETCH_ROWS)?;
+    let (mut all, mut is_dense) = ([0; REGISTERS], false);
+    for key in words.from(1) {
+        let sketch = Sketch::open(data, key)?;
+        sketch.merge_into(&mut all);
+        is_dense |= matches!(sketch, Sketch::Dense(_));
+    }
+    Ok((all, is_dense))
+}
+
+fn pfmerge(words: &Words, data: &mut Data) -> Outcome {
+    let sketch = match union(words, data)? {
+        (all, true) => Sketch::dense(&all),
+        (all, false) => Sketch::Sparse((0..).zip(all).filter(|&(_, value)| value > 0).collect()),
+    };
+    data.update(&words[1], sketch.encode());
+    Ok(ok())
+}
+
+/// This is Otmar Ertl's improved estimator, which Redis uses too. It needs only operations that all
+/// platforms round alike. The count isn't cached, because that would make the call a write.
+fn pfcount(words: &Words, data: &Data) -> Outcome {
+    let mut histogram = [0u32; 64];
+    union(words, data)?.0.iter().for_each(|&value| histogram[usize::from(value)] += 1);
+    let (histogram, m) = (histogram.map(f64::from), REGISTERS as f64);
+    let full = m * tau(1.0 - histogram[REST_BITS + 1] / m);
+    let used =
+        histogram[1..=REST_BITS].iter().rfold(full, |sum, registers| (sum + registers) / 2.0);
+    let estimate = std::f64::consts::LOG2_E / 2.0 * m * m / (used + m * sigma(histogram[0] / m));
+    Ok(Value::Integer(estimate.round() as i64))
+}
+
+/// The correction for the share `x` of empty registers: x + Σ x^(2^k) · 2^(k-1), for k from 1 on.
+fn sigma(mut x: f64) -> f64 {
+    (0..63).fold(x, |sum, k| {
+        x *= x;
+        sum + x * (1u64 << k) as f64
+    })
+}
+
+/// The correction for the share `1 - x` of full registers: (1 - x - Σ (1 - x^(2^-k))² / 2^k) / 3.
+fn tau(mut x: f64) -> f64 {
+    let sum = (1..64).fold(1.0 - x, |sum, k| {
+        x = x.sqrt();
+        sum - (1.0 - x) * (1.0 - x) / (1u64 << k) as f64
+    });
+    sum / 3.0
+}
+
+/// Austin Appleby's MurmurHash64A, with the seed of Redis.
+fn murmur(bytes: &[u8]) -> u64 {
+    let multiply = |number: u64| number.wrapping_mul(0xc6a4_a793_5bd1_e995);
+    let mix = |number: u64| number ^ number >> 47;
+    let hash = bytes.chunks(8).fold(0xadc8_3b19 ^ multiply(bytes.len() as u64), |hash, block| {
+        let number = block.iter().rfold(0, |number, &byte| number << 8 | u64::from(byte));
+        multiply(hash ^ if block.len() == 8 { multiply(mix(multiply(number))) } else { number })
+    });
+    mix(multiply(mix(hash)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::tests::Keys;
+
+    #[test]
+    fn runs_have_to_cover_exactly_all_registers() {
+        assert_eq!(decode_runs(b"\x7f\xfe\x84"), Some(vec![(16383, 2)]));
+        for runs in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xfe\x85", b"\x7f\xff\0", &[0x7f; 999]] {
+            assert_eq!(decode_runs(runs), None, "{runs:?}");
+        }
+    }
+
+    #[test]
+    fn a_high_register_or_many_elements_make_a_sketch_dense() {
+        let len = |content: Content| content.string().unwrap().len();
+        assert_eq!(len(Sketch::Sparse(vec![(0, 32)]).encode()), HEADER_BYTES + 3);
+        assert_eq!(len(Sketch::Sparse(vec![(0, 33)]).encode()), DENSE_BYTES);
+        let mut keys = Keys::default();
+        keys.run(&(0..5000).fold("PFADD h".to_owned(), |line, i| format!("{line} {i}")));
+        assert_eq!(len(keys.find(b"h").unwrap().content), DENSE_BYTES);
+        // Redis 8.8 gives this count.
+        keys.check("PFCOUNT h => 4985");
+    }
+}

@@ -1,0 +1,357 @@
+//! Lists. Each element is a row, and its index is the rank of the row.
+//!
+//! ```text
+//! 0 | negative position → element
+//! 1 | other position    → element
+//! ```
+//!
+//! Positions only give the order. Pushes leave gaps between them, so LINSERT seldom moves a row.
+
+use std::ops::Range;
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::{ALL_ROWS, commands};
+use super::base::members::signed_count;
+use super::base::reply::{count, ok};
+use super::base::syntax::{SYNTAX, wrong_arity};
+use super::base::value::Value;
+use super::base::words::{Words, positions};
+use crate::collection::Kind::List;
+use crate::collection::{Name, Row, Rows};
+use End::{Left, Right};
+
+commands! {
+    group "list"
+    /// Returns the element at an index.
+    "lindex" 3 PLAIN [Read List] [READ.at(1)] => Query(lindex);
+    /// Adds an element beside another.
+    "linsert" 5 GROWS [Write List] [EXTEND.at(1)] => Change(linsert), visits: ALL_ROWS;
+    /// Counts the elements of a list.
+    "llen" 2 PLAIN [Read List Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(data.get(&words[1], List)?.len())));
+    /// Moves an element from an end of one list to an end of another.
+    "lmove" 5 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
+        Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?)),
+        uses_reserve: true;
+    /// Removes and returns elements of the first list that has any.
+    "lmpop" -4 PLAIN [Write List] [TAKE.counted(1, 1)] => Change(lmpop);
+    /// Removes and returns the first elements.
+    "lpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Left));
+    /// Finds the indexes of an element.
+    "lpos" -3 PLAIN [Read List] [READ.at(1)] => Query(lpos);
+    /// Adds elements at the front of a list.
+    "lpush" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| push(words, data, Left));
+    /// Adds elements at the front of a list that exists.
+    "lpushx" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| pushx(words, data, Left));
+    /// Returns the elements between two indexes.
+    "lrange" 4 PLAIN [Read List] [READ.at(1)] => Query(lrange);
+    /// Removes the elements that equal a value.
+    "lrem" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
+    /// Replaces the element at an index.
+    "lset" 4 GROWS [Write List] [UPDATE.at(1)] => Change(lset);
+    /// Keeps only the elements between two indexes.
+    "ltrim" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(ltrim);
+    /// Removes and returns the last elements.
+    "rpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right));
+    /// Moves the last element of a list to the front of another.
+    "rpoplpush" 3 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
+        Change(|words, data| lmove(words, data, Right, Left)), uses_reserve: true;
+    /// Adds elements at the back of a list.
+    "rpush" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| push(words, data, Right));
+    /// Adds elements at the back of a list that exists.
+    "rpushx" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| pushx(words, data, Right));
+}
+
+/// The first position in a new list. Eight million pushes at either end fit into four bytes.
+const ORIGIN: i64 = 1 << 31;
+
+/// The distance between pushed elements. At a million pushes a second, positions last 1,000 years.
+const STEP: i64 = 256;
+
+fn name(position: i64) -> Name<'static> {
+    Name::new(u8::from(position >= 0), position.cast_unsigned(), &[])
+}
+
+fn position(row: Row) -> i64 {
+    row.name.number.cast_signed()
+}
+
+/// An end of a list. Index 0 is at the left.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Left,
+    Right,
+}
+
+impl End {
+    fn parse(words: &Words, i: usize) -> Outcome<Self> {
+        match &words.keyword(i)[..] {
+            b"left" => Ok(Left),
+            b"right" => Ok(Right),
+            _ => Err(SYNTAX),
+        }
+    }
+
+    /// Iterates from this end to the other.
+    fn walk<T>(self, mut all: impl DoubleEndedIterator<Item = T>) -> impl Iterator<Item = T> {
+        std::iter::from_fn(move || if self == Left { all.next() } else { all.next_back() })
+    }
+
+    fn row(self, list: &Rows) -> Option<Row<'_>> {
+        self.walk(list.iter()).next()
+    }
+
+    fn push(self, list: &mut Rows, element: &[u8]) {
+        let step = if self == Left { -STEP } else { STEP };
+        let next = self.row(list).map_or(ORIGIN, |row| position(row).wrapping_add(step));
+        list.put(name(next), element);
+    }
+
+    fn remove(self, list: &mut Rows, elements: usize) {
+        for _ in 0..elements.min(list.len()) {
+            self.row(list).map(position).map(|position| list.remove(name(position)));
+        }
+    }
+}
+
+/// Adds a last element.
+pub(super) fn push_back(list: &mut Rows, element: &[u8]) {
+    Right.push(list, element);
+}
+
+fn push(words: &Words, data: &mut Data, end: End) -> Outcome {
+    data.get(&words[1], List)?;
+    let list = data.edit(&words[1], List);
+    words.from(2).for_each(|element| end.push(list, element));
+    Ok(count(list.len()))
+}
+
+fn pushx(words: &Words, data: &mut Data, end: End) -> Outcome {
+    if data.get(&words[1], List)?.is_empty() { Ok(count(false)) } else { push(words, data, end) }
+}
+
+fn pop(words: &Words, data: &mut Data, end: End) -> Outcome {
+    match words.len() {
+        2 => pop_one(data, &words[1], end),
+        3 => Ok(pop_many(data, &words[1], end, words.count(2)?)?.unwrap_or(data.no_list())),
+        _ => Err(wrong_arity(&words.name())),
+    }
+}
+
+/// Removes and returns an element, or nil if the key is absent.
+fn pop_one(data: &mut Data, key: &[u8], end: End) -> Outcome {
+    let Some(row) = end.row(data.get(key, List)?) else { return Ok(Value::Null) };
+    let (reply, position) = (data.bulk(Some(row.value))?, position(row));
+    data.edit(key, List).remove(name(position));
+    data.notify(key, if end == Left { "lpop" } else { "rpop" });
+    Ok(reply)
+}
+
+/// Removes and returns up to `wanted` elements, or `None` if the key is absent.
+fn pop_many(data: &mut Data, key: &[u8], end: End, wanted: usize) -> Outcome<Option<Value>> {
+    let list = data.get(key, List)?;
+    if list.is_empty() {
+        return Ok(None);
+    }
+    let reply = data.list(end.walk(list.iter()).take(wanted).map(|row| row.value))?;
+    if wanted > 0 {
+        end.remove(data.edit(key, List), wanted);
+        data.notify(key, if end == Left { "lpop" } else { "rpop" });
+    }
+    Ok(Some(reply))
+}
+
+fn lmpop(words: &Words, data: &mut Data) -> Outcome {
+    let (keys, end, wanted) = words.multi_pop([("left", Left), ("right", Right)])?;
+    for i in keys {
+        if let Some(elements) = pop_many(data, &words[i], end, wanted)? {
+            return Ok(Value::List(vec![Value::Bytes(words.bytes(i)), elements]));
+        }
+    }
+    Ok(data.no_list())
+}
+
+fn lmove(words: &Words, data: &mut Data, from: End, to: End) -> Outcome {
+    if !data.get(&words[1], List)?.is_empty() {
+        data.get(&words[2], List)?;
+        data.notify(&words[2], if to == Left { "lpush" } else { "rpush" });
+    }
+    let reply = pop_one(data, &words[1], from)?;
+    if let Value::Bytes(element) = &reply {
+        to.push(data.edit(&words[2], List), element);
+    }
+    Ok(reply)
+}
+
+/// The row at an index. A negative one counts from the right.
+fn at(list: &Rows, index: i64) -> Option<Row<'_>> {
+    list.range(positions(index, index, list.len())).next()
+}
+
+fn lindex(words: &Words, data: &Data) -> Outcome {
+    let list = data.get(&words[1], List)?;
+    let row = if list.is_empty() { None } else { at(list, words.integer(2)?) };
+    data.bulk(row.map(|row| row.value))
+}
+
+fn lset(words: &Words, data: &mut Data) -> Outcome {
+    let list = data.get(&words[1], List)?;
+    if list.is_empty() {
+        return Err("ERR no such key".into());
+    }
+    let old = at(list, words.integer(2)?).ok_or("ERR index out of range")?;
+    data.spend_bytes(old.value.len())?;
+    let name = name(position(old));
+    data.edit(&words[1], List).put(name, &words[3]);
+    Ok(ok())
+}
+
+fn lrange(words: &Words, data: &Data) -> Outcome {
+    let (start, stop, list) = (words.integer(2)?, words.integer(3)?, data.get(&words[1], List)?);
+    data.list(list.range(positions(start, stop, list.len())).map(|row| row.value))
+}
+
+fn ltrim(words: &Words, data: &mut Data) -> Outcome {
+    let (start, stop, list) = (words.integer(2)?, words.integer(3)?, data.get(&words[1], List)?);
+    let (kept, len) = (positions(start, stop, list.len()), list.len());
+    let mut removed = list.range(0..kept.start).chain(list.range(kept.end..len));
+    removed.try_for_each(|row| data.spend_row(row.value.len()))?;
+    if kept.len() < len {
+        let list = data.edit(&words[1], List);
+        Left.remove(list, kept.start);
+        Right.remove(list, len - kept.end);
+    }
+    data.notify(&words[1], "ltrim");
+    Ok(ok())
+}
+
+/// Finds the indexes of up to `wanted` copies of an element, among the `reach` elements at an end.
+/// For both numbers, 0 means all.
+fn search(
+    data: &Data,
+    list: &Rows,
+    element: &[u8],
+    (end, reach): (End, usize),
+    wanted: usize,
+) -> Outcome<Vec<usize>> {
+    // Passing an element takes about as long as copying this many bytes.
+    const VISIT_BYTES: usize = 64;
+    let (mut found, reach) = (Vec::new(), if reach == 0 { list.len() } else { reach });
+    for (index, row) in end.walk(list.iter().enumerate()).take(reach) {
+        data.spend_bytes(VISIT_BYTES + row.value.len().min(element.len()))?;
+        if row.value == element {
+            data.spend(1)?;
+            found.push(index);
+            if found.len() == wanted {
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Parses a number of matches. A negative one counts them from the right.
+fn parse_matches(words: &Words, i: usize) -> Outcome<(End, usize)> {
+    let number = signed_count(words, i)?;
+    Ok((if number < 0 { Right } else { Left }, number.unsigned_abs() as usize))
+}
+
+fn lpos(words: &Words, data: &Data) -> Outcome {
+    const ZERO_RANK: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from \
+        the second ... or use negative to start from the end of the list";
+    let (mut end, mut rank, mut wanted, mut reach) = (Left, 1, None, 0);
+    for i in (4..=words.len()).step_by(2) {
+        match &words.keyword(i - 1)[..] {
+            _ if i == words.len() => return Err(SYNTAX),
+            b"rank" if words.is(i, "0") => return Err(ZERO_RANK.into()),
+            b"rank" => (end, rank) = parse_matches(words, i)?,
+            b"count" => wanted = Some(words.at_least(i, 0).ok_or("ERR COUNT can't be negative")?),
+            b"maxlen" => reach = words.at_least(i, 0).ok_or("ERR MAXLEN can't be negative")?,
+            _ => return Err(SYNTAX),
+        }
+    }
+    let (list, skipped) = (data.get(&words[1], List)?, rank.saturating_sub(1));
+    let limit = if wanted == Some(0) { 0 } else { skipped.saturating_add(wanted.unwrap_or(1)) };
+    let found = search(data, list, &words[2], (end, reach), limit)?;
+    let mut found = found.into_iter().skip(skipped).map(count);
+    if wanted.is_some() { data.list(found) } else { Ok(found.next().unwrap_or(Value::Null)) }
+}
+
+fn lrem(words: &Words, data: &mut Data) -> Outcome {
+    let ((end, wanted), list) = (parse_matches(words, 2)?, data.get(&words[1], List)?);
+    let found = search(data, list, &words[3], (end, 0), wanted)?;
+    let found: Vec<_> =
+        found.into_iter().filter_map(|index| list.at(index)).map(position).collect();
+    found.iter().for_each(|&position| _ = data.edit(&words[1], List).remove(name(position)));
+    Ok(count(found.len()))
+}
+
+fn linsert(words: &Words, data: &mut Data) -> Outcome {
+    let side = ["before", "after"].iter().position(|side| words.is(2, side)).ok_or(SYNTAX)?;
+    let list = data.get(&words[1], List)?;
+    let Some(pivot) = search(data, list, &words[3], (Left, 0), 1)?.pop() else {
+        return Ok(Value::Integer(if list.is_empty() { 0 } else { -1 }));
+    };
+    let (moved, mut position, step) = find_room(list, pivot + side);
+    data.spend(moved.len())?;
+    let copy = |row: Row| data.spend_row(row.value.len()).map(|()| row.value.to_vec());
+    let mut elements = list.range(moved.clone()).map(copy).collect::<Outcome<Vec<_>>>()?;
+    elements.insert(pivot + side - moved.start, words[4].to_vec());
+    let list = data.edit(&words[1], List);
+    list.remove_range(moved, |_, _| ());
+    for element in elements {
+        position = position.wrapping_add(step);
+        list.put(name(position), &element);
+    }
+    Ok(count(list.len()))
+}
+
+/// Chooses the neighbours that are spread out evenly together with a new element at `index`.
+/// Returns their indexes, the position before them, and their new distance.
+///
+/// The range doubles until it has room. A wider one needs larger gaps, so that even inserts at a
+/// single place move few elements on average.
+fn find_room(list: &Rows, index: usize) -> (Range<usize>, i64, i64) {
+    let (mut reach, mut least_step) = (0, 1);
+    loop {
+        let moved = index.saturating_sub(reach)..list.len().min(index + reach);
+        let (gaps, after) = (moved.len() as i64 + 2, list.at(moved.end).map(position));
+        let before = list.range(0..moved.start).next_back().map(position);
+        let before = before.unwrap_or(after.unwrap_or(ORIGIN).wrapping_sub(gaps * STEP));
+        let step = after.map_or(STEP, |after| after.wrapping_sub(before) / gaps);
+        if step >= least_step {
+            return (moved, before, step);
+        }
+        (reach, least_step) = (2 * reach + 1, least_step + 4);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::tests::Keys;
+
+    #[test]
+    fn inserts_at_one_place_keep_the_order() {
+        let numbers =
+            |range: Range<u32>| range.map(|i| i.to_string()).collect::<Vec<_>>().join(" ");
+        for (first, pivot) in [(1, 999), (1, 600), (300, 999), (300, 700)] {
+            let mut keys = Keys::default();
+            keys.run(&format!("RPUSH l {} {}", numbers(0..first), numbers(pivot..1000)));
+            (first..pivot).for_each(|i| _ = keys.run(&format!("LINSERT l BEFORE {pivot} {i}")));
+            keys.check(&format!("LRANGE l 0 -1 => [{}]", numbers(0..1000)));
+        }
+    }
+
+    #[test]
+    fn a_queue_keeps_its_order_when_positions_become_negative() {
+        let mut list = Rows::default();
+        list.put(name(STEP), b"d");
+        [b"c", b"b", b"a"].into_iter().for_each(|element| Left.push(&mut list, element));
+        assert!(list.iter().flat_map(|row| row.value).eq(b"abcd"));
+    }
+}

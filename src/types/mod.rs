@@ -1,0 +1,89 @@
+//! The value types: what a call does to its keys.
+//!
+//! A *call* is a command that travels as its words. The log holds them as the client sent them, and
+//! every node runs the same function on them. The file of each type begins with the rows that declare
+//! its commands, and goes on with their functions. `src/lib.rs` shows how to add one.
+//!
+//! | part | contents |
+//! |---|---|
+//! | `hash`, `list`, `set`, `sorted_set`, `stream` | the collections |
+//! | `bitmap`, `hyperloglog`, `geo` | types that are stored as a string or as a sorted set |
+//! | `sort`, `blocking` | SORT, and the pops that wait |
+//! | `rdb` | DUMP, RESTORE, and the files of Redis |
+//! | `hidden` | what the hidden database holds: scripts, functions, subscriptions and more |
+//! | `base` | what all of them are made of: keys, values, words, and the form of a row |
+//! | `call`, `encodings` | one call and its encoding; the reply to OBJECT ENCODING |
+//!
+//! The commands on strings and on whole keys are older than calls. They are planned in
+//! `commands/strings.rs` and `commands/keys.rs`, and executed by `fsm`.
+
+pub mod base;
+mod bitmap;
+mod blocking;
+mod call;
+mod encodings;
+mod geo;
+mod hash;
+pub mod hidden;
+mod hyperloglog;
+mod list;
+pub mod rdb;
+mod set;
+mod sort;
+mod sorted_set;
+mod stream;
+#[cfg(test)]
+pub mod tests;
+
+use std::sync::LazyLock;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+pub use base::data::{Budget, Content, Context, Object, Slot};
+pub use base::definition::{Code, Definition, Memory};
+pub use base::words::Words;
+pub use blocking::Unblock;
+pub use call::Call;
+#[cfg(feature = "server")]
+pub use encodings::encoding_of;
+#[cfg(feature = "server")]
+pub(crate) use hash::put_shifted;
+
+/// Returns the commands that clients can call.
+pub fn definitions() -> impl Iterator<Item = &'static Definition> {
+    all().filter(|it| !it.is_internal())
+}
+
+fn all() -> impl Iterator<Item = &'static Definition> {
+    [
+        bitmap::COMMANDS,
+        blocking::COMMANDS,
+        geo::COMMANDS,
+        hash::COMMANDS,
+        hyperloglog::COMMANDS,
+        list::COMMANDS,
+        rdb::COMMANDS,
+        set::COMMANDS,
+        sort::COMMANDS,
+        sorted_set::COMMANDS,
+        stream::COMMANDS,
+        hidden::functions::COMMANDS,
+        hidden::import::COMMANDS,
+        hidden::notifications::COMMANDS,
+        hidden::outbox::COMMANDS,
+        hidden::scripts::COMMANDS,
+        hidden::subscriptions::COMMANDS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+/// Finds the command or the subcommand that these words call.
+fn find(words: &Words) -> Option<&'static Definition> {
+    static BY_NAME: LazyLock<HashMap<&[u8], &Definition, FixedState>> =
+        LazyLock::new(|| all().map(|it| (it.declaration.name.as_bytes(), it)).collect());
+    let name = words.keyword(0);
+    let command = BY_NAME.get(&name[..]).filter(|_| !name.contains(&b'|'));
+    command.or_else(|| BY_NAME.get(&[&name[..], &words.keyword(1)].join(&b'|')[..])).copied()
+}

@@ -1,0 +1,261 @@
+//! DUMP and RESTORE, with the payloads of Redis and Valkey.
+//!
+//! ```text
+//! payload | type u8 | the value, as in an RDB file … | RDB version u16 | CRC-64 u64 |
+//! ```
+//!
+//! RESTORE decodes a payload twice. The first pass only measures it, so that a payload which
+//! expands too far is refused before it takes any memory.
+
+mod build;
+#[doc(hidden)]
+pub mod export;
+#[doc(hidden)]
+pub mod file;
+pub(super) mod libraries;
+mod packed;
+mod read;
+#[cfg(test)]
+mod tests;
+mod write;
+
+use std::borrow::Cow;
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
+use super::base::data::{Data, Object, Outcome};
+use super::base::definition::commands;
+use super::base::reply::ok;
+use super::base::syntax::{CommandError, SYNTAX};
+use super::base::value::Value;
+use super::base::words::Words;
+use read::{Decoder, Part, Sink};
+
+commands! {
+    group "generic"
+    /// Returns the value of a key as a payload for RESTORE.
+    "dump" 2 PLAIN [Keyspace Read] [READ.at(1)] => Query(dump);
+    /// Sets a key to the value in a payload of DUMP.
+    "restore" -4 GROWS [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
+        size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline;
+}
+
+/// The codes for the types of values, with their encodings.
+mod code {
+    pub const STRING: u8 = 0;
+    pub const LIST: u8 = 1;
+    pub const SET: u8 = 2;
+    pub const ZSET_TEXT: u8 = 3;
+    pub const HASH: u8 = 4;
+    pub const ZSET: u8 = 5;
+    pub const HASH_ZIPMAP: u8 = 9;
+    pub const LIST_ZIPLIST: u8 = 10;
+    pub const SET_INTSET: u8 = 11;
+    pub const ZSET_ZIPLIST: u8 = 12;
+    pub const HASH_ZIPLIST: u8 = 13;
+    pub const QUICKLIST_1: u8 = 14;
+    pub const STREAM_1: u8 = 15;
+    pub const HASH_LISTPACK: u8 = 16;
+    pub const ZSET_LISTPACK: u8 = 17;
+    pub const QUICKLIST_2: u8 = 18;
+    pub const STREAM_2: u8 = 19;
+    pub const SET_LISTPACK: u8 = 20;
+    pub const STREAM_3: u8 = 21;
+    /// Valkey and the release candidates of Redis 7.4 have different encodings under this code.
+    pub const HASH_TTL_1: u8 = 22;
+    pub const HASH_TTL_LISTPACK_1: u8 = 23;
+    pub const HASH_TTL_2: u8 = 24;
+    pub const HASH_TTL_LISTPACK_2: u8 = 25;
+    pub const STREAM_4: u8 = 26;
+    pub const STREAM_5: u8 = 27;
+}
+
+/// The RDB versions of these releases.
+const REDIS_7_0: u16 = 10;
+const REDIS_7_4: u16 = 12;
+const REDIS_8_8: u16 = 14;
+const VALKEY_9: u16 = 80;
+
+/// The flags of an entry in a block of a stream.
+const DELETED: i64 = 1;
+const SAME_FIELDS: i64 = 2;
+
+/// The latest deadline that Redis accepts for a field, as a Unix time.
+const MAX_DEADLINE_MS: u64 = (1 << 48) - 1;
+
+/// The limits of a restored value: of each string, of its memory, and of its memory for each byte
+/// of the payload. Like the result of [`estimate`], they are a part of the log's format.
+const MAX_STRING_BYTES: usize = 16 << 20;
+const MAX_MEMORY_BYTES: usize = 512 << 20;
+const MAX_EXPANSION: usize = 1024;
+
+const DAMAGED: CommandError = CommandError(Cow::Borrowed("ERR Bad data format"));
+const TOO_LARGE: CommandError =
+    CommandError(Cow::Borrowed("ERR the value in the payload is too large"));
+
+static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+fn ensure(is_sound: bool) -> Outcome<()> {
+    if is_sound { Ok(()) } else { Err(DAMAGED) }
+}
+
+/// Makes a payload of a type and a value.
+fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
+    body.extend(version.to_le_bytes());
+    body.extend(CHECKSUM.checksum(&body).to_le_bytes());
+    body
+}
+
+/// Returns a decoder for the body of a payload, if its version is known.
+fn open<S>(payload: &[u8], sink: S) -> Option<Decoder<&[u8], S>> {
+    let (source, &[low, high, ..]) = payload.split_last_chunk::<10>()?;
+    let version = u16::from_le_bytes([low, high]);
+    let is_valkey = version == VALKEY_9;
+    (version <= REDIS_8_8 || is_valkey).then_some(Decoder { source, sink, is_valkey })
+}
+
+/// Like [`open`], but also checks the checksum.
+fn open_intact<S>(payload: &[u8], sink: S) -> Outcome<Decoder<&[u8], S>> {
+    // A Redis whose checksums are turned off writes 0.
+    let is_intact =
+        |(body, sum): (_, &_)| [0, CHECKSUM.checksum(body)].contains(&u64::from_le_bytes(*sum));
+    let decoder = open(payload, sink).filter(|_| payload.split_last_chunk().is_some_and(is_intact));
+    Ok(decoder.ok_or("ERR DUMP payload version or checksum are wrong")?)
+}
+
+fn dump(words: &Words, data: &Data) -> Outcome {
+    let Some(object) = data.object(&words[1])? else { return Ok(Value::Null) };
+    let body = write::value(export::Dialect::Redis, data, &object.content)?;
+    let version = if body.starts_with(&[code::HASH_TTL_2]) { REDIS_7_4 } else { REDIS_7_0 };
+    Ok(Value::Bytes(seal(body, version).into()))
+}
+
+fn has_absolute_deadline(words: &Words) -> bool {
+    matches!(words[3], [code::HASH_TTL_1..=code::HASH_TTL_LISTPACK_2, ..])
+        || (4..words.len()).any(|i| words.is(i, "absttl"))
+}
+
+fn restore(words: &Words, data: &mut Data) -> Outcome {
+    let (mut may_replace, mut is_absolute, mut idle, mut frequency) = (false, false, None, None);
+    let mut positions = 4..words.len();
+    while let Some(i) = positions.next() {
+        match &words.keyword(i)[..] {
+            b"replace" => may_replace = true,
+            b"absttl" => is_absolute = true,
+            _ if positions.next().is_none() => return Err(SYNTAX),
+            b"idletime" if frequency.is_none() => idle = Some(words.integer(i + 1)?),
+            b"freq" if idle.is_none() => frequency = Some(words.integer(i + 1)?),
+            _ => return Err(SYNTAX),
+        }
+        if let Some(..0) = idle {
+            return Err("ERR Invalid IDLETIME value, must be >= 0".into());
+        } else if let Some(..0 | 256..) = frequency {
+            return Err("ERR Invalid FREQ value, must be >= 0 and <= 255".into());
+        }
+    }
+    let exists = data.object(&words[1])?.is_some();
+    if exists && !may_replace {
+        return Err("BUSYKEY Target key name already exists.".into());
+    }
+    let deadline_ms = match words.integer(2)? {
+        ..0 => return Err("ERR Invalid TTL value, must be >= 0".into()),
+        0 => None,
+        ms if is_absolute => Some(data.to_log_ms(ms as u64)),
+        ms => Some(data.clock_ms.saturating_add(ms as u64).min(i64::MAX as u64)),
+    };
+    check(data, &words[3])?;
+    let content = build::value(data, &words[3])?;
+    let content = content.filter(|_| deadline_ms.is_none_or(|it| it > data.now_ms));
+    if exists || content.is_some() {
+        *data.object_mut(&words[1]) = content.map(|content| Object { content, deadline_ms });
+    }
+    Ok(ok())
+}
+
+fn memory_limit(payload: &[u8]) -> usize {
+    (payload.len() * MAX_EXPANSION).min(MAX_MEMORY_BYTES)
+}
+
+/// The memory beyond which a payload with this estimate fails, because its beginning was misleading.
+fn room_for(payload: &[u8], estimated_bytes: usize) -> usize {
+    memory_limit(payload).min(2 * estimated_bytes + 4 * MAX_STRING_BYTES)
+}
+
+/// The most memory that a payload can need.
+fn most_restored(payload: &[u8]) -> usize {
+    let Estimate { memory_bytes, is_exact } = estimate(payload);
+    if is_exact { memory_bytes } else { room_for(payload, memory_bytes) }
+}
+
+/// Checks the checksum, the syntax and the size of a payload, and spends for both passes.
+fn check(data: &Data, payload: &[u8]) -> Outcome<()> {
+    let room_bytes = room_for(payload, estimate(payload).memory_bytes);
+    let mut decoder = open_intact(payload, Meter { data, room_bytes })?;
+    decoder.typed_value()?;
+    ensure(decoder.source.is_empty())
+}
+
+/// Spends for the parts of a value, and limits their memory.
+struct Meter<'a> {
+    data: &'a Data<'a>,
+    room_bytes: usize,
+}
+
+impl Sink for Meter<'_> {
+    fn expect(&mut self, _: usize, plain_bytes: usize) -> Outcome<()> {
+        self.data.spend_bytes(64 + 16 * plain_bytes)
+    }
+
+    fn take(&mut self, part: Part) -> Outcome<()> {
+        let (rows, memory_bytes) = build::cost(part);
+        self.room_bytes = self.room_bytes.checked_sub(memory_bytes).ok_or(TOO_LARGE)?;
+        self.data.spend(rows).and_then(|()| self.data.spend_bytes(memory_bytes))
+    }
+}
+
+/// Measures the beginning of a value.
+#[derive(Default)]
+struct Sample {
+    work_bytes: usize,
+    memory_bytes: usize,
+    /// The stored length of the string that ended the sample. It is counted, but not read.
+    unread_bytes: Option<usize>,
+}
+
+impl Sink for Sample {
+    fn expect(&mut self, stored_bytes: usize, plain_bytes: usize) -> Outcome<()> {
+        self.work_bytes += 16 + plain_bytes;
+        if self.work_bytes > 32 << 10 {
+            self.memory_bytes += plain_bytes;
+            self.unread_bytes = Some(stored_bytes);
+        }
+        ensure(self.unread_bytes.is_none())
+    }
+
+    fn take(&mut self, part: Part) -> Outcome<()> {
+        self.memory_bytes += build::cost(part).1;
+        Ok(())
+    }
+}
+
+/// The memory that a payload needs, if it goes on as it begins.
+#[derive(Default)]
+struct Estimate {
+    /// It is 0 if RESTORE will surely fail.
+    memory_bytes: usize,
+    /// Whether the whole payload was measured.
+    is_exact: bool,
+}
+
+fn estimate(payload: &[u8]) -> Estimate {
+    let Some(mut decoder) = open(payload, Sample::default()) else { return Estimate::default() };
+    let is_whole = decoder.typed_value().is_ok();
+    let Sample { memory_bytes, unread_bytes, .. } = decoder.sink;
+    let rest = unread_bytes.or(is_whole.then_some(0)).and_then(|it| decoder.source.get(it..));
+    let limit = memory_limit(payload);
+    let Some(rest) = rest.filter(|_| memory_bytes <= limit) else { return Estimate::default() };
+    // A string that wasn't read may be a packed list, unless it is the value itself.
+    let is_exact = is_whole || payload.starts_with(&[code::STRING]);
+    let memory_bytes = (memory_bytes * payload.len() / (payload.len() - rest.len())).min(limit);
+    Estimate { memory_bytes, is_exact }
+}

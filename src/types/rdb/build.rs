@@ -1,0 +1,104 @@
+//! Makes the value of a key from the parts of a payload, and refuses parts that contradict others.
+
+use bytes::Bytes;
+
+use super::{DAMAGED, Data, Outcome, Part, Sink, ensure, open};
+use crate::collection::{Kind, Name, Rows};
+use crate::types::stream::{Consumer, Entry, Group, Id, Pending, Progress};
+use crate::types::{Content, hash, list, set, sorted_set};
+
+/// Returns the value in a payload, or `None` for a hash whose fields have all expired.
+pub fn value(data: &Data, payload: &[u8]) -> Outcome<Option<Content>> {
+    let (rows, kind) = (Rows::default(), Kind::Stream);
+    let builder = Builder { data, kind, rows, string: None, group: 0, consumer: 0, unowned: 0 };
+    let mut decoder = open(payload, builder).ok_or(DAMAGED)?;
+    decoder.typed_value()?;
+    let Builder { kind, mut rows, string, unowned, .. } = decoder.sink;
+    ensure(unowned == 0 && (string.is_some() || !rows.is_empty()))?;
+    rows.remove_range(rows.due(data.now_ms), |rows, due| _ = rows.remove(Name::member(due.bytes)));
+    Ok(if rows.is_empty() { string.map(Content::String) } else { Some(Content::Rows(kind, rows)) })
+}
+
+/// The number of rows that a part becomes, and about the bytes of memory that they count for.
+pub fn cost(part: Part) -> (usize, usize) {
+    let (rows, bytes) = match part {
+        Part::String(bytes) | Part::Element(bytes) | Part::Member(bytes) => (1, bytes.len()),
+        Part::Scored(member, _) => (2, 2 * member.len() + 8),
+        Part::Field { name, value, deadline_ms: None } => (1, name.len() + value.len()),
+        Part::Field { name, value, .. } => (2, 2 * name.len() + value.len() + 8),
+        Part::Entry(_, words) => (1, words.iter().map(|word| word.len() + 1).sum()),
+        Part::Group { name, .. } | Part::Consumer { name, .. } => (3, 2 * name.len()),
+        Part::Counters(_) | Part::Pending(_) | Part::Owned(_) | Part::Released(_) => (3, 0),
+    };
+    (rows, (14 * rows + bytes) * 9 / 8)
+}
+
+struct Builder<'a> {
+    data: &'a Data<'a>,
+    kind: Kind,
+    rows: Rows,
+    string: Option<Bytes>,
+    /// The serials of the last group and the last consumer.
+    group: u64,
+    consumer: u64,
+    /// The number of pending entries that no consumer has listed yet.
+    unowned: usize,
+}
+
+impl Builder<'_> {
+    fn rows_of(&mut self, kind: Kind) -> &mut Rows {
+        self.kind = kind;
+        &mut self.rows
+    }
+
+    /// Gives a pending entry to the last consumer.
+    fn assign(&mut self, id: Id) -> Outcome<()> {
+        let pending = Pending::find(&self.rows, self.group, id).filter(|it| it.owner == 0);
+        pending.ok_or(DAMAGED)?.give(&mut self.rows, self.group, self.consumer);
+        self.unowned -= 1;
+        Ok(())
+    }
+}
+
+impl Sink for Builder<'_> {
+    fn take(&mut self, part: Part) -> Outcome<()> {
+        let (stream, group) = (&mut self.rows, self.group);
+        match part {
+            Part::String(bytes) => self.string = Some(Bytes::copy_from_slice(bytes)),
+            Part::Element(element) => list::push_back(self.rows_of(Kind::List), element),
+            Part::Member(member) => ensure(set::insert(self.rows_of(Kind::Set), member))?,
+            Part::Scored(member, score) => {
+                ensure(sorted_set::insert(self.rows_of(Kind::SortedSet), member, score))?;
+            }
+            Part::Field { name, value, deadline_ms } => {
+                let deadline_ms = deadline_ms.map(|ms| self.data.to_log_ms(ms));
+                let field = hash::Field { name, value, deadline_ms };
+                ensure(hash::insert(self.rows_of(Kind::Hash), field))?;
+            }
+            Part::Entry(id, words) => Entry::insert(stream, id, words.iter()),
+            Part::Counters(counters) => counters.save(stream),
+            Part::Group { name, last, read } => {
+                ensure(Group::find(stream, name).is_none())?;
+                let read = read.or_else(|| Progress::of(stream).added_until(last));
+                self.group = Group::create(stream, name, last, read);
+            }
+            Part::Pending(pending) => {
+                ensure(Pending::find(stream, group, pending.id).is_none())?;
+                pending.give(stream, group, 0);
+                self.unowned += 1;
+            }
+            Part::Consumer { name, seen_ms, active_ms } => {
+                ensure(Consumer::find(stream, group, name).is_none())?;
+                self.consumer = Consumer::touch(stream, group, name, seen_ms, Some(active_ms));
+            }
+            Part::Owned(id) => self.assign(id)?,
+            // Each pending entry needs an owner here. XPENDING shows the empty name in Redis too.
+            Part::Released(id) => {
+                self.consumer =
+                    Consumer::touch(stream, group, b"", self.data.unix_ms() as i64, None);
+                self.assign(id)?;
+            }
+        }
+        Ok(())
+    }
+}

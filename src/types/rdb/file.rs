@@ -1,0 +1,334 @@
+//! Reads an RDB file for `cachecli import`, and turns it into commands. It is no promised API.
+//!
+//! ```text
+//! file | "REDIS" and 4 digits, or "VALKEY" and 3 | record … | 0xff | from version 5 on: CRC-64 |
+//! key  | optional records with its deadline and usage | type u8 | name | value |
+//! ```
+//!
+//! A small collection becomes one RESTORE. A large one becomes many commands while it is read, so
+//! its size doesn't matter.
+
+mod parts;
+
+use std::io::{self, Read};
+
+use crc::{Digest, Table};
+
+use super::read::{Decoder, Part, Sink};
+use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
+use super::{build, code, ensure, memory_limit, open_intact, seal};
+use crate::types::base::key::{DATABASES, MAX_TIME_MS};
+use parts::Parts;
+
+pub use super::libraries::from_payload as libraries_in;
+
+/// The limits of a collection that becomes a RESTORE: in the file, and in memory.
+const WHOLE_BYTES: u64 = 256 << 10;
+const WHOLE_MEMORY_BYTES: usize = 1 << 20;
+
+/// The longest name that a node accepts.
+const KEY_BYTES: usize = 64 << 10;
+
+// These are the types that raftcache doesn't have, and the records that are no keys.
+const MODULE: u8 = 7;
+const ARRAY: u8 = 28;
+/// Valkey has the slots of an unfinished move under this code, and Redis a key's data of modules.
+const METADATA: u8 = 243;
+const SLOT_SIZES: u8 = 244;
+pub(super) const LIBRARY: u8 = 245;
+const MODULE_DATA: u8 = 247;
+const IDLE_TIME: u8 = 248;
+const FREQUENCY: u8 = 249;
+const FACT: u8 = 250;
+const TABLE_SIZES: u8 = 251;
+pub(super) const DEADLINE_MS: u8 = 252;
+const DEADLINE_S: u8 = 253;
+pub(super) const DATABASE: u8 = 254;
+pub(super) const END: u8 = 255;
+
+/// A piece of a source.
+#[derive(Debug)]
+pub enum Record<'a> {
+    /// The database of a key that the next command writes.
+    Key(u8),
+    /// The database and the name of a key that the next commands add to.
+    LargeKey(u8, &'a [u8]),
+    /// The words of a command, and the memory that it needs beyond them.
+    Command(&'a [&'a [u8]], usize),
+    /// The text of a library of functions.
+    Library(&'a [u8]),
+    /// A description of data that can't be imported.
+    Lost(String),
+    /// The database in which the replication stream after this file begins.
+    StreamDatabase(u64),
+}
+
+/// A key of the source.
+pub struct Key<'a> {
+    /// Its database.
+    pub db: u64,
+    /// Its name.
+    pub name: &'a [u8],
+    /// The Unix time at which it expires.
+    pub deadline_ms: Option<u64>,
+}
+
+impl Key<'_> {
+    /// Says why the key is left out.
+    pub fn lost(&self, reason: &str) -> Record<'static> {
+        let name = self.name[..self.name.len().min(200)].escape_ascii();
+        Record::Lost(format!("key \"{name}\" of database {}: {reason}", self.db))
+    }
+}
+
+/// Turns a file or payloads into records.
+pub struct Converter<'a> {
+    /// Whether the command of a [`Record::Key`] replaces an existing key.
+    pub replaces: bool,
+    /// The receiver of the records. An error of it ends the conversion.
+    pub take: &'a mut dyn FnMut(Record) -> Outcome<()>,
+}
+
+/// A source that shows each piece that is read.
+struct Tap<R, F>(R, F);
+
+impl<R: Read, F: FnMut(&io::Result<&[u8]>)> Read for Tap<R, F> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let result = self.0.read(into).map(|count| &into[..count]);
+        self.1(&result);
+        result.map(<[u8]>::len)
+    }
+}
+
+/// A file, with the checksum of what was read.
+struct File<R> {
+    source: R,
+    checksum: Digest<'static, u64, Table<16>>,
+}
+
+impl<R: Read> Read for File<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.source.read(into).inspect(|&count| self.checksum.update(&into[..count]))
+    }
+}
+
+/// Drops all parts, and notes whether a string was too large.
+#[derive(Default)]
+struct Skip(bool);
+
+impl Sink for Skip {
+    fn take(&mut self, _: Part) -> Outcome<()> {
+        Ok(())
+    }
+
+    fn lose(&mut self) -> Outcome<()> {
+        self.0 = true;
+        Ok(())
+    }
+
+    fn has_lost(&self) -> bool {
+        self.0
+    }
+}
+
+/// Adds up the memory of a value, and fails if that is too much for a RESTORE.
+struct Measure(usize);
+
+impl Sink for Measure {
+    fn take(&mut self, part: Part) -> Outcome<()> {
+        self.0 += build::cost(part).1;
+        ensure(self.0 <= WHOLE_MEMORY_BYTES)
+    }
+}
+
+impl Converter<'_> {
+    /// Reads a file up to its checksum. An error has the offset that was reached.
+    pub fn file(&mut self, source: impl Read) -> Result<(), String> {
+        let (mut offset, mut failure) = (0, None);
+        let source = Tap(source, |read: &io::Result<&[u8]>| match read {
+            Ok([]) => failure = Some("it ends early".to_owned()),
+            Ok(bytes) => offset += bytes.len(),
+            Err(error) => failure = Some(error.to_string()),
+        });
+        let result = self.records(&mut File { source, checksum: CHECKSUM.digest() });
+        result.map_err(|error| match failure {
+            Some(failure) => format!("at byte {offset}: {failure}"),
+            None if error == DAMAGED => format!("at byte {offset}: the data is damaged"),
+            None => format!("at byte {offset}: {}", error.0),
+        })
+    }
+
+    /// Reads the reply to DUMP.
+    pub fn payload(&mut self, key: &Key, payload: &[u8]) -> Outcome<()> {
+        let Ok(Decoder { mut source, is_valkey, .. }) = open_intact(payload, ()) else {
+            return (self.take)(key.lost("its payload is damaged, or of an unknown version"));
+        };
+        let code = *source.split_off_first().ok_or(DAMAGED)?;
+        self.value(key, code, &mut source, is_valkey)
+    }
+
+    fn records(&mut self, file: &mut File<impl Read>) -> Outcome<()> {
+        let mut input = Decoder { source: file, sink: Skip::default(), is_valkey: false };
+        let header: [u8; 9] = input.array()?;
+        let after = |word| str::from_utf8(&header).ok()?.strip_prefix(word)?.parse::<u16>().ok();
+        let version = match (after("REDIS"), after("VALKEY")) {
+            (Some(version @ 1..=REDIS_8_8), _) | (_, Some(version @ VALKEY_9)) => version,
+            (None, None) => return Err("this is no RDB file".into()),
+            _ => return Err("its version is newer than those of Redis 8.8 and Valkey 9".into()),
+        };
+        input.is_valkey = version == VALKEY_9;
+        let (mut db, mut deadline_ms) = (0, None);
+        loop {
+            match input.array::<1>()?[0] {
+                END => break,
+                DATABASE => db = input.number()?,
+                DEADLINE_S => {
+                    deadline_ms = Some(u64::from(u32::from_le_bytes(input.array()?)) * 1000)
+                }
+                DEADLINE_MS => deadline_ms = Some(input.time()?.max(0) as u64),
+                FREQUENCY => _ = input.array::<1>()?,
+                IDLE_TIME => skip_numbers(&mut input, 1)?,
+                TABLE_SIZES => skip_numbers(&mut input, 2)?,
+                SLOT_SIZES => skip_numbers(&mut input, 3)?,
+                FACT => {
+                    let (name, value) = (input.string()?, input.string()?);
+                    let number = str::from_utf8(&value).ok().and_then(|it| it.parse().ok());
+                    if let (b"repl-stream-db", Some(db)) = (&name[..], number) {
+                        (self.take)(Record::StreamDatabase(db))?;
+                    }
+                }
+                LIBRARY => (self.take)(Record::Library(&input.string()?))?,
+                MODULE_DATA => {
+                    let module = skip_module(&mut input)?;
+                    (self.take)(Record::Lost(format!("the settings of the module type {module}")))?;
+                }
+                METADATA if input.is_valkey => {
+                    input.string().and_then(|_| input.repeat(|it| skip_numbers(it, 2)))?;
+                }
+                METADATA => {
+                    input.repeat(|it| it.array::<4>().and_then(|_| skip_module_value(it)))?;
+                    (self.take)(Record::Lost("the data that a module keeps beside a key".into()))?;
+                }
+                code => {
+                    input.sink = Skip::default();
+                    let name = &input.string()?;
+                    let key = Key { db, name, deadline_ms: deadline_ms.take() };
+                    // A name that was too long to read is too long to store.
+                    let long = input.sink.0.then(|| vec![b'?'; KEY_BYTES + 1]);
+                    let key = Key { name: long.as_ref().unwrap_or(name), ..key };
+                    self.value(&key, code, &mut input.source, input.is_valkey)?;
+                }
+            }
+        }
+        let expected = input.source.checksum.clone().finalize();
+        // A Redis whose checksums are turned off writes 0.
+        if version >= 5 && ![0, expected].contains(&u64::from_le_bytes(input.array()?)) {
+            return Err("its checksum is wrong, so a byte before this one is damaged".into());
+        }
+        Ok(())
+    }
+
+    fn value(
+        &mut self,
+        key: &Key,
+        code: u8,
+        source: &mut dyn Read,
+        is_valkey: bool,
+    ) -> Outcome<()> {
+        let mut input = Decoder { source, sink: Skip::default(), is_valkey };
+        let reason = match code {
+            MODULE => format!("it has the module type {}", skip_module(&mut input)?),
+            ARRAY => skip_array(&mut input).map(|()| "it is an array".to_owned())?,
+            _ if key.db >= DATABASES.into() => {
+                input.value(code).map(|()| "the databases are 0 to 15".to_owned())?
+            }
+            _ if key.name.len() > KEY_BYTES => {
+                input.value(code).map(|()| "its name has more than 64 KiB".to_owned())?
+            }
+            _ => match self.convert(key, code, &mut input) {
+                Err(error) if error == TOO_LARGE => "a value has more than 16 MiB".to_owned(),
+                result => return result,
+            },
+        };
+        (self.take)(key.lost(&reason))
+    }
+
+    /// Hands out the commands for a key. After [`TOO_LARGE`], the source is at the next record.
+    fn convert(
+        &mut self,
+        key: &Key,
+        code: u8,
+        input: &mut Decoder<&mut dyn Read, Skip>,
+    ) -> Outcome<()> {
+        let deadline = key.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string());
+        let (deadline, is_valkey) = (deadline.as_ref().map(String::as_bytes), input.is_valkey);
+        if code == code::STRING {
+            let value = Some(input.string()?).filter(|_| !input.sink.0).ok_or(TOO_LARGE)?;
+            let mut words: Vec<&[u8]> = vec![b"SET", key.name, &value];
+            words.extend(deadline.into_iter().flat_map(|ms| [b"PXAT", ms]));
+            words.extend((!self.replaces).then_some(&b"NX"[..]));
+            return self.whole(key, &words, 0);
+        }
+        let mut body = vec![code];
+        let source = Tap(input.source.take(WHOLE_BYTES), |read: &io::Result<&[u8]>| {
+            body.extend(*read.as_ref().unwrap_or(&&[][..]));
+        });
+        let mut trial = Decoder { source, sink: Measure(0), is_valkey };
+        let (result, memory_bytes) = (trial.value(code), trial.sink.0);
+        if result.is_ok() && memory_bytes <= memory_limit(&body) {
+            let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
+            let mut words = vec![b"RESTORE", key.name, deadline.unwrap_or(b"0"), &payload];
+            words.extend(deadline.map(|_| &b"ABSTTL"[..]));
+            words.extend(self.replaces.then_some(&b"REPLACE"[..]));
+            // Old releases of Redis could save a collection without elements.
+            return if memory_bytes == 0 { Ok(()) } else { self.whole(key, &words, memory_bytes) };
+        }
+        (self.take)(Record::LargeKey(key.db as u8, key.name))?;
+        let (source, sink) = (body[1..].chain(&mut input.source), Parts::new(key.name, self.take));
+        let mut large = Decoder { source, sink, is_valkey };
+        large.value(code)?;
+        large.sink.finish(deadline)
+    }
+
+    fn whole(&mut self, key: &Key, words: &[&[u8]], memory_bytes: usize) -> Outcome<()> {
+        (self.take)(Record::Key(key.db as u8))?;
+        (self.take)(Record::Command(words, memory_bytes))
+    }
+}
+
+fn skip_numbers(input: &mut Decoder<impl Read, Skip>, count: u64) -> Outcome<()> {
+    (0..count).try_for_each(|_| input.number().map(drop))
+}
+
+/// Passes over the data of a module, and returns the name of its type: nine letters of six bits.
+fn skip_module(input: &mut Decoder<impl Read, Skip>) -> Outcome<String> {
+    const LETTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let id = input.number()?;
+    skip_module_value(input)?;
+    Ok((0..9).map(|i| char::from(LETTERS[(id >> (58 - 6 * i)) as usize & 63])).collect())
+}
+
+/// Each piece has a tag: the end, two kinds of integers, a float, a double or a string.
+fn skip_module_value(input: &mut Decoder<impl Read, Skip>) -> Outcome<()> {
+    loop {
+        match input.number()? {
+            0 => return Ok(()),
+            1 | 2 => skip_numbers(input, 1)?,
+            3 => _ = input.array::<4>()?,
+            4 => _ = input.array::<8>()?,
+            5 => _ = input.string()?,
+            _ => return Err(DAMAGED),
+        }
+    }
+}
+
+/// An array has a count and an optional cursor. Each element has an index, a tag and a value.
+fn skip_array(input: &mut Decoder<impl Read, Skip>) -> Outcome<()> {
+    let (count, cursors) = (input.number()?, input.number()?);
+    skip_numbers(input, cursors)?;
+    (0..count).try_for_each(|_| match input.number().and_then(|_| input.number())? {
+        0 | 3 => input.string().map(drop),
+        1 | 2 => input.array::<8>().map(drop),
+        _ => Err(DAMAGED),
+    })
+}

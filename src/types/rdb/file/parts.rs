@@ -1,0 +1,136 @@
+//! Turns the parts of a large collection into the commands that build it.
+
+use std::collections::BTreeMap;
+
+use super::{DAMAGED, Outcome, Part, Record, Sink, TOO_LARGE};
+use crate::types::hash::MAX_UNIX_MS;
+use crate::types::stream::{Id, Pending};
+
+/// A command ends once its elements have this size, with some bytes for each.
+const COMMAND_BYTES: usize = 64 << 10;
+
+pub struct Parts<'a> {
+    key: &'a [u8],
+    take: &'a mut dyn FnMut(Record) -> Outcome<()>,
+    /// The name of the unfinished command, its words after the key, and their size.
+    name: &'static str,
+    words: Vec<Vec<u8>>,
+    bytes: usize,
+    has_lost: bool,
+    has_entries: bool,
+    /// The last group of a stream, and its last consumer.
+    group: Vec<u8>,
+    consumer: Vec<u8>,
+    /// The group's pending entries that no consumer has listed yet.
+    pending: BTreeMap<Id, Pending>,
+}
+
+fn text(id: Id) -> Vec<u8> {
+    id.with_text(<[u8]>::to_vec)
+}
+
+fn digits(number: impl ToString) -> Vec<u8> {
+    number.to_string().into()
+}
+
+impl<'a> Parts<'a> {
+    pub fn new(key: &'a [u8], take: &'a mut dyn FnMut(Record) -> Outcome<()>) -> Self {
+        let (name, words, bytes, has_lost, has_entries, group, consumer, pending) =
+            Default::default();
+        Self { key, take, name, words, bytes, has_lost, has_entries, group, consumer, pending }
+    }
+
+    /// Sets the deadline, or deletes what was written of a value that turned out too large.
+    pub fn finish(mut self, deadline: Option<&[u8]>) -> Outcome<()> {
+        if self.has_lost {
+            return self.send(&[b"DEL", self.key]).and(Err(TOO_LARGE));
+        }
+        self.flush()?;
+        deadline.map_or(Ok(()), |ms| self.send(&[b"PEXPIREAT", self.key, ms]))
+    }
+
+    fn send(&mut self, words: &[&[u8]]) -> Outcome<()> {
+        (self.take)(Record::Command(words, 0))
+    }
+
+    fn add(&mut self, name: &'static str, words: &[&[u8]]) -> Outcome<()> {
+        self.name = name;
+        self.words.extend(words.iter().map(|word| word.to_vec()));
+        self.bytes += words.iter().map(|word| 16 + word.len()).sum::<usize>();
+        if self.bytes < COMMAND_BYTES { Ok(()) } else { self.flush() }
+    }
+
+    fn flush(&mut self) -> Outcome<()> {
+        let words = std::mem::take(&mut self.words);
+        let all =
+            [self.name.as_bytes(), self.key].into_iter().chain(words.iter().map(|it| &it[..]));
+        self.bytes = 0;
+        if words.is_empty() { Ok(()) } else { self.send(&all.collect::<Vec<_>>()) }
+    }
+
+    fn claim(&mut self, id: Id) -> Outcome<()> {
+        let Pending { delivered_ms, deliveries, .. } = self.pending.remove(&id).ok_or(DAMAGED)?;
+        let (id, time, count) = (&text(id), &digits(delivered_ms), &digits(deliveries));
+        let claim: [&[u8]; _] = [b"XCLAIM", self.key, &self.group, &self.consumer, b"0", id];
+        let options: [&[u8]; _] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
+        (self.take)(Record::Command(&[claim, options].concat(), 0))
+    }
+}
+
+impl Sink for Parts<'_> {
+    fn lose(&mut self) -> Outcome<()> {
+        self.has_lost = true;
+        Ok(())
+    }
+
+    fn has_lost(&self) -> bool {
+        self.has_lost
+    }
+
+    fn take(&mut self, part: Part) -> Outcome<()> {
+        let key = self.key;
+        match part {
+            _ if self.has_lost => Ok(()),
+            Part::String(value) => self.send(&[b"SET", key, value]),
+            Part::Element(element) => self.add("RPUSH", &[element]),
+            Part::Member(member) => self.add("SADD", &[member]),
+            Part::Scored(member, score) => {
+                self.add("ZADD", &[format!("{score:e}").as_bytes(), member])
+            }
+            Part::Field { name, value, deadline_ms: None } => self.add("HSET", &[name, value]),
+            Part::Field { name, value, deadline_ms: Some(ms) } => {
+                let ms = &digits(ms.min(MAX_UNIX_MS));
+                self.send(&[b"HSETEX", key, b"PXAT", ms, b"FIELDS", b"1", name, value])
+            }
+            Part::Entry(id, words) => {
+                self.has_entries = true;
+                self.send(&[&[b"XADD", key, &text(id)][..], words].concat())
+            }
+            Part::Counters(it) => {
+                if !self.has_entries {
+                    self.send(&[b"XADD", key, b"MAXLEN", b"0", b"0-1", b"", b""])?;
+                }
+                let (last, added, deleted) = (&text(it.last), &digits(it.added), &text(it.deleted));
+                self.send(&[b"XSETID", key, last, b"ENTRIESADDED", added, b"MAXDELETEDID", deleted])
+            }
+            Part::Group { name, last, read } => {
+                self.group = name.to_vec();
+                let read = &digits(read.unwrap_or(-1));
+                self.send(&[b"XGROUP", b"CREATE", key, name, &text(last), b"ENTRIESREAD", read])
+            }
+            Part::Pending(pending) => {
+                self.pending.insert(pending.id, pending);
+                Ok(())
+            }
+            Part::Consumer { name, .. } => {
+                self.consumer = name.to_vec();
+                self.send(&[b"XGROUP", b"CREATECONSUMER", key, &self.group.clone(), name])
+            }
+            Part::Owned(id) => self.claim(id),
+            Part::Released(id) => {
+                self.consumer.clear();
+                self.claim(id)
+            }
+        }
+    }
+}

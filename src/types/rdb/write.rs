@@ -1,0 +1,176 @@
+//! Encodes a value in the simplest form that Redis 7.0 reads. Deadlines of fields need Redis 7.4.
+
+use bytes::BufMut;
+
+use super::export::Dialect;
+use super::packed::Listpack;
+use super::{Data, MAX_DEADLINE_MS, Outcome, SAME_FIELDS, code};
+use crate::collection::{Kind, Rows, joined};
+use crate::types::stream::{BLOCK_BYTES, BLOCK_ENTRIES, Counters, Entry, Group, Id};
+use crate::types::{Content, hash, set, sorted_set};
+
+/// Returns the code of a value, followed by its encoding. Only [`Dialect::Valkey`] differs, and
+/// only for a hash with deadlines.
+pub fn value(dialect: Dialect, data: &Data, content: &Content) -> Outcome<Vec<u8>> {
+    match content {
+        Content::String(bytes) => data.spend_bytes(2 * bytes.len())?,
+        Content::Rows(_, rows) => data.spend_all(rows)?,
+    }
+    let mut out = Encoder { data, bytes: Vec::new() };
+    match content {
+        Content::String(bytes) => out.code(code::STRING).string(bytes),
+        Content::Rows(Kind::String, chunks) => out.code(code::STRING).string(&joined(chunks)),
+        Content::Rows(Kind::List, list) => {
+            out.code(code::LIST).each(list.iter(), |out, row| out.string(row.value))
+        }
+        Content::Rows(Kind::Set, set) => {
+            out.code(code::SET).number(set.len() as u64);
+            set::members(set).try_for_each(|member| out.string(member))
+        }
+        Content::Rows(Kind::SortedSet, set) => {
+            out.code(code::ZSET).each(sorted_set::entries(set), |out, (member, score)| {
+                out.string(member).map(|()| out.bytes.put_f64_le(score))
+            })
+        }
+        Content::Rows(Kind::Hash, hash) => out.hash(hash, dialect),
+        Content::Rows(Kind::Stream, stream) => out.code(code::STREAM_2).stream(stream),
+    }?;
+    Ok(out.bytes)
+}
+
+/// Returns a code, followed by a string.
+pub fn coded_string(data: &Data, code: u8, bytes: &[u8]) -> Outcome<Vec<u8>> {
+    let mut out = Encoder { data, bytes: Vec::new() };
+    out.code(code).string(bytes).map(|()| out.bytes)
+}
+
+struct Encoder<'a> {
+    data: &'a Data<'a>,
+    bytes: Vec<u8>,
+}
+
+impl Encoder<'_> {
+    fn hash(&mut self, hash: &Rows, dialect: Dialect) -> Outcome<()> {
+        let data = self.data;
+        let fields = || hash::fields(hash, data.now_ms);
+        let unix_ms = |log_ms| data.to_unix_ms(log_ms).min(MAX_DEADLINE_MS);
+        let earliest_ms = fields().filter_map(|field| field.deadline_ms).min().map(unix_ms);
+        if earliest_ms.is_some() && dialect == Dialect::Valkey {
+            self.code(code::HASH_TTL_1).number(fields().count() as u64);
+            return fields().try_for_each(|field| {
+                self.string(field.name).and_then(|()| self.string(field.value))?;
+                self.raw(&field.deadline_ms.map_or(-1, |ms| unix_ms(ms) as i64).to_le_bytes())
+            });
+        }
+        self.code(if earliest_ms.is_some() { code::HASH_TTL_2 } else { code::HASH });
+        earliest_ms.inspect(|&ms| self.bytes.put_u64_le(ms));
+        self.number(fields().count() as u64);
+        fields().try_for_each(|field| {
+            if let Some(earliest_ms) = earliest_ms {
+                self.number(field.deadline_ms.map_or(0, |ms| unix_ms(ms) - earliest_ms + 1));
+            }
+            self.string(field.name).and_then(|()| self.string(field.value))
+        })
+    }
+
+    fn stream(&mut self, stream: &Rows) -> Outcome<()> {
+        self.number(blocks(stream).count() as u64);
+        blocks(stream).try_for_each(|entries| self.block(&entries))?;
+        let Counters { last, deleted, added, .. } = Counters::of(stream);
+        self.number(Entry::all(stream).len() as u64);
+        self.id(last).id(Entry::first_id(stream)).id(deleted).number(added as u64);
+        self.each(Group::all(stream), |out, group| {
+            out.string(group.name)?;
+            out.id(group.last).number(group.read.unwrap_or(-1) as u64);
+            out.each(group.pending(stream, ..), |out, pending| {
+                out.raw(&pending.id.0.to_be_bytes())?;
+                out.bytes.put_i64_le(pending.delivered_ms);
+                out.number(pending.deliveries as u64);
+                Ok(())
+            })?;
+            out.each(group.consumers(stream), |out, consumer| {
+                out.string(consumer.name)?;
+                out.bytes.put_i64_le(consumer.seen_ms);
+                out.each(consumer.pending(stream, ..), |out, it| out.raw(&it.id.0.to_be_bytes()))
+            })
+        })
+    }
+
+    /// Writes at least one entry. The others refer to its id and, if they can, to its fields.
+    fn block(&mut self, entries: &[Entry]) -> Outcome<()> {
+        let (base, shared) = (entries[0].id, entries[0].words().step_by(2));
+        let mut block = Listpack::default();
+        [entries.len(), 0, shared.len()].into_iter().for_each(|count| block.number(count as i64));
+        shared.clone().for_each(|field| block.string(field));
+        block.number(0);
+        for entry in entries {
+            let words = entry.reply(self.data)?.words();
+            let fields = words.len() as i64 / 2;
+            let is_same = words.clone().step_by(2).eq(shared.clone());
+            block.number(if is_same { SAME_FIELDS } else { 0 });
+            block.number(entry.id.ms().wrapping_sub(base.ms()) as i64);
+            block.number(entry.id.sequence().wrapping_sub(base.sequence()) as i64);
+            if is_same {
+                words.skip(1).step_by(2).for_each(|value| block.string(value));
+            } else {
+                block.number(fields);
+                words.for_each(|word| block.string(word));
+            }
+            block.number(if is_same { fields + 3 } else { 2 * fields + 4 });
+        }
+        self.string(&base.0.to_be_bytes()).and_then(|()| self.string(&block.finish()))
+    }
+
+    /// Writes a count, and then each item.
+    fn each<T>(
+        &mut self,
+        mut items: impl ExactSizeIterator<Item = T>,
+        write: impl Fn(&mut Self, T) -> Outcome<()>,
+    ) -> Outcome<()> {
+        self.number(items.len() as u64);
+        items.try_for_each(|item| write(self, item))
+    }
+
+    fn code(&mut self, code: u8) -> &mut Self {
+        self.bytes.push(code);
+        self
+    }
+
+    fn number(&mut self, number: u64) -> &mut Self {
+        match number {
+            ..0x40 => self.bytes.put_u8(number as u8),
+            0x40..0x4000 => self.bytes.put_u16(0x4000 | number as u16),
+            0x4000..=0xffff_ffff => self.code(0x80).bytes.put_u32(number as u32),
+            _ => self.code(0x81).bytes.put_u64(number),
+        }
+        self
+    }
+
+    fn id(&mut self, id: Id) -> &mut Self {
+        self.number(id.ms()).number(id.sequence())
+    }
+
+    fn string(&mut self, bytes: &[u8]) -> Outcome<()> {
+        self.number(bytes.len() as u64).raw(bytes)
+    }
+
+    fn raw(&mut self, bytes: &[u8]) -> Outcome<()> {
+        self.data.check_reply(self.bytes.len() + bytes.len()).map(|()| self.bytes.extend(bytes))
+    }
+}
+
+/// Divides the entries into blocks of about the size that Redis would choose.
+fn blocks(stream: &Rows) -> impl Iterator<Item = Vec<Entry<'_>>> {
+    let mut entries = Entry::all(stream);
+    std::iter::from_fn(move || {
+        let (mut block, mut bytes) = (Vec::new(), 0);
+        while block.len() < BLOCK_ENTRIES
+            && bytes < BLOCK_BYTES
+            && let Some(entry) = entries.next()
+        {
+            bytes += entry.body.len();
+            block.push(entry);
+        }
+        (!block.is_empty()).then_some(block)
+    })
+}

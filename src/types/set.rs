@@ -1,0 +1,223 @@
+//! Sets. Each member is a row without a value.
+//!
+//! ```text
+//! MEMBERS | digest, member →
+//! ```
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::commands;
+use super::base::members::{Page, random_rows, signed_count};
+use super::base::reply::count;
+use super::base::syntax::SYNTAX;
+use super::base::words::Words;
+use crate::collection::Kind::Set;
+use crate::collection::{Name, Row, Rows};
+use crate::encoding::parse_i64;
+
+commands! {
+    group "set"
+    /// Adds members to a set.
+    "sadd" -3 GROWS [Write Set Fast] [EXTEND.at(1)] => Change(sadd);
+    /// Counts the members of a set.
+    "scard" 2 PLAIN [Read Set Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(data.get(&words[1], Set)?.len())));
+    /// Returns the members of the first set that no other has.
+    "sdiff" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
+        Query(|words, data| combine(words, data, difference));
+    /// Stores the members of the first set that no other has.
+    "sdiffstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+        Change(|words, data| store(words, data, difference));
+    /// Returns the members that all sets have.
+    "sinter" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
+        Query(|words, data| combine(words, data, intersection));
+    /// Counts the members that all sets have.
+    "sintercard" -3 PLAIN [Read Set] [READ.counted(1, 1)] => Query(sintercard);
+    /// Stores the members that all sets have.
+    "sinterstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+        Change(|words, data| store(words, data, intersection));
+    /// Says whether a set has a member.
+    "sismember" 3 PLAIN [Read Set Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(has(data.get(&words[1], Set)?, &words[2]))));
+    /// Returns all members of a set.
+    "smembers" 2 PLAIN [Read Set] [READ.at(1)] =>
+        Query(|words, data| data.set(members(data.get(&words[1], Set)?)));
+    /// Says which of several members a set has.
+    "smismember" -3 PLAIN [Read Set Fast] [READ.at(1)] => Query(smismember);
+    /// Moves a member to another set.
+    "smove" 4 PLAIN [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove),
+        uses_reserve: true;
+    /// Removes and returns random members.
+    "spop" -2 PLAIN [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true;
+    /// Returns random members.
+    "srandmember" -2 PLAIN [Read Set] [READ.at(1)] => Query(srandmember);
+    /// Removes members from a set.
+    "srem" -3 PLAIN [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
+    /// Returns the members of a set in several steps.
+    "sscan" -3 PLAIN [Read Set] [READ.at(1)] => Query(sscan);
+    /// Returns the members of all sets.
+    "sunion" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
+        Query(|words, data| combine(words, data, union));
+    /// Stores the members of all sets.
+    "sunionstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+        Change(|words, data| store(words, data, union));
+}
+
+/// Whether Redis would keep the set as sorted integers.
+pub(super) fn is_intset(set: &Rows) -> bool {
+    set.len() <= 512 && set.iter().all(|row| parse_i64(row.name.bytes).is_some())
+}
+
+/// All members. A small set of integers has them in order, as in Redis.
+pub(super) fn members(set: &Rows) -> impl Iterator<Item = &[u8]> {
+    let mut sorted: Vec<Row> = if is_intset(set) { set.iter().collect() } else { Vec::new() };
+    sorted.sort_by_cached_key(|row| parse_i64(row.name.bytes));
+    set.iter().skip(sorted.len()).chain(sorted).map(|row| row.name.bytes)
+}
+
+/// Adds a member. Returns whether it is new.
+pub(super) fn insert(set: &mut Rows, member: &[u8]) -> bool {
+    set.put(Name::member(member), &[])
+}
+
+fn has(set: &Rows, member: &[u8]) -> bool {
+    set.get(Name::member(member)).is_some()
+}
+
+fn sadd(words: &Words, data: &mut Data) -> Outcome {
+    let set = data.get(&words[1], Set)?;
+    if words.from(2).all(|member| has(set, member)) {
+        return Ok(count(false));
+    }
+    let set = data.edit(&words[1], Set);
+    Ok(count(words.from(2).filter(|member| insert(set, member)).count()))
+}
+
+fn srem(words: &Words, data: &mut Data) -> Outcome {
+    let set = data.get(&words[1], Set)?;
+    if !words.from(2).any(|member| has(set, member)) {
+        return Ok(count(false));
+    }
+    let set = data.edit(&words[1], Set);
+    Ok(count(words.from(2).filter(|member| set.remove(Name::member(member))).count()))
+}
+
+fn smismember(words: &Words, data: &Data) -> Outcome {
+    let set = data.get(&words[1], Set)?;
+    data.list(words.from(2).map(|member| count(has(set, member))))
+}
+
+fn smove(words: &Words, data: &mut Data) -> Outcome {
+    let (from, to, member) = (&words[1], &words[2], &words[3]);
+    let source = data.get(from, Set)?;
+    if source.is_empty() {
+        return Ok(count(false));
+    }
+    let (is_member, is_new) = (has(source, member), !has(data.get(to, Set)?, member));
+    if is_member && from != to {
+        data.edit(from, Set).remove(Name::member(member));
+        data.notify(from, "srem");
+    }
+    if is_member && is_new {
+        insert(data.edit(to, Set), member);
+        data.notify(to, "sadd");
+    }
+    Ok(count(is_member))
+}
+
+fn spop(words: &Words, data: &mut Data) -> Outcome {
+    let wanted = match words.len() {
+        2 => 1,
+        3 => words.count(2)? as i64,
+        _ => return Err(SYNTAX),
+    };
+    let drawn = random_rows(data, data.get(&words[1], Set)?, wanted)?;
+    let drawn: Vec<_> = drawn.map(|row| row.name.bytes).collect();
+    let mut all = drawn.iter().copied();
+    let reply = if words.len() == 2 { data.bulk(all.next()) } else { data.set(all) }?;
+    for member in drawn.into_iter().map(<[u8]>::to_vec).collect::<Vec<_>>() {
+        data.edit(&words[1], Set).remove(Name::member(&member));
+    }
+    Ok(reply)
+}
+
+fn srandmember(words: &Words, data: &Data) -> Outcome {
+    let wanted = match words.len() {
+        2 => 1,
+        3 => signed_count(words, 2)?,
+        _ => return Err(SYNTAX),
+    };
+    let mut drawn = random_rows(data, data.get(&words[1], Set)?, wanted)?.map(|row| row.name.bytes);
+    if words.len() == 2 { data.bulk(drawn.next()) } else { data.list(drawn) }
+}
+
+fn sscan(words: &Words, data: &Data) -> Outcome {
+    let mut page = Page::scan(words, data, Set)?;
+    if page.is_whole {
+        page.rows.sort_by_cached_key(|row| parse_i64(row.name.bytes));
+    }
+    Ok(page.reply(data.list(page.rows.iter().map(|row| row.name.bytes))?))
+}
+
+/// Makes one set of at least one.
+type Operator = fn(&Data, Vec<&Rows>) -> Outcome<Rows>;
+
+fn sets<'a, 'k>(data: &'a Data, keys: impl Iterator<Item = &'k [u8]>) -> Outcome<Vec<&'a Rows>> {
+    keys.map(|key| data.get(key, Set)).collect()
+}
+
+fn combine(words: &Words, data: &Data, operator: Operator) -> Outcome {
+    data.set(members(&operator(data, sets(data, words.from(1))?)?))
+}
+
+fn store(words: &Words, data: &mut Data, operator: Operator) -> Outcome {
+    let result = operator(data, sets(data, words.from(2))?)?;
+    let reply = count(result.len());
+    data.store(&words[1], Set, result);
+    Ok(reply)
+}
+
+fn union(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
+    sets.iter().try_for_each(|set| data.spend_all(set))?;
+    let mut result = Rows::default();
+    sets.into_iter().flat_map(Rows::iter).for_each(|row| _ = result.put(row.name, &[]));
+    Ok(result)
+}
+
+fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
+    sets.sort_by_key(|set| set.len());
+    select(data, &sets, true, usize::MAX)
+}
+
+fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
+    select(data, &sets, false, usize::MAX)
+}
+
+/// Up to `limit` members of the first set that all other sets have, or that all of them lack.
+fn select(data: &Data, sets: &[&Rows], is_shared: bool, limit: usize) -> Outcome<Rows> {
+    let mut result = Rows::default();
+    for Row { name, .. } in sets[0].iter() {
+        let passed = sets[1..].iter().take_while(|it| it.get(name).is_some() == is_shared).count();
+        (0..=passed).try_for_each(|_| data.spend_row(name.bytes.len()))?;
+        if passed + 1 == sets.len() && result.put(name, &[]) && result.len() == limit {
+            break;
+        }
+    }
+    Ok(result)
+}
+
+fn sintercard(words: &Words, data: &Data) -> Outcome {
+    let keys = words.at_least(1, 1).ok_or("ERR numkeys should be greater than 0")?;
+    if keys > words.len() - 2 {
+        return Err("ERR Number of keys can't be greater than number of args".into());
+    }
+    let mut limit = 0;
+    for i in (2 + keys..words.len()).step_by(2) {
+        if !words.is(i, "limit") || i + 1 == words.len() {
+            return Err(SYNTAX);
+        }
+        limit = words.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
+    }
+    let mut sets = sets(data, words.from(2).take(keys))?;
+    sets.sort_by_key(|set| set.len());
+    Ok(count(select(data, &sets, true, limit)?.len()))
+}

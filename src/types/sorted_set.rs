@@ -1,0 +1,412 @@
+//! Sorted sets. Each member has two rows, so the second half of the rows is in the order of scores.
+//!
+//! ```text
+//! MEMBERS | digest, member → the bits of the score, big-endian, without trailing zero bytes
+//! SCORES  | score,  member →
+//! ```
+
+mod combine;
+mod range;
+mod score;
+#[cfg(test)]
+mod tests;
+
+use std::ops::Range;
+
+use smallvec::SmallVec;
+
+pub(super) use score::{NOT_A_FLOAT, Score, parse_score};
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::commands;
+use super::base::members::{Page, random_count, random_rows};
+use super::base::reply::count;
+use super::base::syntax::{SYNTAX, wrong_arity};
+use super::base::value::Value;
+use super::base::words::Words;
+use crate::collection::Kind::SortedSet;
+use crate::collection::{Name, Row, Rows};
+use Order::{Ascending, Descending};
+use combine::Operator::{Difference, Intersection, Union};
+use range::By;
+
+commands! {
+    group "sorted-set"
+    /// Adds members to a sorted set, or changes their scores.
+    "zadd" -4 GROWS [Write SortedSet Fast] [UPDATE.at(1)] =>
+        Change(|words, data| zadd(words, data, false));
+    /// Counts the members of a sorted set.
+    "zcard" 2 PLAIN [Read SortedSet Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(len(data.get(&words[1], SortedSet)?))));
+    /// Counts the members between two scores.
+    "zcount" 4 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+        Query(|words, data| range::zcount(words, data, By::Score));
+    /// Returns the members of the first sorted set that no other has.
+    "zdiff" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+        Query(|words, data| combine::list(words, data, Difference));
+    /// Stores the members of the first sorted set that no other has.
+    "zdiffstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+        Change(|words, data| combine::store(words, data, Difference));
+    /// Adds a number to the score of a member.
+    "zincrby" 4 GROWS [Write SortedSet Fast] [MODIFY.at(1)] =>
+        Change(|words, data| zadd(words, data, true));
+    /// Returns the members that all sorted sets have.
+    "zinter" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+        Query(|words, data| combine::list(words, data, Intersection));
+    /// Counts the members that all sorted sets have.
+    "zintercard" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
+    /// Stores the members that all sorted sets have.
+    "zinterstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+        Change(|words, data| combine::store(words, data, Intersection));
+    /// Counts the members between two strings.
+    "zlexcount" 4 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+        Query(|words, data| range::zcount(words, data, By::Member));
+    /// Removes and returns members at one end of the first sorted set that exists.
+    "zmpop" -4 PLAIN [Write SortedSet] [TAKE.counted(1, 1)] => Change(zmpop);
+    /// Returns the scores of several members.
+    "zmscore" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] => Query(zmscore);
+    /// Removes and returns the members with the highest scores.
+    "zpopmax" -2 PLAIN [Write SortedSet Fast] [TAKE.at(1)] =>
+        Change(|words, data| zpop(words, data, Descending));
+    /// Removes and returns the members with the lowest scores.
+    "zpopmin" -2 PLAIN [Write SortedSet Fast] [TAKE.at(1)] =>
+        Change(|words, data| zpop(words, data, Ascending));
+    /// Returns random members.
+    "zrandmember" -2 PLAIN [Read SortedSet] [READ.at(1)] => Query(zrandmember);
+    /// Returns the members between two ranks, scores or strings.
+    "zrange" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, None));
+    /// Returns the members between two strings.
+    "zrangebylex" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, Some((By::Member, Ascending))));
+    /// Returns the members between two scores.
+    "zrangebyscore" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, Some((By::Score, Ascending))));
+    /// Stores the members between two ranks, scores or strings.
+    "zrangestore" -5 STORES [Write SortedSet] [REPLACE.at(1), READ.at(2)] =>
+        Change(range::zrangestore);
+    /// Counts the members before a member.
+    "zrank" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+        Query(|words, data| zrank(words, data, Ascending));
+    /// Removes members from a sorted set.
+    "zrem" -3 PLAIN [Write SortedSet Fast] [DELETE_IF.at(1)] => Change(zrem);
+    /// Removes the members between two strings.
+    "zremrangebylex" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+        Change(|words, data| range::zremrange(words, data, By::Member));
+    /// Removes the members between two ranks.
+    "zremrangebyrank" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+        Change(|words, data| range::zremrange(words, data, By::Rank));
+    /// Removes the members between two scores.
+    "zremrangebyscore" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+        Change(|words, data| range::zremrange(words, data, By::Score));
+    /// Returns the members between two ranks, the highest first.
+    "zrevrange" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, Some((By::Rank, Descending))));
+    /// Returns the members between two strings, the highest first.
+    "zrevrangebylex" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, Some((By::Member, Descending))));
+    /// Returns the members between two scores, the highest first.
+    "zrevrangebyscore" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+        Query(|words, data| range::zrange(words, data, Some((By::Score, Descending))));
+    /// Counts the members after a member.
+    "zrevrank" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+        Query(|words, data| zrank(words, data, Descending));
+    /// Returns the members of a sorted set and their scores in several steps.
+    "zscan" -3 PLAIN [Read SortedSet] [READ.at(1)] => Query(zscan);
+    /// Returns the score of a member.
+    "zscore" 3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+        Query(|words, data| Ok(double(score_of(data.get(&words[1], SortedSet)?, &words[2]))));
+    /// Returns the members of all sorted sets.
+    "zunion" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+        Query(|words, data| combine::list(words, data, Union));
+    /// Stores the members of all sorted sets.
+    "zunionstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+        Change(|words, data| combine::store(words, data, Union));
+}
+
+const SCORES: u8 = 1;
+
+/// A member with its score, which is never NaN.
+type Entry<'a> = (&'a [u8], f64);
+
+/// The direction in which members are counted and returned.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Order {
+    Ascending,
+    Descending,
+}
+
+impl Order {
+    /// The part of `ranks` that has up to `limit` ranks after the first `offset`.
+    pub fn limit(self, ranks: Range<usize>, offset: usize, limit: usize) -> Range<usize> {
+        let (near, far) = (offset.min(ranks.len()), offset.saturating_add(limit).min(ranks.len()));
+        match self {
+            Ascending => ranks.start + near..ranks.start + far,
+            Descending => ranks.end - far..ranks.end - near,
+        }
+    }
+
+    /// Returns ascending items in this order.
+    pub fn walk<T>(self, mut items: impl DoubleEndedIterator<Item = T>) -> impl Iterator<Item = T> {
+        std::iter::from_fn(move || if self == Ascending { items.next() } else { items.next_back() })
+    }
+}
+
+fn len(set: &Rows) -> usize {
+    set.len() / 2
+}
+
+/// The name of an entry's row in [`SCORES`].
+fn ordered((member, score): Entry) -> Name {
+    Name::new(SCORES, score::to_number(score), member)
+}
+
+/// Reads a row of the section of members.
+fn entry(row: Row) -> Entry {
+    (row.name.bytes, score::from_bytes(row.value))
+}
+
+pub(super) fn score_of(set: &Rows, member: &[u8]) -> Option<f64> {
+    set.get(Name::member(member)).map(score::from_bytes)
+}
+
+/// The number of members before an entry, which need not exist.
+pub(super) fn rank(set: &Rows, entry: Entry) -> usize {
+    set.rank(ordered(entry)).saturating_sub(len(set))
+}
+
+/// All entries, by score.
+pub(super) fn entries(
+    set: &Rows,
+) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
+    slice(set, 0..len(set))
+}
+
+/// The entries of these ranks.
+pub(super) fn slice(
+    set: &Rows,
+    ranks: Range<usize>,
+) -> impl DoubleEndedIterator<Item = Entry<'_>> + ExactSizeIterator {
+    let rows = set.range(len(set) + ranks.start..len(set) + ranks.end);
+    rows.map(|row| (row.name.bytes, score::from_number(row.name.number)))
+}
+
+/// Adds a member or changes its score. Returns whether it is new.
+pub(super) fn insert(set: &mut Rows, member: &[u8], score: f64) -> bool {
+    replace(set, member, score_of(set, member), score)
+}
+
+/// Is [`insert`] for a caller that knows the old score.
+fn replace(set: &mut Rows, member: &[u8], old: Option<f64>, new: f64) -> bool {
+    if let Some(old) = old {
+        set.remove(ordered((member, old)));
+    }
+    set.put(ordered((member, new)), &[]);
+    set.put(Name::member(member), &score::to_bytes(new))
+}
+
+/// Makes a sorted set of distinct members.
+pub(super) fn collect<'a>(
+    data: &Data,
+    entries: impl IntoIterator<Item = Entry<'a>>,
+) -> Outcome<Rows> {
+    let mut set = Rows::default();
+    for (member, score) in entries {
+        spend_member(data, member)?;
+        replace(&mut set, member, None, score);
+    }
+    Ok(set)
+}
+
+/// Stores the result of a command, and replies with its size.
+pub(super) fn store(data: &mut Data, key: &[u8], set: Rows) -> Value {
+    let reply = count(len(&set));
+    data.store(key, SortedSet, set);
+    reply
+}
+
+/// Counts both rows of a member.
+fn spend_member(data: &Data, member: &[u8]) -> Outcome<()> {
+    (0..2).try_for_each(|_| data.spend_row(member.len()))
+}
+
+fn remove_ranks(data: &mut Data, key: &[u8], ranks: Range<usize>) -> Outcome<()> {
+    let set = data.get(key, SortedSet)?;
+    slice(set, ranks.clone()).try_for_each(|(member, _)| spend_member(data, member))?;
+    let rows = len(set) + ranks.start..len(set) + ranks.end;
+    if !rows.is_empty() {
+        let set = data.edit(key, SortedSet);
+        set.remove_range(rows, |set, name| _ = set.remove(Name::member(name.bytes)));
+    }
+    Ok(())
+}
+
+fn double(score: Option<f64>) -> Value {
+    score.map_or(Value::Null, |score| Score(score).into())
+}
+
+fn printed((member, score): Entry<'_>) -> (&[u8], Score) {
+    (member, Score(score))
+}
+
+fn reply<'a>(data: &Data, entries: impl Iterator<Item = Entry<'a>>, with_scores: bool) -> Outcome {
+    if with_scores { data.pairs(entries.map(printed)) } else { data.list(entries.map(|it| it.0)) }
+}
+
+/// The options of ZADD and GEOADD.
+#[derive(Default)]
+pub(super) struct Add {
+    pub only_new: bool,
+    pub only_existing: bool,
+    only_greater: bool,
+    only_less: bool,
+    counts_changes: bool,
+    increments: bool,
+}
+
+impl Add {
+    /// Returns the options and the position of the word after them.
+    pub fn parse(words: &Words, is_geo: bool) -> (Self, usize) {
+        let (mut add, mut i) = (Self::default(), 2);
+        loop {
+            match &words.keyword(i)[..] {
+                b"nx" => add.only_new = true,
+                b"xx" => add.only_existing = true,
+                b"ch" => add.counts_changes = true,
+                b"gt" if !is_geo => add.only_greater = true,
+                b"lt" if !is_geo => add.only_less = true,
+                b"incr" if !is_geo => add.increments = true,
+                _ => return (add, i),
+            }
+            i += 1;
+        }
+    }
+
+    /// The score that a member gets, or `None` if an option forbids the change.
+    fn new_score(&self, old: Option<f64>, given: f64) -> Option<f64> {
+        let Some(old) = old else { return (!self.only_existing).then_some(given) };
+        let new = if self.increments { old + given } else { given };
+        let is_refused = (self.only_greater && new <= old) || (self.only_less && new >= old);
+        (!self.only_new && !is_refused).then_some(new)
+    }
+
+    /// Adds entries. An increment can fail, so it has to be the only one.
+    pub fn apply(&self, data: &mut Data, key: &[u8], entries: &[Entry]) -> Outcome {
+        let (mut changes, mut new) = (0, None);
+        for &(member, given) in entries {
+            let old = score_of(data.get(key, SortedSet)?, member);
+            new = self.new_score(old, given);
+            let Some(score) = new.filter(|_| new != old) else { continue };
+            if score.is_nan() {
+                return Err("ERR resulting score is not a number (NaN)".into());
+            }
+            let is_new = replace(data.edit(key, SortedSet), member, old, score);
+            changes += usize::from(is_new || self.counts_changes);
+            data.notify(key, if self.increments { "zincr" } else { "zadd" });
+        }
+        Ok(if self.increments { double(new) } else { count(changes) })
+    }
+}
+
+fn zadd(words: &Words, data: &mut Data, increments: bool) -> Outcome {
+    let (mut add, first) = Add::parse(words, false);
+    add.increments |= increments;
+    let left = words.len() - first;
+    if left == 0 || !left.is_multiple_of(2) {
+        return Err(SYNTAX);
+    } else if add.only_new && add.only_existing {
+        return Err("ERR XX and NX options at the same time are not compatible".into());
+    } else if u8::from(add.only_new) + u8::from(add.only_greater) + u8::from(add.only_less) > 1 {
+        return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into());
+    } else if add.increments && left > 2 {
+        return Err("ERR INCR option supports a single increment-element pair".into());
+    }
+    let entries = words.pairs(first).map(|(score, member)| Some((member, parse_score(score)?)));
+    let entries: Option<SmallVec<[Entry; 4]>> = entries.collect();
+    add.apply(data, &words[1], &entries.ok_or(NOT_A_FLOAT)?)
+}
+
+fn zrem(words: &Words, data: &mut Data) -> Outcome {
+    let mut removed = 0;
+    for member in words.from(2) {
+        let Some(score) = score_of(data.get(&words[1], SortedSet)?, member) else { continue };
+        let set = data.edit(&words[1], SortedSet);
+        set.remove(Name::member(member));
+        set.remove(ordered((member, score)));
+        removed += 1;
+    }
+    Ok(Value::Integer(removed))
+}
+
+fn zmscore(words: &Words, data: &Data) -> Outcome {
+    let set = data.get(&words[1], SortedSet)?;
+    data.list(words.from(2).map(|member| score_of(set, member).map(Score)))
+}
+
+fn zrank(words: &Words, data: &Data, order: Order) -> Outcome {
+    let with_score = match words.len() {
+        3 => false,
+        4 if words.is(3, "withscore") => true,
+        4 => return Err(SYNTAX),
+        _ => return Err(wrong_arity(&words.name())),
+    };
+    let set = data.get(&words[1], SortedSet)?;
+    let Some(score) = score_of(set, &words[2]) else {
+        return Ok(if with_score { data.no_list() } else { Value::Null });
+    };
+    let before = rank(set, (&words[2], score));
+    let rank = count(if order == Ascending { before } else { len(set).saturating_sub(before + 1) });
+    Ok(if with_score { Value::List(vec![rank, Score(score).into()]) } else { rank })
+}
+
+/// Removes up to `wanted` entries, after `reply` has made the reply of them.
+fn pop(
+    data: &mut Data,
+    key: &[u8],
+    (order, wanted): (Order, usize),
+    reply: impl FnOnce(&Data, &mut dyn Iterator<Item = (&[u8], Score)>) -> Outcome,
+) -> Outcome {
+    let set = data.get(key, SortedSet)?;
+    let ranks = order.limit(0..len(set), 0, wanted);
+    let reply = reply(data, &mut order.walk(slice(set, ranks.clone())).map(printed))?;
+    if !ranks.is_empty() {
+        data.notify(key, if order == Ascending { "zpopmin" } else { "zpopmax" });
+    }
+    remove_ranks(data, key, ranks)?;
+    Ok(reply)
+}
+
+fn zpop(words: &Words, data: &mut Data, order: Order) -> Outcome {
+    match words.len() {
+        2 => pop(data, &words[1], (order, 1), |data, popped| data.flat(popped)),
+        3 => pop(data, &words[1], (order, words.count(2)?), |data, popped| data.pairs(popped)),
+        _ => Err(SYNTAX),
+    }
+}
+
+fn zmpop(words: &Words, data: &mut Data) -> Outcome {
+    let (keys, order, wanted) = words.multi_pop([("min", Ascending), ("max", Descending)])?;
+    for key in keys.map(|i| &words[i]) {
+        if !data.get(key, SortedSet)?.is_empty() {
+            return pop(data, key, (order, wanted), |data, it| data.flat([(key, data.list(it))]));
+        }
+    }
+    Ok(data.no_list())
+}
+
+fn zrandmember(words: &Words, data: &Data) -> Outcome {
+    let is_single = words.len() == 2;
+    let (wanted, with_scores) =
+        if is_single { (1, false) } else { random_count(words, "withscores")? };
+    let mut drawn = random_rows(data, data.get(&words[1], SortedSet)?, wanted)?.map(entry);
+    if is_single { data.bulk(drawn.next().map(|it| it.0)) } else { reply(data, drawn, with_scores) }
+}
+
+fn zscan(words: &Words, data: &Data) -> Outcome {
+    let mut page = Page::scan(words, data, SortedSet)?;
+    if page.is_whole {
+        page.rows.sort_by_key(|&row| ordered(entry(row)));
+    }
+    let as_text = |(member, score)| (member, Value::Bytes(Score(score).to_string().into()));
+    Ok(page.reply(data.flat(page.rows.iter().copied().map(entry).map(as_text))?))
+}

@@ -1,0 +1,170 @@
+//! Unions, intersections and differences. A source may also be a set, whose scores count as 1.
+
+use std::collections::BTreeMap;
+
+use super::{Entry, collect, ordered, parse_score, reply, score};
+use crate::collection::{Iter, Kind, MEMBERS, Row, Rows};
+use crate::types::base::data::{Data, Outcome};
+use crate::types::base::reply::count;
+use crate::types::base::syntax::SYNTAX;
+use crate::types::base::words::Words;
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Operator {
+    Union,
+    Intersection,
+    Difference,
+}
+
+/// What a command does with the result.
+#[derive(Clone, Copy, PartialEq)]
+enum Output {
+    List,
+    Store,
+    Count,
+}
+
+struct Source<'a> {
+    rows: &'a Rows,
+    has_scores: bool,
+    weight: f64,
+}
+
+impl<'a> Source<'a> {
+    fn open(data: &'a Data, key: &[u8]) -> Outcome<Self> {
+        let sorted = data.get(key, Kind::SortedSet);
+        let has_scores = sorted.is_ok();
+        Ok(Self { rows: sorted.or_else(|_| data.get(key, Kind::Set))?, has_scores, weight: 1.0 })
+    }
+
+    fn members(&self) -> Iter<'a> {
+        self.rows.in_section(MEMBERS)
+    }
+
+    /// The weighted score of a member whose row has this value. It can be NaN.
+    fn score(&self, value: &[u8]) -> f64 {
+        self.weight * if self.has_scores { score::from_bytes(value) } else { 1.0 }
+    }
+}
+
+/// Joins the score so far with that of the next source.
+type Aggregate = fn(f64, f64) -> f64;
+
+fn sum(a: f64, b: f64) -> f64 {
+    or_zero(a + b)
+}
+
+fn or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+pub fn list(words: &Words, data: &Data, operator: Operator) -> Outcome {
+    let (mut entries, with_scores) = combine(words, data, operator, Output::List)?;
+    entries.sort_unstable_by_key(|&entry| ordered(entry));
+    reply(data, entries.into_iter(), with_scores)
+}
+
+pub fn store(words: &Words, data: &mut Data, operator: Operator) -> Outcome {
+    let set = collect(data, combine(words, data, operator, Output::Store)?.0)?;
+    Ok(super::store(data, &words[1], set))
+}
+
+pub fn zintercard(words: &Words, data: &Data) -> Outcome {
+    Ok(count(combine(words, data, Operator::Intersection, Output::Count)?.0.len()))
+}
+
+/// Returns the entries of the result, and whether the call has WITHSCORES.
+fn combine<'a>(
+    words: &Words,
+    data: &'a Data,
+    operator: Operator,
+    output: Output,
+) -> Outcome<(Vec<Entry<'a>>, bool)> {
+    let first = if output == Output::Store { 3 } else { 2 };
+    if words.integer(first - 1)? < 1 {
+        return Err(
+            format!("ERR at least 1 input key is needed for '{}' command", words.name()).into()
+        );
+    }
+    let keys =
+        words.at_least(first - 1, 1).filter(|&it| it <= words.len() - first).ok_or(SYNTAX)?;
+    let sources = words.from(first).take(keys).map(|key| Source::open(data, key));
+    let mut sources = sources.collect::<Outcome<Vec<_>>>()?;
+
+    let joins_scores = operator != Operator::Difference && output != Output::Count;
+    let (mut aggregate, mut limit, mut with_scores): (Aggregate, _, _) = (sum, 0, false);
+    let mut options = first + keys..words.len();
+    while let Some(i) = options.next() {
+        match &words.keyword(i)[..] {
+            b"weights" if joins_scores && options.nth(keys - 1).is_some() => {
+                for (source, word) in sources.iter_mut().zip(words.from(i + 1)) {
+                    source.weight = parse_score(word).ok_or("ERR weight value is not a float")?;
+                }
+            }
+            b"aggregate" if joins_scores && options.next().is_some() => {
+                // `f64::min` and `f64::max` leave the choice between 0 and -0 to the platform.
+                aggregate = match &words.keyword(i + 1)[..] {
+                    b"sum" => sum,
+                    b"min" => |a, b| if b < a { b } else { a },
+                    b"max" => |a, b| if b > a { b } else { a },
+                    _ => return Err(SYNTAX),
+                };
+            }
+            b"withscores" if output == Output::List => with_scores = true,
+            b"limit" if output == Output::Count && options.next().is_some() => {
+                limit = words.at_least(i + 1, 0).ok_or("ERR LIMIT can't be negative")?;
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    // The rounding of a sum depends on its order, and Redis begins with the smallest source.
+    if operator != Operator::Difference {
+        sources.sort_by_cached_key(|source| source.members().len());
+    }
+    let entries = match operator {
+        Operator::Union => union(data, &sources, aggregate),
+        Operator::Intersection => select(data, &sources, Some(aggregate), limit),
+        Operator::Difference => select(data, &sources, None, limit),
+    };
+    Ok((entries?, with_scores))
+}
+
+fn union<'a>(data: &Data, sources: &[Source<'a>], aggregate: Aggregate) -> Outcome<Vec<Entry<'a>>> {
+    let mut scores = BTreeMap::new();
+    for source in sources {
+        for Row { name, value } in source.members() {
+            data.spend_row(name.bytes.len())?;
+            let score = or_zero(source.score(value));
+            scores.entry(name).and_modify(|it| *it = aggregate(*it, score)).or_insert(score);
+        }
+    }
+    Ok(scores.into_iter().map(|(name, score)| (name.bytes, score)).collect())
+}
+
+/// The members of the first source that all other sources have or, without an aggregate, that all
+/// of them lack. A `limit` of 0 is no limit.
+fn select<'a>(
+    data: &Data,
+    sources: &[Source<'a>],
+    aggregate: Option<Aggregate>,
+    limit: usize,
+) -> Outcome<Vec<Entry<'a>>> {
+    let mut entries = Vec::new();
+    'members: for Row { name, value } in sources[0].members() {
+        data.spend_row(name.bytes.len())?;
+        let mut score = or_zero(sources[0].score(value));
+        for source in &sources[1..] {
+            data.spend_row(name.bytes.len())?;
+            match (source.rows.get(name), aggregate) {
+                (Some(value), Some(aggregate)) => score = aggregate(score, source.score(value)),
+                (None, None) => {}
+                _ => continue 'members,
+            }
+        }
+        entries.push((name.bytes, score));
+        if entries.len() == limit {
+            break;
+        }
+    }
+    Ok(entries)
+}

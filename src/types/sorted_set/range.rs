@@ -1,0 +1,143 @@
+//! The commands on a range of members. Each kind of range is first turned into ranks.
+
+use std::ops::Range;
+
+use super::Order::{self, Ascending, Descending};
+use super::score::parse_bound;
+use super::{Entry, collect, len, rank, remove_ranks, reply, slice, store};
+use crate::collection::Kind::SortedSet;
+use crate::collection::Rows;
+use crate::types::base::data::{Data, Outcome};
+use crate::types::base::reply::count;
+use crate::types::base::syntax::SYNTAX;
+use crate::types::base::words::{Words, positions};
+
+/// What the bounds of a range are.
+#[derive(Clone, Copy, PartialEq)]
+pub enum By {
+    Rank,
+    Score,
+    Member,
+}
+
+/// A place between two members, at which a range starts or ends.
+#[derive(Clone, Copy)]
+enum Cut<'a> {
+    BeforeScore(f64),
+    Before(&'a [u8]),
+    After(&'a [u8]),
+    End,
+}
+
+impl<'a> Cut<'a> {
+    fn parse(word: &'a [u8], by: By, is_max: bool) -> Outcome<Self> {
+        let excluded = word.strip_prefix(b"(");
+        let is_after = is_max == excluded.is_none();
+        if by == By::Score {
+            return match parse_bound(excluded.unwrap_or(word)) {
+                Some(f64::INFINITY) if is_after => Ok(Self::End),
+                Some(score) if is_after => Ok(Self::BeforeScore(score.next_up())),
+                Some(score) => Ok(Self::BeforeScore(score)),
+                None => Err("ERR min or max is not a float".into()),
+            };
+        }
+        match word {
+            b"-" => Ok(Self::BeforeScore(f64::NEG_INFINITY)),
+            b"+" => Ok(Self::End),
+            [b'(' | b'[', member @ ..] if is_after => Ok(Self::After(member)),
+            [b'(' | b'[', member @ ..] => Ok(Self::Before(member)),
+            _ => Err("ERR min or max not valid string range item".into()),
+        }
+    }
+
+    /// The number of members before the cut.
+    fn rank(self, set: &Rows) -> usize {
+        match self {
+            Self::BeforeScore(score) => rank(set, (&[], score)),
+            Self::Before(bound) => bisect(set, |member| member < bound),
+            Self::After(bound) => bisect(set, |member| member <= bound),
+            Self::End => len(set),
+        }
+    }
+}
+
+/// Counts the members that pass a test, if they all come first. Their scores need not be equal.
+fn bisect(set: &Rows, is_before: impl Fn(&[u8]) -> bool) -> usize {
+    let mut ranks = 0..len(set);
+    while !ranks.is_empty() {
+        let middle = ranks.start.midpoint(ranks.end);
+        let passes = slice(set, middle..middle + 1).all(|(member, _)| is_before(member));
+        ranks = if passes { middle + 1..ranks.end } else { ranks.start..middle };
+    }
+    ranks.start
+}
+
+/// The ranks in the set at word `key` that lie between the next two words.
+fn find(words: &Words, data: &Data, key: usize, by: By, order: Order) -> Outcome<Range<usize>> {
+    if by == By::Rank {
+        let (start, stop) = (words.integer(key + 1)?, words.integer(key + 2)?);
+        let len = len(data.get(&words[key], SortedSet)?);
+        let positions = positions(start, stop, len);
+        return Ok(order.limit(0..len, positions.start, positions.len()));
+    }
+    let (min, max) = if order == Ascending { (key + 1, key + 2) } else { (key + 2, key + 1) };
+    let (min, max) = (Cut::parse(&words[min], by, false)?, Cut::parse(&words[max], by, true)?);
+    let set = data.get(&words[key], SortedSet)?;
+    Ok(min.rank(set)..max.rank(set))
+}
+
+/// Returns the entries that ZRANGE or a relative asks for, and whether it has WITHSCORES. `fixed`
+/// has the options that follow from the name of the command.
+fn select<'a>(
+    words: &Words,
+    data: &'a Data,
+    fixed: Option<(By, Order)>,
+    stores: bool,
+) -> Outcome<(impl Iterator<Item = Entry<'a>> + use<'a>, bool)> {
+    let (key, (mut by, mut order)) = (1 + usize::from(stores), fixed.unzip());
+    let (mut offset, mut limit, mut with_scores, mut options) =
+        (0, -1, false, key + 3..words.len());
+    while let Some(i) = options.next() {
+        match &words.keyword(i)[..] {
+            b"withscores" if !stores => with_scores = true,
+            b"limit" if options.nth(1).is_some() => {
+                (offset, limit) = (words.integer(i + 1)?, words.integer(i + 2)?);
+            }
+            b"rev" if order.is_none() => order = Some(Descending),
+            b"byscore" if by.is_none() => by = Some(By::Score),
+            b"bylex" if by.is_none() => by = Some(By::Member),
+            _ => return Err(SYNTAX),
+        }
+    }
+    let (by, order) = (by.unwrap_or(By::Rank), order.unwrap_or(Ascending));
+    if by == By::Rank && limit != -1 {
+        let problem = "LIMIT is only supported in combination with either BYSCORE or BYLEX";
+        return Err(format!("ERR syntax error, {problem}").into());
+    } else if by == By::Member && with_scores {
+        return Err("ERR syntax error, WITHSCORES not supported in combination with BYLEX".into());
+    }
+    let [offset, limit] = [offset, limit].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+    let ranks = find(words, data, key, by, order)?;
+    let ranks = if by == By::Rank { ranks } else { order.limit(ranks, offset, limit) };
+    Ok((order.walk(slice(data.get(&words[key], SortedSet)?, ranks)), with_scores))
+}
+
+pub fn zrange(words: &Words, data: &Data, fixed: Option<(By, Order)>) -> Outcome {
+    let (entries, with_scores) = select(words, data, fixed, false)?;
+    reply(data, entries, with_scores)
+}
+
+pub fn zrangestore(words: &Words, data: &mut Data) -> Outcome {
+    let set = collect(data, select(words, data, None, true)?.0)?;
+    Ok(store(data, &words[1], set))
+}
+
+pub fn zcount(words: &Words, data: &Data, by: By) -> Outcome {
+    Ok(count(find(words, data, 1, by, Ascending)?.len()))
+}
+
+pub fn zremrange(words: &Words, data: &mut Data, by: By) -> Outcome {
+    let ranks = find(words, data, 1, by, Ascending)?;
+    remove_ranks(data, &words[1], ranks.clone())?;
+    Ok(count(ranks.len()))
+}

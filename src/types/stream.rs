@@ -1,0 +1,301 @@
+//! Streams. An empty stream keeps its counters, and so its key.
+//!
+//! ```text
+//! COUNTERS  |              → last id, highest deleted id, entries added, last serial
+//! GROUPS    | name         → serial, last delivered id, entries read
+//! CONSUMERS | group, name  → serial, time seen, time active
+//! NAMES     | consumer     → name
+//! PENDING   | group, id    → consumer, time of delivery, deliveries
+//! OWNED     | consumer, id →
+//! ENTRIES   | id           → count, (length, field or value) …
+//! ```
+//!
+//! Rows refer to a group or a consumer by its serial. All times are Unix times. The entries come
+//! last, because a tree that grows at its end has full leaves.
+
+mod delivery;
+mod groups;
+mod id;
+mod info;
+mod layout;
+#[cfg(test)]
+mod tests;
+
+pub(super) use groups::Progress;
+pub(super) use id::Id;
+pub(super) use layout::{Consumer, Counters, Entry, Group, Pending};
+
+use super::base::data::{Data, Outcome};
+use super::base::definition::commands;
+use super::base::reply::{count, ok};
+use super::base::syntax::{SYNTAX, wrong_arity};
+use super::base::value::Value;
+use super::base::words::Words;
+use crate::collection::Kind::Stream;
+use crate::collection::Rows;
+
+commands! {
+    group "stream"
+    /// Marks pending entries of a group as done.
+    "xack" -4 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack);
+    /// Adds an entry at the end of a stream.
+    "xadd" -5 GROWS [Write Stream Fast] [UPDATE.at(1)] => Change(xadd);
+    /// Finds idle pending entries, and gives them to a consumer.
+    "xautoclaim" -6 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim),
+        uses_reserve: true, visits: delivery::most_visited_to_claim;
+    /// Gives pending entries to a consumer.
+    "xclaim" -6 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim),
+        uses_reserve: true, visits: Words::len;
+    /// Removes entries by their ids.
+    "xdel" -3 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
+    /// Adds a consumer group to a stream.
+    "xgroup|create" -5 GROWS [Write Stream] [EXTEND.at(2)] => Change(groups::create);
+    /// Adds a consumer to a group.
+    "xgroup|createconsumer" 5 GROWS [Write Stream] [EXTEND.at(2)] => Change(groups::createconsumer);
+    /// Removes a consumer, and forgets its pending entries.
+    "xgroup|delconsumer" 5 PLAIN [Write Stream] [DELETE_IF.at(2)] => Change(groups::delconsumer);
+    /// Removes a group with its consumers.
+    "xgroup|destroy" 4 PLAIN [Write Stream] [DELETE_IF.at(2)] => Change(groups::destroy);
+    /// Sets the id after which a group goes on reading.
+    "xgroup|setid" -5 PLAIN [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
+        uses_reserve: true;
+    /// Describes the consumers of a group.
+    "xinfo|consumers" 4 PLAIN [Read Stream] [READ.at(2)] => Query(info::consumers);
+    /// Describes the groups of a stream.
+    "xinfo|groups" 3 PLAIN [Read Stream] [READ.at(2)] => Query(info::groups);
+    /// Describes a stream.
+    "xinfo|stream" -3 PLAIN [Read Stream] [READ.at(2)] => Query(info::stream);
+    /// Counts the entries of a stream.
+    "xlen" 2 PLAIN [Read Stream Fast] [INSPECT.at(1)] =>
+        Query(|words, data| Ok(count(Entry::all(data.get(&words[1], Stream)?).len())));
+    /// Describes the entries that a group has read but not acknowledged.
+    "xpending" -3 PLAIN [Read Stream] [READ.at(1)] => Query(info::xpending);
+    /// Returns the entries between two ids.
+    "xrange" -4 PLAIN [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3));
+    /// Returns the entries after an id, for each of several streams.
+    "xread" -4 PLAIN [Read Stream Blocking] [READ.streams(1)] =>
+        Query(delivery::xread), blocking: delivery::BLOCKING;
+    /// Delivers new entries to a consumer, or its pending ones again.
+    "xreadgroup" -7 PLAIN [Write Stream Blocking] [MODIFY.streams(4)] =>
+        Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
+        visits: delivery::most_read;
+    /// Returns the last id of each stream.
+    "_xlast" -2 PLAIN [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
+    /// Counts the blocked readers of an id or of a group that a stream can serve.
+    "_xready" -3 PLAIN [Read Stream] [READ.at(1)] => Query(delivery::ready);
+    /// Returns the entries between two ids, the newest first.
+    "xrevrange" -4 PLAIN [Read Stream] [READ.at(1)] =>
+        Query(|words, data| xrange(words, data, 3, 2));
+    /// Sets the last id and the counters of a stream.
+    "xsetid" -3 GROWS [Write Stream Fast] [UPDATE.at(1)] => Change(xsetid);
+    /// Removes the oldest entries.
+    "xtrim" -4 PLAIN [Write Stream] [DELETE_IF.at(1)] => Change(xtrim);
+}
+
+/// Redis keeps entries in blocks up to this number and size. A trim with `~` removes whole blocks.
+pub(super) const BLOCK_ENTRIES: usize = 100;
+pub(super) const BLOCK_BYTES: usize = 4096;
+
+fn existing<'a>(data: &'a Data, key: &[u8]) -> Outcome<&'a Rows> {
+    Ok(Some(data.get(key, Stream)?).filter(|it| !it.is_empty()).ok_or("ERR no such key")?)
+}
+
+/// Word `i` as a number, with this error if it is negative.
+fn unsigned(words: &Words, i: usize, error: &'static str) -> Outcome<usize> {
+    Ok(usize::try_from(words.integer(i)?).or(Err(error))?)
+}
+
+/// The entries that a trim keeps.
+#[derive(Clone, Copy)]
+enum Keep {
+    Newest(usize),
+    From(Id),
+}
+
+/// The options of XADD and XTRIM.
+#[derive(Default)]
+struct Options {
+    keep: Option<Keep>,
+    is_rough: bool,
+    limit: Option<usize>,
+    needs_stream: bool,
+    /// The position of the first word that is no option.
+    end: usize,
+}
+
+impl Options {
+    fn parse(words: &Words) -> Outcome<Self> {
+        let (mut options, mut i) = (Self::default(), 2);
+        loop {
+            match (&words.keyword(i)[..], i + 1 < words.len()) {
+                (b"maxlen" | b"minid", true) if options.keep.is_some() => {
+                    return Err("ERR syntax error, MAXLEN and MINID options at the same time are \
+                                not compatible"
+                        .into());
+                }
+                (option @ (b"maxlen" | b"minid"), true) => {
+                    options.is_rough = &words[i + 1] == b"~";
+                    let has_sign = matches!(&words[i + 1], b"~" | b"=") && i + 2 < words.len();
+                    i += 1 + usize::from(has_sign);
+                    options.keep = Some(if option == b"minid" {
+                        Keep::From(Id::parse(&words[i])?)
+                    } else {
+                        Keep::Newest(unsigned(words, i, "ERR The MAXLEN argument must be >= 0.")?)
+                    });
+                }
+                (b"limit", true) => {
+                    i += 1;
+                    options.limit =
+                        Some(unsigned(words, i, "ERR The LIMIT argument must be >= 0.")?);
+                }
+                (b"nomkstream", _) if words.is(0, "xadd") => options.needs_stream = true,
+                _ => return Ok(Self { end: i, ..options }),
+            }
+            i += 1;
+        }
+    }
+
+    fn check(&self, words: &Words) -> Outcome<()> {
+        let reason = match (self.keep, self.limit) {
+            (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
+            (None, _) if words.is(0, "xtrim") => "XTRIM must be called with a trimming strategy",
+            (_, Some(_)) if !self.is_rough => "LIMIT cannot be used without the special ~ option",
+            _ => return Ok(()),
+        };
+        Err(format!("{SYNTAX}, {reason}").into())
+    }
+
+    /// Counts the entries to trim once the entry `new` is added, and spends for them.
+    fn excess(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<usize> {
+        let Some(keep) = self.keep else { return Ok(0) };
+        let mut entries = Entry::all(stream).peekable();
+        let len = entries.len() + new.iter().len();
+        let mut excess = match keep {
+            Keep::Newest(kept) => len.saturating_sub(kept),
+            Keep::From(id) if new.is_some_and(|new| new < id) => len,
+            Keep::From(id) => entries.len() - Entry::range(stream, id..).len(),
+        };
+        if self.is_rough && self.limit != Some(0) {
+            excess = excess.min(self.limit.unwrap_or(100 * BLOCK_ENTRIES));
+        }
+        if self.is_rough && excess < len {
+            let entry_bytes = entries.peek().map_or(0, |oldest| oldest.body.len());
+            excess -= excess % (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
+        }
+        entries.take(excess).try_for_each(|entry| data.spend_row(entry.body.len()))?;
+        Ok(excess)
+    }
+}
+
+fn xadd(words: &Words, data: &mut Data) -> Outcome {
+    let options = Options::parse(words)?;
+    let wanted = words.get(options.end).filter(|word| word != b"*");
+    let wanted = wanted.map(Id::parse_new).transpose()?;
+    options.check(words)?;
+    let fields = words.from(options.end + 1);
+    if fields.len() == 0 || fields.len() % 2 == 1 {
+        return Err(wrong_arity("xadd"));
+    }
+    let (lowest, highest) = wanted.unwrap_or((Id::new(data.unix_ms(), 0), Id::MAX));
+    if highest == Id::ZERO {
+        return Err("ERR The ID specified in XADD must be greater than 0-0".into());
+    }
+    let stream = data.get(&words[1], Stream)?;
+    if stream.is_empty() && options.needs_stream {
+        return Ok(Value::Null);
+    }
+    let counters = Counters::of(stream);
+    let exhausted = "ERR The stream has exhausted the last possible ID, unable to add more items";
+    let id = counters.last.next().ok_or(exhausted)?.max(lowest);
+    if id > highest {
+        let error =
+            "ERR The ID specified in XADD is equal or smaller than the target stream top item";
+        return Err(error.into());
+    }
+    let excess = options.excess(data, stream, Some(id))?;
+    let stream = data.edit(&words[1], Stream);
+    Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
+    Entry::insert(stream, id, fields);
+    Entry::remove_oldest(stream, excess);
+    if excess > 0 {
+        data.notify(&words[1], "xadd");
+        data.notify(&words[1], "xtrim");
+    }
+    Ok(id.reply())
+}
+
+fn xtrim(words: &Words, data: &mut Data) -> Outcome {
+    let options = Some(Options::parse(words)?).filter(|it| it.end == words.len()).ok_or(SYNTAX)?;
+    options.check(words)?;
+    let excess = options.excess(data, data.get(&words[1], Stream)?, None)?;
+    if excess > 0 {
+        Entry::remove_oldest(data.edit(&words[1], Stream), excess);
+    }
+    Ok(count(excess))
+}
+
+fn xdel(words: &Words, data: &mut Data) -> Outcome {
+    let (stream, mut ids) = (data.get(&words[1], Stream)?, Vec::new());
+    for word in words.from(2).filter(|_| !stream.is_empty()) {
+        if let Some(entry) = Entry::find(stream, Id::parse(word)?) {
+            data.spend_bytes(entry.body.len())?;
+            ids.push(entry.id);
+        }
+    }
+    let Some(&highest) = ids.iter().max() else { return Ok(count(false)) };
+    let counters = Counters::of(stream);
+    let stream = data.edit(&words[1], Stream);
+    Counters { deleted: counters.deleted.max(highest), ..counters }.save(stream);
+    Ok(count(ids.into_iter().filter(|&id| Entry::remove(stream, id)).count()))
+}
+
+/// The words `low` and `high` are the ends of the range.
+fn xrange(words: &Words, data: &Data, low: usize, high: usize) -> Outcome {
+    let ids = Id::parse_start(&words[low])?..=Id::parse_end(&words[high])?;
+    let mut limit = usize::MAX;
+    for i in (4..words.len()).step_by(2) {
+        if !words.is(i, "count") || i + 1 == words.len() {
+            return Err(SYNTAX);
+        }
+        limit = words.integer(i + 1)?.max(0) as usize;
+    }
+    let stream = data.get(&words[1], Stream)?;
+    match Entry::range(stream, ids) {
+        _ if limit == 0 && !stream.is_empty() => Ok(data.no_list()),
+        entries if low < high => data.list(entries.take(limit).map(|it| it.reply(data))),
+        entries => data.list(entries.rev().take(limit).map(|it| it.reply(data))),
+    }
+}
+
+fn xsetid(words: &Words, data: &mut Data) -> Outcome {
+    let below = |what, than| {
+        Err(format!("ERR The {what} specified in XSETID is smaller than {than}").into())
+    };
+    let (last, mut added, mut deleted) = (Id::parse(&words[2])?, None, Id::ZERO);
+    for i in (3..words.len()).step_by(2) {
+        match &words.keyword(i)[..] {
+            _ if i + 1 == words.len() => return Err(SYNTAX),
+            b"entriesadded" => {
+                added = Some(unsigned(words, i + 1, "ERR entries_added must be positive")?)
+            }
+            b"maxdeletedid" => deleted = Id::parse(&words[i + 1])?,
+            _ => return Err(SYNTAX),
+        }
+        if last < deleted {
+            return below("ID", "the provided max_deleted_entry_id");
+        }
+    }
+    let stream = existing(data, &words[1])?;
+    let old = Counters::of(stream);
+    if last < old.deleted {
+        return below("ID", "current max_deleted_entry_id");
+    } else if Entry::range(stream, last.after()).len() > 0 {
+        return below("ID", "the target stream top item");
+    } else if added.is_some_and(|added| added < Entry::all(stream).len()) {
+        return below("entries_added", "the target stream length");
+    }
+    let added = added.map_or(old.added, |added| added as i64);
+    let deleted = if deleted == Id::ZERO { old.deleted } else { deleted };
+    Counters { last, deleted, added, ..old }.save(data.edit(&words[1], Stream));
+    Ok(ok())
+}

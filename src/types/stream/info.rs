@@ -1,0 +1,156 @@
+//! The commands that describe a stream and its groups: XINFO and XPENDING.
+
+use super::groups::{find, group_of};
+use super::*;
+use crate::types::base::value::Value::{Integer, Null};
+
+/// The time since a Unix time. It is never negative, although the clock can go back.
+pub fn idle_ms(data: &Data, since_ms: i64) -> i64 {
+    (data.unix_ms() as i64).saturating_sub(since_ms).max(0)
+}
+
+fn describe(data: &Data, facts: impl IntoIterator<Item = (&'static str, Value)>) -> Outcome {
+    data.map(facts.into_iter().map(|(name, value)| (name.as_bytes(), value)))
+}
+
+fn pending_reply(data: &Data, stream: &Rows, pending: Pending, time_ms: i64) -> Outcome {
+    let owner = data.bulk(Some(pending.owner_name(stream)))?;
+    Ok(Value::List(vec![pending.id.reply(), owner, Integer(time_ms), Integer(pending.deliveries)]))
+}
+
+pub fn xpending(words: &Words, data: &Data) -> Outcome {
+    let (min_idle_ms, i) = match words.len() {
+        3 => return pending_summary(words, data),
+        6..=9 if words.is(3, "idle") => (words.integer(4)?, 5),
+        6..=9 => (0, 3),
+        _ => return Err(SYNTAX),
+    };
+    let limit = words.get(i + 2).ok_or(SYNTAX).and(words.integer(i + 2))?.max(0) as usize;
+    let ids = Id::parse_start(&words[i])?..=Id::parse_end(&words[i + 1])?;
+    let (stream, group) = find(words, data, 1, 2)?;
+    let consumer = words.get(i + 3).map(|name| Consumer::find(stream, group.serial, name));
+    let all: &mut dyn Iterator<Item = Pending> = match consumer {
+        Some(consumer) => &mut consumer.unwrap_or_default().pending(stream, ids),
+        None => &mut group.pending(stream, ids),
+    };
+    let reply = |pending: Pending| {
+        data.spend(1)?;
+        let idle_ms = idle_ms(data, pending.delivered_ms);
+        (idle_ms >= min_idle_ms).then(|| pending_reply(data, stream, pending, idle_ms)).transpose()
+    };
+    data.list(all.map(reply).filter_map(Result::transpose).take(limit))
+}
+
+fn pending_summary(words: &Words, data: &Data) -> Outcome {
+    let (stream, group) = find(words, data, 1, 2)?;
+    let all = group.pending(stream, ..);
+    let Some((first, last)) = all.clone().next().zip(all.clone().next_back()) else {
+        return data.list([Integer(0), Null, Null, data.no_list()]);
+    };
+    data.spend(2 * group.consumers(stream).len())?;
+    let owners = data.list(group.consumers(stream).filter_map(|consumer| {
+        let owned = consumer.pending(stream, ..).len();
+        (owned > 0).then(|| (consumer.name, Value::Bytes(owned.to_string().into())))
+    }))?;
+    data.list([count(all.len()), first.id.reply(), last.id.reply(), owners])
+}
+
+pub fn consumers(words: &Words, data: &Data) -> Outcome {
+    let stream = existing(data, &words[2])?;
+    data.list(group_of(words, stream)?.consumers(stream).map(|it| {
+        let facts = [
+            ("name", data.bulk(Some(it.name))?),
+            ("pending", count(it.pending(stream, ..).len())),
+            ("idle", Integer(idle_ms(data, it.seen_ms))),
+            (
+                "inactive",
+                Integer(if it.active_ms == -1 { -1 } else { idle_ms(data, it.active_ms) }),
+            ),
+        ];
+        describe(data, facts)
+    }))
+}
+
+pub fn groups(words: &Words, data: &Data) -> Outcome {
+    let stream = existing(data, &words[2])?;
+    data.list(Group::all(stream).map(|group| {
+        let facts = [
+            ("name", data.bulk(Some(group.name))?),
+            ("consumers", count(group.consumers(stream).len())),
+            ("pending", count(group.pending(stream, ..).len())),
+            ("last-delivered-id", group.last.reply()),
+            ("entries-read", group.read.map_or(Null, Integer)),
+            ("lag", Progress::of(stream).lag(group).map_or(Null, Integer)),
+        ];
+        describe(data, facts)
+    }))
+}
+
+pub fn stream(words: &Words, data: &Data) -> Outcome {
+    let stream = existing(data, &words[2])?;
+    let limit = match words.len() {
+        3 => None,
+        4 if words.is(3, "full") => Some(10),
+        6 if words.is(3, "full") && words.is(4, "count") => match words.integer(5)? {
+            0 => Some(usize::MAX),
+            limit => Some(limit.try_into().unwrap_or(10)),
+        },
+        _ => return Err(words.bad_options()),
+    };
+    let (counters, mut entries) = (Counters::of(stream), Entry::all(stream));
+    let blocks = entries.len().div_ceil(BLOCK_ENTRIES);
+    // There is no radix tree and no idempotent producer here, but clients expect those facts.
+    let mut facts = vec![
+        ("length", count(entries.len())),
+        ("radix-tree-keys", count(blocks)),
+        ("radix-tree-nodes", count(blocks + 1)),
+        ("last-generated-id", counters.last.reply()),
+        ("max-deleted-entry-id", counters.deleted.reply()),
+        ("entries-added", Integer(counters.added)),
+        ("recorded-first-entry-id", Entry::first_id(stream).reply()),
+    ];
+    facts.extend(["idmp-duration", "idmp-maxsize"].map(|name| (name, Integer(100))));
+    let unused = ["pids-tracked", "iids-tracked", "iids-added", "iids-duplicates"];
+    facts.extend(unused.map(|name| (name, Integer(0))));
+    if let Some(limit) = limit {
+        let groups = Group::all(stream).map(|group| full_group(data, stream, group, limit));
+        facts.push(("entries", data.list(entries.take(limit).map(|it| it.reply(data)))?));
+        facts.push(("groups", data.list(groups)?));
+    } else {
+        let reply = |entry: Entry| data.list([entry.id.reply(), data.list(entry.words())?]);
+        facts.push(("groups", count(Group::all(stream).len())));
+        facts.push(("first-entry", entries.clone().next().map_or(Ok(Null), reply)?));
+        facts.push(("last-entry", entries.next_back().map_or(Ok(Null), reply)?));
+    }
+    describe(data, facts)
+}
+
+fn full_group(data: &Data, stream: &Rows, group: Group, limit: usize) -> Outcome {
+    let consumers = group.consumers(stream).map(|consumer| {
+        let reply = |it: Pending| {
+            data.list([it.id.reply(), Integer(it.delivered_ms), Integer(it.deliveries)])
+        };
+        let pending = consumer.pending(stream, ..).map(reply);
+        let facts = [
+            ("name", data.bulk(Some(consumer.name))?),
+            ("seen-time", Integer(consumer.seen_ms)),
+            ("active-time", Integer(consumer.active_ms)),
+            ("pel-count", count(pending.len())),
+            ("pending", data.list(pending.take(limit))?),
+        ];
+        describe(data, facts)
+    });
+    let pending =
+        group.pending(stream, ..).map(|it| pending_reply(data, stream, it, it.delivered_ms));
+    let facts = [
+        ("name", data.bulk(Some(group.name))?),
+        ("last-delivered-id", group.last.reply()),
+        ("entries-read", group.read.map_or(Null, Integer)),
+        ("lag", Progress::of(stream).lag(group).map_or(Null, Integer)),
+        ("pel-count", count(pending.len())),
+        ("nacked-count", Integer(0)),
+        ("pending", data.list(pending.take(limit))?),
+        ("consumers", data.list(consumers)?),
+    ];
+    describe(data, facts)
+}

@@ -1,0 +1,103 @@
+//! Runs calls on a map of keys, for the tests of each type.
+
+use std::collections::BTreeMap;
+
+use super::base::event::Events;
+use super::base::value::Value;
+use super::*;
+use crate::collection::{DEADLINES, Rows};
+use crate::encoding::{Reader, Wire};
+
+/// The keys of one database.
+#[derive(Default)]
+pub struct Keys {
+    pub objects: BTreeMap<Vec<u8>, Object>,
+    pub context: Context,
+}
+
+impl Keys {
+    pub fn find(&self, name: &[u8]) -> Option<Object> {
+        let now_ms = self.context.now_ms;
+        let object =
+            self.objects.get(name).filter(|it| it.deadline_ms.is_none_or(|it| it > now_ms));
+        let is_gone = |rows: &Rows| rows.due(now_ms).len() == rows.section(DEADLINES).start;
+        object.filter(|it| !matches!(&it.content, Content::Rows(_, rows) if is_gone(rows))).cloned()
+    }
+
+    /// Runs a call. It is first stopped as long at a varying point, which must leave no trace.
+    pub fn call(&mut self, call: &Call) -> Value {
+        self.context.seed += 1 << 32;
+        let mut slots = call.slots(|key| self.find(&key.name));
+        let mut run = |short_rows| {
+            let budget = &mut Budget { short_rows, ..Budget::ENTRY };
+            call.run(
+                &mut slots,
+                &|name| self.find(name),
+                self.context,
+                budget,
+                &mut Events::default(),
+            )
+        };
+        let short_rows = call.words().len() + (self.context.seed >> 32) as usize % 5;
+        let reply = run(short_rows).or_else(|| run(usize::MAX)).unwrap();
+        for Slot { key, object, .. } in slots.into_iter().filter(|slot| slot.is_changed) {
+            assert!(call.keys().iter().any(|(it, access)| *it == key && access.writes()));
+            self.objects.remove(&key.name[..]);
+            self.objects.extend(object.map(|object| (key.name.to_vec(), object)));
+        }
+        reply.unpacked().unwrap()
+    }
+
+    /// Runs words that are separated by spaces, and shows the reply.
+    pub fn run(&mut self, line: &str) -> String {
+        let words: Vec<_> = line.split_whitespace().collect();
+        Call::parse(0, &words)
+            .map_or_else(|error| error.to_string(), |call| show(&self.call(&call)))
+    }
+
+    /// Runs lines of the form `command => reply`.
+    #[track_caller]
+    pub fn check(&mut self, script: &str) {
+        for line in script.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            let (command, reply) = line.split_once(" => ").unwrap();
+            assert_eq!(self.run(command), reply, "{command}");
+        }
+    }
+}
+
+/// Shows a reply like `[a 1 nil]`.
+pub fn show(value: &Value) -> String {
+    match (value, value.text()) {
+        (_, Some(text)) => String::from_utf8_lossy(text).into_owned(),
+        (Value::Null | Value::NullList, _) => "nil".to_owned(),
+        (Value::Integer(number), _) => number.to_string(),
+        (Value::Packed(_), _) => show(&value.clone().unpacked().unwrap()),
+        _ => format!("[{}]", value.elements().map(show).collect::<Vec<_>>().join(" ")),
+    }
+}
+
+#[test]
+fn a_call_survives_its_encoding_and_an_unknown_one_is_malformed() {
+    let call = Call::parse(3, &["SADD", "k", ""]).unwrap();
+    let mut encoded = call.encoded();
+    assert_eq!(encoded, b"\x03\x01\x11\0\0\0\x04\0\0\0SADD\x01\0\0\0k\0\0\0\0");
+    assert_eq!(Call::decode(&mut Reader::new(encoded.clone().into())), Ok(call));
+    encoded[10] = b'Q';
+    assert!(Call::decode(&mut Reader::new(encoded.into())).is_err());
+}
+
+#[test]
+fn sets_combine_and_refuse_a_count_that_no_reply_could_hold() {
+    Keys::default().check(
+        "SADD a 10 9 -1 9 => 3
+         SADD b 9 7 => 2
+         SUNION a b none => [-1 7 9 10]
+         SINTER a b => [9]
+         SDIFFSTORE b a b => 2
+         SMOVE b c 10 => 1
+         SRANDMEMBER c -3 => [10 10 10]
+         SRANDMEMBER c -9999999999 => ERR the reply is too large, ask for fewer elements
+         SPOP c 9999999999 => [10]
+         SCARD c => 0",
+    );
+}
