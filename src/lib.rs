@@ -28,17 +28,20 @@
 //! | [`encoding`] | reads and writes little-endian fields, with limits; all our formats use it | – |
 //! | [`units`] | reads durations and sizes as people write them, like `10s` and `512mb` | – |
 //! | [`format`](mod@format) | the cluster format, and which versions read it; every module below may import it | `encoding` |
-//! | [`collection`] | sorted rows, the one structure behind all value types; `fsm` and `protocol` import it too | `encoding` |
-//! | [`request`] | what a client can ask, the replies, and the commands of the value types | `collection` `encoding` |
+//! | [`collection`] | sorted rows, the one structure behind all value types; `commands`, `fsm` and `protocol` import it too | `encoding` |
+//! | `slots` | the slot of a key, and the map that gives slots to shards | `encoding` |
+//! | `types` | what a call does to its keys: hashes, lists, sets, streams and the rest; each module that imports `request` may import it too | `collection` `slots` `encoding` |
+//! | [`request`] | what a client can ask, the replies, and their encoding | `types` `collection` `slots` `encoding` |
 //! | [`acl`] | users and their rights; `fsm` and the modules that handle requests import it | `request` `encoding` |
-//! | `lua` | the interpreter for scripts, in a sandbox; `group` and `protocol` import it | `request` `acl` `encoding` |
+//! | `commands` | the one table of Redis' commands, and the session that makes requests of a client's words | `acl` `request` `units` `encoding` |
+//! | `lua` | the interpreter for scripts, in a sandbox | `commands` `acl` `request` `encoding` |
 //! | [`raft`] | consensus: elections, replication, commits, membership, leases | `encoding` |
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
-//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `request` `encoding` |
-//! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `request` `encoding` |
+//! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `request` `encoding` |
+//! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `encoding` |
 //! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `shards` `group` `raft` `request` |
-//! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `request` `encoding`; `peer` also `raft` `group` |
+//! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
 //! | [`address`] | completes addresses whose host or port is left open | – |
 //! | [`command_line`] | the rules by which both programs read their arguments and variables | `address` |
@@ -51,6 +54,64 @@
 //! `tests/repository/tidy.rs` checks these rules, and that the central folders have no import
 //! circles.
 //!
+//! These parts are kept only for released versions. Skip them on a first reading.
+//!
+//! | part | why it stays |
+//! |---|---|
+//! | `commands/before_lua` | A cluster that is still in format 2 has no Lua, and its locks need the known scripts. |
+//! | `request/operation.rs`, and its counterpart in `fsm` | INCREX is in old logs and in the Rust API in this form. New commands are calls. |
+//! | `server/config/extras.rs` | `ServerConfig` can't gain a field, so this carries the later flags into [`server::run`]. |
+//! | `old_paths.rs` | Public items that have moved keep their paths. |
+//!
+//! # How to add a command
+//!
+//! A new command on keys is a *call*: one row and one function, in the file of its type in `types/`.
+//! The row goes into `commands!` at the top of that file. This one would go into `types/set.rs`:
+//!
+//! ```text
+//! /// Removes a member from a set, and returns the number of members that are left.
+//! "SDROP key member"
+//! "sdrop" 3 [] [Write Set Fast] [DELETE_IF.at(1)], since: Format::V4 => Change(sdrop);
+//! ```
+//!
+//! ```text
+//! fn sdrop(words: &Words, data: &mut Data) -> Outcome {
+//!     let (key, member) = (&words[1], Name::member(&words[2]));
+//!     if data.get(key, Set)?.get(member).is_some() {
+//!         data.edit(key, Set).remove(member);
+//!     }
+//!     Ok(count(data.get(key, Set)?.len()))
+//! }
+//! ```
+//!
+//! | part of the row | meaning | see |
+//! |---|---|---|
+//! | summary, syntax | the texts for `help` in a console | `commands/syntax.rs` |
+//! | name, arity | the number of words includes the name; a negative one is a minimum | |
+//! | flags | such as `GROWS`, for a write that needs memory | `types/base/facts.rs` |
+//! | categories, keys | the ACL categories; where the keys are, and what it does to them | `types/base/declaration.rs` |
+//! | `since` | the first format that has it: the one that is not yet released, from `crate::format` | [`format`](mod@format) |
+//! | function | `Query` if it only reads, else `Change`; further fields may follow it | `types/base/definition.rs` |
+//!
+//! All protocols, MULTI, scripts, COMMAND, rights, shards and `cachecli` need no further code. Tests
+//! then ask for its name in `src/docs/types.md`, for a template in
+//! `tests/compatibility/differential/types`, and for a line in `tests/compatibility/commands.txt`.
+//!
+//! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes
+//!   anything. Edit only if a change is certain, because an edit fails a WATCH.
+//! - **Spend before you work.** `Data::spend` counts rows. If they are many, the function ends
+//!   there, and runs again on a worker thread.
+//! - **State the cost.** The leader bounds a write's memory and work by its row. If the command adds
+//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there.
+//! - **Never panic.** That would stop all nodes at every start.
+//! - **Never compare its name in another file.** Code that treats it differently asks for a fact in
+//!   its row.
+//! - Old logs are applied again, and sessions keep replies. So once a format is released, the
+//!   effects, replies and spending of its commands change only with a new format.
+//!
+//! A command about a connection or the node has the same kind of row, in `commands/connection/` or
+//! `commands/node/`. Its function returns a `Plan`; see `commands/plan.rs`.
+//!
 //! # The way of a SET
 //!
 //! These files handle a SET on the leader, from the socket to the log. None hands it back to an
@@ -60,7 +121,8 @@
 //! |---|---|
 //! | `frontend/connection.rs` | The bytes are read from the socket. |
 //! | `frontend/pipeline.rs` | It has them decoded, and queues the request. |
-//! | `protocol/resp.rs`, `resp/parse.rs`, `resp/strings.rs` | The bytes become words, and the words a command. |
+//! | `protocol/resp.rs`, `protocol/resp/parse.rs` | The bytes become words. |
+//! | `commands/session.rs`, `commands/strings.rs` | The words find their row, and become a request. |
 //! | `server/event_loop/mod.rs` | A turn takes the queue. |
 //! | `router/router.rs` | The request gets its deadline and its route. |
 //! | `group/requests/prepare.rs` | Its cost is estimated, and it is admitted. |
@@ -80,7 +142,7 @@
 //! | What does a node do with a damaged journal? | `wal/recovery.rs` finds the damage; `server/lifecycle/rebuild.rs` and `group/members/rebuild.rs` decide on a repair |
 //! | What does a command do? | on a collection, the file of its type in `types/`; otherwise `fsm/execution/execute.rs` |
 //! | How does a long command avoid an election? | `fsm/execution/call.rs`, `group/requests/long_calls.rs` |
-//! | How does a script run? | `group/requests/scripts.rs`, on `fsm/costs/preview.rs`; `protocol/resp/in_script.rs` has its commands |
+//! | How does a script run? | `group/requests/scripts.rs`, on `fsm/costs/preview.rs`; `lua/calls.rs` has its commands |
 //! | How does a blocked client get its element? | `router/waiters.rs` |
 //! | How does a message reach its subscribers? | `types/hidden/subscriptions.rs`, `router/subscribers.rs` |
 //! | How does a repeated write take effect only once? | `fsm/sessions.rs`; only the binary protocol has sessions |
@@ -103,9 +165,8 @@
 //! | How is an old copy of a disk noticed, or a clone? | `group/integrity/rollback_check.rs`, `group/integrity/clone_check.rs` |
 //! | How do two versions run together, and how is a cluster upgraded? | `group/members/upgrade.rs`; `wal/identity.rs` stops an older program |
 //! | Which nodes may connect? | `server/peer_auth/accept.rs`; `group/auth/key_ring.rs` says how the node key changes |
-//! | Who may do what? | [`acl`]; `frontend/gate.rs` handles logins |
-//! | What does a Redis command become? | its declaration, such as that of SET in `protocol/resp/strings.rs` |
-//! | How do I add a command? | [`request::call`] |
+//! | Who may do what? | `commands/rights.rs` judges a command, [`acl`] a request; `frontend/gate.rs` handles logins |
+//! | What does a Redis command become? | its row says so, such as that of SET in `commands/strings.rs`; `commands/mod.rs` shows the steps |
 //!
 //! # Glossary
 //!
@@ -128,9 +189,10 @@
 //! | promise | After a node hears from a leader, it votes for no other node for a while. The leader's lease relies on these promises. |
 //! | relay | A follower that passes requests and replies on, for a node that has lost only its link to the leader. |
 //! | replica | A router with its group: one node without its sockets, disks and clocks. |
+//! | row | The declaration of a command, with all facts about it. In `collection`, a row is one element. |
 //! | run | One process of a node, known by a random number. A copy of a data directory has the same incarnation, but another run. |
 //! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
-//! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. |
+//! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. In `commands`, a session is the state of one connection. |
 //! | shard, map, tunnel | A shard is a cluster that owns some slots, as the map says. A tunnel is the connection on which a node is a client of another shard. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
@@ -160,6 +222,7 @@ pub mod client;
 pub mod collection;
 #[cfg(feature = "server")]
 pub mod command_line;
+mod commands;
 pub mod encoding;
 pub mod format;
 #[cfg(feature = "server")]

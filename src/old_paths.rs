@@ -40,6 +40,17 @@ pub mod group {
     pub use crate::group::time::log_clock as clock;
 }
 
+pub mod resp {
+    use std::time::Duration;
+
+    use crate::group::Interpreter;
+
+    /// The older name of [`Interpreter::new`].
+    pub fn interpreter(clock: Option<fn() -> Duration>) -> Interpreter {
+        Interpreter::new(clock)
+    }
+}
+
 pub mod server {
     pub use crate::server::commands::{key_reset, password_reset, restore};
     pub use crate::server::config::credentials;

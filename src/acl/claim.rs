@@ -12,6 +12,7 @@ use crate::request::operation::definitions;
 use crate::request::security::{KeyAccess, SecurityChange};
 use crate::request::shards::Order;
 use crate::request::{Access, Batch, Call, Category, Command, Declaration, Expiry, Request, Verb};
+use crate::types::Flags;
 
 /// The sender of a request, and the commands that it has called.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -270,7 +271,8 @@ impl User {
         commands.iter().flat_map(Command::steps).try_for_each(|step| {
             let (needed, _) = meaning_of(step);
             let has_other = synonyms.iter().any(|&(it, other)| it == needed && self.may_run(other));
-            let is_own = matches!(step, Command::Call(call) if call.definition().is_internal());
+            let is_own =
+                matches!(step, Command::Call(call) if call.definition().has(Flags::INTERNAL));
             if has_other || is_own { Ok(()) } else { self.check_command(needed) }
         })
     }
@@ -285,15 +287,13 @@ impl User {
             Command::Operation(operation) => operation
                 .accesses()
                 .try_for_each(|(key, access)| self.check_key(&key.name, access.into())),
-            Command::Call(call)
-                if call.reads_other_keys() && !self.has_keys_with_prefix(b"", KeyAccess::READ) =>
-            {
-                Err(Denial::Key(self.name.clone(), "*".to_owned()))
+            Command::Call(call) => {
+                if call.reads_other_keys() {
+                    self.check_reads_all_keys()?;
+                }
+                let mut keys = call.named_keys().iter();
+                keys.try_for_each(|(key, access)| self.check_key(&key.name, (*access).into()))
             }
-            Command::Call(call) => call
-                .named_keys()
-                .iter()
-                .try_for_each(|(key, access)| self.check_key(&key.name, (*access).into())),
             Command::Many(many) if self.has_keys_with_prefix(many.common_prefix(), needed) => {
                 Ok(())
             }

@@ -227,6 +227,14 @@ impl User {
         Err(Denial::Key(self.name.clone(), shown(name)))
     }
 
+    /// Checks the right to read keys that a command doesn't name, as SORT does with a pattern.
+    pub(crate) fn check_reads_all_keys(&self) -> Result<(), Denial> {
+        if self.has_keys_with_prefix(b"", KeyAccess::READ) {
+            return Ok(());
+        }
+        Err(Denial::Key(self.name.clone(), "*".to_owned()))
+    }
+
     /// Checks the right to a channel or a pattern. As in Redis, a rule has to name a pattern exactly.
     pub fn check_channel(&self, name: &[u8], is_pattern: bool) -> Result<(), Denial> {
         let permits = |rule: &Bytes| {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::pending::{Frame, PendingCall};
 use super::{Client, Error};
-use crate::protocol::calls::{Effect, Invocation};
+use crate::protocol::calls::{Effect, Standalone};
 use crate::request::security::{Security, SecurityChange};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Item, Key, MemberInfo,
@@ -204,7 +204,7 @@ impl Client {
             words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
         // A command of a later version may do anything, so it is sent only once.
         let allowed = Effect::of(&words).unwrap_or(Effect::Other);
-        let call = Invocation { db, consistency, allowed, session: None, words };
+        let call = Standalone { db, consistency, allowed, session: None, words };
         let mut call = PendingCall::new(Frame::Call(call));
         self.run_stamped(std::slice::from_mut(&mut call)).await;
         value_of(call.result?)

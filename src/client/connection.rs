@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use super::sockets;
 use crate::protocol::binary::{Awaited, decode_reply, encode_call, encode_request};
-use crate::protocol::calls::{Invocation, refusal_of};
+use crate::protocol::calls::{Standalone, refusal_of};
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::{self, Reply, Request};
 use crate::tls::{Session, Trust};
@@ -108,7 +108,7 @@ impl Connection {
     /// Does the same for a command in words.
     pub(super) fn send_call(
         &mut self,
-        call: &Invocation,
+        call: &Standalone,
         limits: &Limits,
     ) -> std::result::Result<(), ProtocolError> {
         self.awaited.push_back(encode_call(call, limits, &mut self.output)?);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use super::Error;
 use super::connection::CLOSED;
-use crate::protocol::calls::{Effect, Invocation, wait_of};
+use crate::protocol::calls::{Effect, Standalone, wait_of};
 use crate::request::{ErrorKind, Reply, Request, SessionStamp};
 
 /// The content of a frame.
 #[derive(Debug)]
 pub(super) enum Frame {
     Request(Request),
-    Call(Invocation),
+    Call(Standalone),
 }
 
 /// A request until its result is known.
@@ -84,7 +84,7 @@ impl PendingCall {
     /// Gives a write this client's stamp, or removes it so that it can be sent in a new session.
     pub fn set_stamp(&mut self, stamp: Option<SessionStamp>) {
         if let Frame::Request(Request::Run { session, .. })
-        | Frame::Call(Invocation { session, .. }) = &mut self.frame
+        | Frame::Call(Standalone { session, .. }) = &mut self.frame
         {
             (*session, self.has_own_stamp, self.is_settled) = (stamp, true, false);
         }

@@ -15,6 +15,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use crate::request::{Command, Reply, Request, Verb};
+use crate::types::hidden::subscriptions;
 
 /// The size that is expected of the first value that a client reads.
 const FIRST_VALUE_BYTES: usize = 256 << 10;
@@ -105,7 +106,7 @@ impl ReplyQueue {
             for command in batch.commands.iter().flat_map(Command::steps) {
                 values += match command {
                     // Changes of subscriptions have short replies, and have to share a commit.
-                    Command::Call(call) if call.declaration().name == "_subscriptions" => 0,
+                    Command::Call(call) if subscriptions::is_change(call) => 0,
                     Command::Get(_) | Command::Operation(_) | Command::Call(_) => 1,
                     Command::Many(many) if many.verb() == Verb::Get => many.count(),
                     _ => 0,

@@ -52,8 +52,8 @@ use crate::acl::Users;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
-use crate::request::key::HIDDEN;
 use crate::request::{ElectionTimeout, SecurityChange};
+use crate::types::base::key::HIDDEN;
 
 /// Announces the offset in a head. The users, which may stand there instead, begin with 0 or 1.
 const HAS_OFFSET: u8 = 2;

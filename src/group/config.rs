@@ -81,7 +81,7 @@ pub struct Config {
     pub boot: u128,
     /// A wall clock that shows less than this is wrong, because the program didn't exist yet.
     pub built_ms: u64,
-    /// Runs scripts; see `protocol::resp::interpreter`. Without one, they are refused.
+    /// Runs scripts. Without one, they are refused.
     pub interpreter: Option<Interpreter>,
 }
 

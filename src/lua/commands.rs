@@ -16,9 +16,9 @@ use super::sandbox::{Sandbox, Source};
 use super::shebang;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
-use crate::types::Words;
 use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
 use crate::types::hidden::scripts::{Digest, NO_SCRIPT, key_count, parse_digest};
+use crate::types::{Flags, Script, Words};
 
 /// The maximum length of a text. It also keeps the lexer from overflowing (CVE-2025-46819).
 const MAX_TEXT_BYTES: usize = 1 << 20;
@@ -64,19 +64,19 @@ impl Interpreter {
 
     pub fn run(&mut self, call: &Call) -> Result<Value> {
         let words = call.words();
-        match call.declaration().name {
-            "eval" | "eval_ro" => self.eval(call, Some(&words[1])),
-            "evalsha" | "evalsha_ro" if words[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
-            "evalsha" | "evalsha_ro" => self.eval(call, None),
-            "fcall" | "fcall_ro" => self.fcall(call),
-            "script|load" => {
+        match call.definition().script().expect("the call needs Lua") {
+            Script::Eval => self.eval(call, Some(&words[1])),
+            Script::EvalSha if words[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
+            Script::EvalSha => self.eval(call, None),
+            Script::Fcall => self.fcall(call),
+            Script::LoadScript => {
                 let digest = self.digest(&words[2])?;
                 self.compile_script(&digest, Some(&words[2]))?;
                 self.own(&[b"_putscript", &digest, &words[2], b"load"])?;
                 Ok(Value::Bytes(Bytes::copy_from_slice(&digest)))
             }
-            "function|load" => self.load(words),
-            _ => self.restore(words),
+            Script::LoadLibrary => self.load(words),
+            Script::RestoreLibraries => self.restore(words),
         }
     }
 
@@ -149,7 +149,7 @@ impl Interpreter {
             return refuse(NOT_FOUND);
         };
         let has = |flag| flags.is_some_and(|flags| flags & flag != 0);
-        let only_reads = call.declaration().name.ends_with("_ro");
+        let only_reads = call.definition().has(Flags::READ_ONLY);
         if flags.is_some() && !has(NO_WRITES | ALLOW_OOM) {
             self.check_memory()?;
         }

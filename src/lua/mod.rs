@@ -6,12 +6,14 @@
 //! | file | job |
 //! |---|---|
 //! | `stack.rs` | the stack on which a batch with scripts pauses |
+//! | `calls.rs` | the commands that a script calls |
 //! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled texts |
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
 //! | `convert.rs` | Lua's values to words and replies, and back |
 //! | `guard.rs` | the limits on time and memory |
 
+mod calls;
 mod commands;
 mod convert;
 mod guard;
@@ -28,7 +30,7 @@ use std::rc::Rc;
 
 use commands::Interpreter;
 use convert::one_line;
-pub use host::{Host, Mode, Oom, Stop};
+pub use host::{Host, Stop};
 
 use crate::request::{Call, Value};
 

@@ -14,23 +14,27 @@ use std::time::Duration;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, Yielder};
 
-use super::Engine;
 use super::host::Stop;
+use super::{Engine, calls};
 use crate::acl::{Calls, Claim, Denial, Login, Users};
-use crate::request::{Answer, Batch, Call, Command, Declaration, Reply, Value};
+use crate::request::{Answer, Batch, Command, Declaration, Reply};
 
 const STACK_BYTES: usize = 8 << 20;
 
 /// The maximum size of the commands and the answers in the entry of a batch.
 pub const MAX_ENTRY_BYTES: usize = 31 << 20;
 
-/// What a node needs from the layers above it to run scripts.
+/// The setting with which a node runs scripts.
 #[derive(Debug, Clone, Copy)]
 pub struct Interpreter {
-    /// Runs a script with the table of all commands.
-    pub(crate) run: fn(&mut Engine, &Call, &Rc<Run>) -> Result<Value, Stop>,
-    /// A monotonic clock. Without one, each reading counts as a microsecond.
-    pub(crate) clock: Option<fn() -> Duration>,
+    clock: Option<fn() -> Duration>,
+}
+
+impl Interpreter {
+    /// Takes a monotonic clock. Without one, each reading counts as a microsecond.
+    pub fn new(clock: Option<fn() -> Duration>) -> Self {
+        Self { clock }
+    }
 }
 
 /// The facts that stay the same while a batch runs.
@@ -138,8 +142,7 @@ impl Stack {
             let mut engine = Engine::default();
             while let Resume::Begin(commands, setting) = next {
                 let run = Rc::new(Run { yielder: yielder.into(), slice: shared.clone(), setting });
-                next =
-                    yielder.suspend(Need::Batch(answer(interpreter, &mut engine, commands, &run)));
+                next = yielder.suspend(Need::Batch(answer(&mut engine, commands, &run)));
             }
         });
         Ok(Self { coroutine, slice })
@@ -174,17 +177,12 @@ pub fn too_large() -> Stop {
     Stop(format!("ERR the script's writes and reply exceed {limit} MiB, not applied"))
 }
 
-fn answer(
-    interpreter: Interpreter,
-    engine: &mut Engine,
-    commands: Vec<Command>,
-    run: &Rc<Run>,
-) -> Result<Vec<Answer>, Stop> {
+fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<Vec<Answer>, Stop> {
     let (mut answers, mut bytes) = (Vec::new(), 0);
     for command in commands {
         let answer = match command {
             Command::Call(call) if call.is_script() => {
-                Answer::Value((interpreter.run)(engine, &call, run)?.packed())
+                Answer::Value(calls::run(engine, &call, run)?.packed())
             }
             command => match run.execute(Batch::of(command))? {
                 Reply::Answers(mut one) => one.swap_remove(0),

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use super::host::{Mode, Oom};
 use super::*;
 use crate::types::Words;
 use crate::types::tests::{Keys, show};

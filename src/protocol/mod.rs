@@ -12,7 +12,8 @@
 //! | [`text`] | a command per line | `src/docs/text.md` |
 //! | [`peer`] | what nodes send to each other, on a port of its own | the module |
 //!
-//! Through [`calls`], the binary protocol and HTTP also have the commands of Redis.
+//! The commands of Redis are in `commands`. The codec for RESP passes their words to a session of
+//! that module, and through [`calls`] so do the binary protocol and HTTP.
 //!
 //! A [`Codec`] is the server's side of one connection. It turns bytes into [`Request`]s, and
 //! [`Reply`]s into bytes. Replies come in the order of the requests. How a reply is written can
@@ -27,14 +28,11 @@
 
 pub mod binary;
 pub mod calls;
-pub mod denial_log;
 pub mod http;
-pub mod node_context;
 #[cfg(feature = "server")]
 pub mod peer;
 pub mod plain_lines;
 pub mod resp;
-pub mod slow_log;
 #[cfg(test)]
 mod tests;
 pub mod text;
@@ -44,39 +42,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 use crate::acl::{Calls, User};
+use crate::commands::Action;
+pub use crate::commands::context::limits::Limits;
+pub use crate::commands::context::protocol::Protocol;
+pub use crate::commands::context::{denial_log, node_context, slow_log};
 use crate::encoding::Malformed;
 use crate::request::{Expected, Reply, Request};
 use node_context::{NoNode, NodeContext};
-
-/// The largest sizes of requests and replies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
-    /// The name of a key.
-    pub key_bytes: usize,
-    /// A value.
-    pub value_bytes: usize,
-    /// The name or address of a node.
-    pub name_bytes: usize,
-    /// Number of commands in a batch, and of guards in a batch.
-    pub batch_commands: usize,
-    /// A whole request.
-    pub request_bytes: usize,
-    /// A whole reply. A larger one is replaced by an error.
-    pub reply_bytes: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            key_bytes: 64 << 10,
-            value_bytes: 16 << 20,
-            name_bytes: 1 << 10,
-            batch_commands: 10_000,
-            request_bytes: 32 << 20,
-            reply_bytes: 64 << 20,
-        }
-    }
-}
 
 impl Limits {
     /// Returns an error if `size` is over `limit`. `what` names the field in that error.
@@ -130,6 +102,18 @@ pub enum Decoded {
     DelayedReply(Duration, Bytes),
     /// Gets no reply.
     NoReply,
+}
+
+impl From<Action> for Decoded {
+    #[inline]
+    fn from(action: Action) -> Self {
+        match action {
+            Action::Request(request) => Self::Request(request),
+            Action::Reply(reply) => Self::EncodedReply(reply),
+            Action::DelayedReply(after, reply) => Self::DelayedReply(after, reply),
+            Action::NoReply => Self::NoReply,
+        }
+    }
 }
 
 /// The server's side of one connection.
@@ -226,34 +210,6 @@ pub trait Codec {
 
     /// Appends a last message to the client, before an error closes the connection.
     fn farewell(&mut self, _error: &ProtocolError, _output: &mut BytesMut) {}
-}
-
-/// A protocol for clients.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Protocol {
-    /// The native protocol: [`binary`].
-    Binary,
-    /// Redis' protocol: [`resp`].
-    Resp,
-    /// HTTP/1.0 and HTTP/1.1: [`http`].
-    Http,
-    /// A command per line: [`text`].
-    Text,
-}
-
-impl Protocol {
-    /// All protocols.
-    pub const ALL: [Self; 4] = [Self::Binary, Self::Resp, Self::Http, Self::Text];
-
-    /// The name in logs and metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Binary => "binary",
-            Self::Resp => "resp",
-            Self::Http => "http",
-            Self::Text => "text",
-        }
-    }
 }
 
 /// What the first bytes of a connection tell.

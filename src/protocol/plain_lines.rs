@@ -6,7 +6,7 @@
 //! line it needs no search.
 
 use super::text::MAX_LINE_BYTES;
-use super::{Protocol, is_request_line, resp};
+use super::{Protocol, is_request_line};
 
 /// The protocol of a connection that sends only lines that both protocols know.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -74,7 +74,7 @@ impl LineScanner {
             } else if !is_among(word, &SHARED_WRITES) && !is_among(word, &OTHER_SHARED_WORDS) {
                 return match is_first && is_request_line(line) {
                     true => Finding::Protocol(Protocol::Http),
-                    false if resp::is_command(word) => Finding::Protocol(Protocol::Resp),
+                    false if crate::commands::is_command(word) => Finding::Protocol(Protocol::Resp),
                     false => by_default,
                 };
             } else if setting == PlainLines::Redis {

@@ -10,6 +10,3 @@ pub mod pubsub;
 #[doc(hidden)]
 pub use crate::types::rdb::{export, file as rdb};
 pub use crate::types::{Call, Unblock};
-// SHIM
-pub(crate) use crate::types::hidden::{functions, import, outbox as shards};
-pub(crate) use crate::types::*;

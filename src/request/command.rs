@@ -317,7 +317,8 @@ impl Command {
             | Self::Clear { .. } => Format::V1,
             Self::Operation(operation) => operation.definition().format,
             Self::Many(_) => Format::V2,
-            Self::Call(_) | Self::ScanKind { .. } => Format::V3,
+            Self::Call(call) => call.definition().since,
+            Self::ScanKind { .. } => Format::V3,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()
             }

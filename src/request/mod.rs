@@ -16,11 +16,13 @@
 //!
 //! # Where to find what
 //!
+//! Some of these modules are written in `types/base`, because the value types need them too.
+//!
 //! | module | contents |
 //! |---|---|
 //! | [`command`], [`answer`] | the commands on keys, and their answers |
 //! | [`many`] | one command on up to a million keys |
-//! | [`call`], [`value`] | the commands of the value types, their replies, and **how to add one** |
+//! | [`call`], [`value`] | the commands of the value types, and their replies |
 //! | [`event`] | what applied entries have done, for waiters and subscribers |
 //! | [`notification`], [`tracking`] | keyspace notifications; the notes of CLIENT TRACKING |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |

@@ -165,7 +165,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         evidence: evidence_file::load_own(&config.data_dir).1,
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
-        interpreter: Some(crate::protocol::resp::interpreter(Some(super::system::uptime))),
+        interpreter: Some(crate::group::Interpreter::new(Some(super::system::uptime))),
         ..defaults
     }
 }

@@ -14,6 +14,9 @@ use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, FORMAT_1_PARTS, Reply, Request, Value, Verb,
     max_answer_bytes,
 };
+use crate::types::Script;
+use crate::types::hidden::outbox::slots_query;
+use crate::types::hidden::scripts::NewText;
 
 /// A node remembers this many scripts as stored in all shards.
 const MAX_SCRIPTS: usize = 256;
@@ -114,7 +117,7 @@ async fn with_slots(
 ) -> Outcome<(Answer, (Slots, Slots))> {
     let mut request = request.clone();
     if let Request::Run { batch, .. } = &mut request {
-        batch.commands.push(Command::Call(Call::internal([&b"_slots"[..]])));
+        batch.commands.push(Command::Call(slots_query()));
     }
     let mut answers = answers_of(cx.send(shard, request).await?)?;
     let slots = result_of(&answers).ok_or_else(unknown)?;
@@ -211,8 +214,9 @@ pub async fn change_common(cx: &Cx, request: Request, is_cluster_client: bool) -
     // A cluster client loads a library on every master, so the same text may come again.
     if let (Request::Run { batch, .. }, Change::Common(.., bytes)) = (&request, &common)
         && let [Command::Call(call)] = &batch.commands[..]
-        && let (true, 3, "function|load") =
-            (is_cluster_client, call.words().len(), call.declaration().name)
+        && is_cluster_client
+        && call.definition().script() == Some(Script::LoadLibrary)
+        && call.words().len() == 3
         && !has_succeeded(&reply)
         && memchr::memmem::find(bytes, &call.words()[2]).is_some()
     {
@@ -237,18 +241,19 @@ pub async fn spread_scripts(cx: &Cx, request: Request, place: Place, calls: Vec<
     let cx = Cx { deadline: Some(cx.now() + patience), ..cx.as_node() };
     let send = async |to, call: &Call| cx.send(to, Request::run(Command::Call(call.clone()))).await;
     for call in calls.into_iter().filter(|_| reply != Reply::GuardFailed) {
-        let copy = match script_of(&call) {
+        let copy = match NewText::of(&call) {
             None => {
                 cx.net().scripts.clear();
                 call
             }
-            Some((digest, text, way)) => {
+            Some(text) => {
+                let digest = text.digest();
                 // A text that doesn't compile isn't stored.
                 let stored = send(at, &Call::internal([b"_hasscript", digest.as_bytes()])).await;
                 if stored != Ok(Reply::Answers(vec![Answer::Value(Value::Integer(1))])) {
                     continue;
                 }
-                Call::internal([b"_putscript", digest.as_bytes(), text, way])
+                text.copy(digest.as_bytes())
             }
         };
         all(shards(&cx).into_iter().filter(|&it| it != at).map(|it| send(it, &copy))).await;
@@ -259,14 +264,4 @@ pub async fn spread_scripts(cx: &Cx, request: Request, place: Place, calls: Vec<
         scripts.insert(String::from_utf8_lossy(&copy.words()[1]).into_owned());
     }
     Ok(reply)
-}
-
-/// The digest and the text of the script that a call stores, and the way in which it does.
-pub fn script_of(call: &Call) -> Option<(String, &[u8], &'static [u8])> {
-    let (text, way) = match call.declaration().name {
-        "eval" | "eval_ro" => (&call.words()[1], b"eval"),
-        "script|load" => (&call.words()[2], b"load"),
-        _ => return None,
-    };
-    Some((sha1_smol::Sha1::from(text).digest().to_string(), text, way))
 }

@@ -6,16 +6,16 @@ use super::net::{Net, unreachable};
 use super::task::{Cx, Outcome, Task, refused};
 use super::{compound, import};
 use crate::acl::{Calls, Claim};
+use crate::commands;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::sharding::moves::slot_at;
 use crate::group::requests::pending::PendingRequest;
 use crate::request::call::pubsub::{Changes, Topic, changes_of, is_replicated};
 use crate::request::sentinel::host_and_port;
 use crate::request::shards::{CROSSSLOT, Place, SLOTS, ShardId};
-use crate::request::{Batch, Call, Category, Command, Consistency, Reply, Request, SecurityChange};
-
-/// The commands that are split if their keys are in several slots.
-const SPLIT: [&str; 6] = ["mget", "mset", "del", "unlink", "exists", "touch"];
+use crate::request::{Batch, Call, Command, Consistency, Reply, Request, SecurityChange};
+use crate::types::Route;
+use crate::types::hidden::scripts::NewText;
 
 /// What the way of a request depends on, besides the map.
 #[derive(Debug, Default)]
@@ -62,6 +62,21 @@ fn reply_to<T: Clone + 'static>(
 ) -> Way {
     let copy = it.clone();
     task(async |cx| work(cx, copy).await.map(Finish::Reply))
+}
+
+/// The route in the row of the one command of Redis that a client has called. A transaction, and a
+/// request of another protocol, go by their keys.
+fn route_of(claim: &Claim) -> Route {
+    let Calls::One(command) = claim.calls else { return Route::ByKeys };
+    commands::facts_of(command).map_or(Route::ByKeys, |facts| facts.route)
+}
+
+/// Whether the other shards have to repeat what a call does to the stored scripts.
+fn changes_scripts(net: &Net, call: &Call) -> bool {
+    match NewText::of(call) {
+        Some(text) => text.is_loaded || !net.scripts.contains(&text.digest()),
+        None => call.definition().route == Route::FlushScripts,
+    }
 }
 
 /// Whether a topic concerns the node's own shard, as keyspace notifications do.
@@ -120,7 +135,7 @@ impl Client {
             && batch.commands.iter().all(counts)
             && match claim.calls {
                 _ if self.knows_slots || batch.commands.is_empty() => true,
-                Calls::One(command) => command.name != "dbsize",
+                Calls::One(_) => route_of(claim) != Route::Count,
                 Calls::Many(_) => false,
                 _ => consistency == Consistency::Stale && batch.commands[0].database() == Some(0),
             }
@@ -152,11 +167,13 @@ impl Client {
         if let Some([old, _]) = batch.commands.first().and_then(step_of) {
             let old = old.to_vec().into();
             return reply_to(batch, async |cx, it| import::step(cx, it, old).await);
-        } else if matches!(claim.calls, Calls::One(it) if it.name == "import|state") {
-            return reply_to(&(), async |cx, ()| import::state(cx).await);
-        } else if matches!(claim.calls, Calls::One(it) if it.name == "config|set") {
-            return Way::To(net.own, None);
-        } else if let Some(changes) = changes_of(request).filter(|_| !net.standing.is_first()) {
+        }
+        match route_of(claim) {
+            Route::ImportState => return reply_to(&(), async |cx, ()| import::state(cx).await),
+            Route::OwnShard => return Way::To(net.own, None),
+            _ => {}
+        }
+        if let Some(changes) = changes_of(request).filter(|_| !net.standing.is_first()) {
             return match changes.into_iter().partition::<Changes, _>(|it| is_own(&it.0)) {
                 (_, others) if others.is_empty() => Way::To(net.own, None),
                 (own, _) if own.is_empty() => Way::To(net.standing.first, None),
@@ -169,15 +186,9 @@ impl Client {
             Way::To(shard, slot) => (shard, slot),
             way => return way,
         };
-        let is_new = |call: &&Call| match compound::script_of(call) {
-            Some((digest, _, way)) => way == b"load" || !net.scripts.contains(&digest),
-            None => call.declaration().name == "script|flush",
-        };
-        let scripts = Vec::from_iter(calls.clone().filter(is_new).cloned());
-        let changes_functions = |it: &Call| {
-            it.declaration().name.starts_with("function|")
-                && it.declaration().is_in(Category::Write)
-        };
+        let scripts = calls.clone().filter(|call| changes_scripts(net, call));
+        let scripts = Vec::from_iter(scripts.cloned());
+        let changes_functions = |call: &Call| call.definition().route == Route::EveryShard;
         if let Some(way) = self.introduction(net, request, shard) {
             way
         } else if let Some((call, _)) = claim.blocking_call(request).filter(|_| !self.has_ids)
@@ -232,7 +243,7 @@ impl Client {
                     })
                 })
             }
-            (_, Calls::One(it)) if SPLIT.contains(&it.name) && !is_stamped && !self.knows_slots => {
+            _ if route_of(claim) == Route::Split && !is_stamped && !self.knows_slots => {
                 reply_to(batch, compound::split)
             }
             _ => Way::Refused(refused(CROSSSLOT)),

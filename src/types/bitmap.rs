@@ -12,7 +12,9 @@ use std::ops::Range;
 
 use super::base::data::{Content, Data, Object, Outcome};
 use super::base::declaration::Access;
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::key::GROWN_VALUE_BYTES;
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
@@ -23,22 +25,34 @@ use crate::encoding::parse_i64;
 use bits::Bits;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "bitmap"
     /// Counts the bits that are 1.
-    "bitcount" -2 PLAIN [Read Bitmap] [READ.at(1)] => Query(bitcount);
+    "BITCOUNT key [start end [BYTE | BIT]]"
+    "bitcount" -2 [] [Read Bitmap] [READ.at(1)] => Query(bitcount);
     /// Reads, writes and increments integers of any width in a string.
-    "bitfield" -2 GROWS [Write Bitmap] [MODIFY.at(1).without(&["SET", "INCRBY"], Access::READ)] =>
-        Change(bitfield), size: |words| size(parse_steps(words).map(|steps| needed_len(&steps)));
+    "BITFIELD key [<GET encoding offset | SET encoding offset value | INCRBY encoding offset \
+     increment | OVERFLOW <WRAP | SAT | FAIL>> ...]"
+    "bitfield" -2 [GROWS] [Write Bitmap] [MODIFY.at(1).without(&["SET", "INCRBY"], Access::READ)] =>
+        Change(bitfield), size: |words| size(parse_steps(words).map(|steps| needed_len(&steps))),
+        event: Some("setbit");
     /// Reads integers of any width from a string.
-    "bitfield_ro" -2 PLAIN [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
+    "BITFIELD_RO key [GET encoding offset ...]"
+    "bitfield_ro" -2 [] [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
     /// Stores the AND, OR or XOR of strings, or the NOT of one.
-    "bitop" -4 STORES [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] => Change(bitop);
+    "BITOP <AND | OR | XOR | NOT> destination key [key ...]"
+    "bitop" -4 [GROWS STORES] [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] => Change(bitop),
+        event: Some("set");
     /// Returns the offset of the first 0 or 1.
-    "bitpos" -3 PLAIN [Read Bitmap] [READ.at(1)] => Query(bitpos);
+    "BITPOS key bit [start [end [BYTE | BIT]]]"
+    "bitpos" -3 [] [Read Bitmap] [READ.at(1)] => Query(bitpos);
     /// Returns the bit at an offset.
-    "getbit" 3 PLAIN [Read Bitmap Fast] [READ.at(1)] => Query(getbit);
+    "GETBIT key offset"
+    "getbit" 3 [] [Read Bitmap Fast] [READ.at(1)] => Query(getbit);
     /// Writes the bit at an offset, and returns the old one.
-    "setbit" 4 GROWS [Write Bitmap] [MODIFY.at(1)] =>
+    "SETBIT key offset value"
+    "setbit" 4 [GROWS] [Write Bitmap] [MODIFY.at(1)] =>
         Change(setbit), size: |words| size(parse_offset(&words[2], 1).map(|at| at / 8 + 1));
 }
 

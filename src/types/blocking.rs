@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::{Blocking, Code, commands};
+use super::base::definition::Code::Change;
+use super::base::definition::{Blocking, Definition};
+use super::base::facts::commands;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
 use super::base::words::Words;
@@ -15,31 +17,43 @@ use crate::collection::Kind::{self, List, SortedSet};
 use crate::mutants::{self, Mutant};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "list"
     /// Waits for an element, and moves it from an end of one list to an end of another.
-    "blmove" 6 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
+    "BLMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout"
+    "blmove" 6 [GROWS] [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
         Change(|words, data| run_plain(words, data, 1..5)), blocking: ON_SOURCE, uses_reserve: true;
     /// Waits until one of several lists has elements, and removes and returns some.
-    "blmpop" -5 PLAIN [Write List Blocking] [TAKE.counted(2, 1)] =>
-        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_LISTS;
+    "BLMPOP timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"
+    "blmpop" -5 [] [Write List Blocking] [TAKE.counted(2, 1)] =>
+        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_LISTS,
+        returns: Some(Words::popped_by_option);
     /// Waits until one of several lists has elements, and removes and returns its first.
-    "blpop" -3 PLAIN [Write List Blocking] [TAKE.all_but_last(1)] =>
+    "BLPOP key [key ...] timeout"
+    "blpop" -3 [] [Write List Blocking] [TAKE.all_but_last(1)] =>
         Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
     /// Waits until one of several lists has elements, and removes and returns its last.
-    "brpop" -3 PLAIN [Write List Blocking] [TAKE.all_but_last(1)] =>
+    "BRPOP key [key ...] timeout"
+    "brpop" -3 [] [Write List Blocking] [TAKE.all_but_last(1)] =>
         Change(|words, data| pop(words, data, List)), blocking: ON_LISTS;
     /// Waits for an element, and moves it from the back of one list to the front of another.
-    "brpoplpush" 4 GROWS [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
+    "BRPOPLPUSH source destination timeout"
+    "brpoplpush" 4 [GROWS] [Write List Blocking] [TAKE.at(1), EXTEND.at(2)] =>
         Change(|words, data| run_plain(words, data, 1..3)), blocking: ON_SOURCE, uses_reserve: true;
     group "sorted-set"
     /// Waits until one of several sorted sets has members, and removes and returns some.
-    "bzmpop" -5 PLAIN [Write SortedSet Blocking] [TAKE.counted(2, 1)] =>
-        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_SORTED_SETS;
+    "BZMPOP timeout numkeys key [key ...] <MIN | MAX> [COUNT count]"
+    "bzmpop" -5 [] [Write SortedSet Blocking] [TAKE.counted(2, 1)] =>
+        Change(|words, data| run_plain(words, data, 2..words.len())), blocking: ON_SORTED_SETS,
+        returns: Some(Words::popped_by_option);
     /// Waits until one of several sorted sets has members, and removes and returns its highest.
-    "bzpopmax" -3 PLAIN [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
+    "BZPOPMAX key [key ...] timeout"
+    "bzpopmax" -3 [] [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
         Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
     /// Waits until one of several sorted sets has members, and removes and returns its lowest.
-    "bzpopmin" -3 PLAIN [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
+    "BZPOPMIN key [key ...] timeout"
+    "bzpopmin" -3 [] [Write SortedSet Fast Blocking] [TAKE.all_but_last(1)] =>
         Change(|words, data| pop(words, data, SortedSet)), blocking: ON_SORTED_SETS;
 }
 
@@ -74,7 +88,7 @@ pub(super) fn check_timeout(ms: i64, unix_ms: u64) -> Outcome<u64> {
 fn run_plain(words: &Words, data: &mut Data, arguments: Range<usize>) -> Outcome {
     timeout_ms(words, data.unix_ms())?;
     let plain = Words::of([&words[0][1..]].into_iter().chain(arguments.map(|i| &words[i])));
-    let Some(Code::Change(change)) = find(&plain).map(|it| it.code) else { return Err(SYNTAX) };
+    let Some(Change(change)) = find(&plain).map(|it| it.code) else { return Err(SYNTAX) };
     change(&plain, data)
 }
 

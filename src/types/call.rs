@@ -8,6 +8,7 @@ use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
 use super::base::definition::{Code, Definition};
 use super::base::event::Events;
+use super::base::facts::Flags;
 use super::base::key::{DATABASES, HIDDEN, Key};
 use super::base::notices;
 use super::base::syntax::{CommandError, wrong_arity};
@@ -38,7 +39,11 @@ impl Call {
     /// Makes a call on the keys of database `db`. Its arguments are checked when it runs.
     pub fn parse(db: u8, words: &[impl AsRef<[u8]>]) -> Result<Self, CommandError> {
         let call = Self::new(db, true, Words::of(words.iter().map(AsRef::as_ref)))?;
-        if call.definition().is_internal() { Err("ERR unknown command".into()) } else { Ok(call) }
+        if call.definition().has(Flags::INTERNAL) {
+            Err("ERR unknown command".into())
+        } else {
+            Ok(call)
+        }
     }
 
     /// Makes a call that a node needs for itself.
@@ -46,8 +51,18 @@ impl Call {
         Self::new(0, true, Words::of(words.into_iter())).expect("the command is declared")
     }
 
+    /// Makes a call of compact words.
     pub(crate) fn new(db: u8, resp3: bool, words: Words) -> Result<Self, CommandError> {
-        let definition = find(&words).ok_or("ERR unknown command")?;
+        Self::of(find(&words).ok_or("ERR unknown command")?, db, resp3, words)
+    }
+
+    /// Makes a call of compact words whose command is known already.
+    pub(crate) fn of(
+        definition: &'static Definition,
+        db: u8,
+        resp3: bool,
+        words: Words,
+    ) -> Result<Self, CommandError> {
         let declaration = &definition.declaration;
         if !declaration.fits(words.len()) {
             return Err(wrong_arity(declaration.name));
@@ -92,7 +107,7 @@ impl Call {
 
     /// Whether the call needs Lua.
     pub fn is_script(&self) -> bool {
-        matches!(self.0.definition.code, Code::Script(()))
+        self.0.definition.script().is_some()
     }
 
     /// Whether the reply has the shape of RESP3.
@@ -159,10 +174,10 @@ impl Call {
         let result = spent.and_then(|()| match self.0.definition.code {
             Code::Query(query) => query(words, &data),
             Code::Change(change) => change(words, &mut data),
-            Code::Script(()) => Err("ERR only the leader runs scripts".into()),
+            Code::Lua(_) => Err("ERR only the leader runs scripts".into()),
         });
         if result.is_ok() {
-            notices::record(&mut data, self.declaration().name, self.keys());
+            notices::record(&mut data, self.0.definition, self.keys());
         }
         let reply = result.map_or_else(|error| Value::Error(error.0.into_owned()), Value::packed);
         data.finish(reply, budget)

@@ -7,7 +7,9 @@
 mod earth;
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
 use super::base::words::Words;
@@ -17,34 +19,54 @@ use crate::collection::Rows;
 use earth::{Point, Shape};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "geo"
     /// Adds members with their positions, or moves them.
-    "geoadd" -5 GROWS [Write Geo] [UPDATE.at(1)] => Change(geoadd);
+    "GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]"
+    "geoadd" -5 [GROWS] [Write Geo] [UPDATE.at(1)] => Change(geoadd);
     /// Measures how far two members are apart.
-    "geodist" -4 PLAIN [Read Geo] [READ.at(1)] => Query(geodist);
+    "GEODIST key member1 member2 [M | KM | FT | MI]"
+    "geodist" -4 [] [Read Geo] [READ.at(1)] => Query(geodist);
     /// Returns the positions of members as geohashes.
-    "geohash" -2 PLAIN [Read Geo] [READ.at(1)] => Query(geohash);
+    "GEOHASH key [member ...]"
+    "geohash" -2 [] [Read Geo] [READ.at(1)] => Query(geohash);
     /// Returns the positions of members in degrees.
-    "geopos" -2 PLAIN [Read Geo] [READ.at(1)] => Query(geopos);
+    "GEOPOS key [member ...]"
+    "geopos" -2 [] [Read Geo] [READ.at(1)] => Query(geopos);
     /// Returns or stores the members near a position.
-    "georadius" -6 STORES [Write Geo]
+    "GEORADIUS key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
+    "georadius" -6 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 6), REPLACE.after("STOREDIST", 6)] =>
-        Change(|words, data| store(words, data, Form::Position));
+        Change(|words, data| store(words, data, Form::Position)), event: Some("georadiusstore");
     /// Returns the members near a position.
-    "georadius_ro" -6 PLAIN [Read Geo] [READ.at(1)] =>
+    "GEORADIUS_RO key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] \
+     [WITHHASH] [COUNT count [ANY]] [ASC | DESC]"
+    "georadius_ro" -6 [] [Read Geo] [READ.at(1)] =>
         Query(|words, data| Search::parse(words, data, Form::Position, false)?.reply(data));
     /// Returns or stores the members near a member.
-    "georadiusbymember" -5 STORES [Write Geo]
+    "GEORADIUSBYMEMBER key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+     [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]"
+    "georadiusbymember" -5 [GROWS STORES] [Write Geo]
         [READ.at(1), REPLACE.after("STORE", 5), REPLACE.after("STOREDIST", 5)] =>
-        Change(|words, data| store(words, data, Form::Member));
+        Change(|words, data| store(words, data, Form::Member)), event: Some("georadiusstore");
     /// Returns the members near a member.
-    "georadiusbymember_ro" -5 PLAIN [Read Geo] [READ.at(1)] =>
+    "GEORADIUSBYMEMBER_RO key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] \
+     [COUNT count [ANY]] [ASC | DESC]"
+    "georadiusbymember_ro" -5 [] [Read Geo] [READ.at(1)] =>
         Query(|words, data| Search::parse(words, data, Form::Member, false)?.reply(data));
     /// Returns the members in a circle or a box.
-    "geosearch" -7 PLAIN [Read Geo] [READ.at(1)] =>
+    "GEOSEARCH key <FROMMEMBER member | FROMLONLAT longitude latitude> <BYRADIUS radius <M | KM \
+     | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] [COUNT count [ANY]] \
+     [WITHCOORD] [WITHDIST] [WITHHASH]"
+    "geosearch" -7 [] [Read Geo] [READ.at(1)] =>
         Query(|words, data| Search::parse(words, data, Form::Options, false)?.reply(data));
     /// Stores the members in a circle or a box.
-    "geosearchstore" -8 STORES [Write Geo] [REPLACE.at(1), READ.at(2)] =>
+    "GEOSEARCHSTORE destination source <FROMMEMBER member | FROMLONLAT longitude latitude> \
+     <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI>> [ASC | DESC] \
+     [COUNT count [ANY]] [STOREDIST]"
+    "geosearchstore" -8 [GROWS STORES] [Write Geo] [REPLACE.at(1), READ.at(2)] =>
         Change(|words, data| store(words, data, Form::Options));
 }
 

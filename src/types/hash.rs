@@ -22,7 +22,9 @@ pub(crate) use field::put_shifted;
 
 use super::base::data::{Data, Outcome};
 use super::base::decimal::Decimal;
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::members::{Page, random_count, random_positions};
 use super::base::reply::{count, ok};
 use super::base::syntax::wrong_arity;
@@ -35,80 +37,112 @@ use expiry::{EX, EXAT, PX, PXAT, has_absolute_option, hexpire, httl};
 use field::{edit_to_add, find, live_len, put, remove, serial, spend_values};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "hash"
     /// Removes fields from a hash.
-    "hdel" -3 PLAIN [Write Hash Fast] [DELETE_IF.at(1)] => Change(hdel);
+    "HDEL key field [field ...]"
+    "hdel" -3 [] [Write Hash Fast] [DELETE_IF.at(1)] => Change(hdel);
     /// Says whether a hash has a field.
-    "hexists" 3 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+    "HEXISTS key field"
+    "hexists" 3 [] [Read Hash Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(named_value(words, data)?.is_some())));
     /// Gives fields a TTL in seconds.
-    "hexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+    "HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
+    "hexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, EX)), uses_reserve: true;
     /// Gives fields a deadline in seconds since 1970.
-    "hexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+    "HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
+    "hexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, EXAT)),
         has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in seconds since 1970.
-    "hexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
+    "HEXPIRETIME key FIELDS numfields field [field ...]"
+    "hexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
         Query(|words, data| httl(words, data, EXAT));
     /// Returns the value of a field.
-    "hget" 3 PLAIN [Read Hash Fast] [READ.at(1)] =>
+    "HGET key field"
+    "hget" 3 [] [Read Hash Fast] [READ.at(1)] =>
         Query(|words, data| data.bulk(named_value(words, data)?));
     /// Returns all fields of a hash with their values.
-    "hgetall" 2 PLAIN [Read Hash] [READ.at(1)] =>
+    "HGETALL key"
+    "hgetall" 2 [] [Read Hash] [READ.at(1)] =>
         Query(|words, data| data.map(all_fields(words, data)?.map(Field::pair)));
     /// Removes fields and returns their values.
-    "hgetdel" -5 PLAIN [Write Hash Fast] [TAKE.at(1)] => Change(expiry::hgetdel);
+    "HGETDEL key FIELDS numfields field [field ...]"
+    "hgetdel" -5 [] [Write Hash Fast] [TAKE.at(1)] => Change(expiry::hgetdel);
     /// Returns the values of fields, and can change their TTL.
-    "hgetex" -5 PLAIN [Write Hash Fast] [MODIFY.at(1)] =>
+    "HGETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+     | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]"
+    "hgetex" -5 [] [Write Hash Fast] [MODIFY.at(1)] =>
         Change(expiry::hgetex), has_absolute_deadline: has_absolute_option, uses_reserve: true;
     /// Adds an integer to the value of a field.
-    "hincrby" 4 GROWS [Write Hash Fast] [MODIFY.at(1)] => Change(hincrby);
+    "HINCRBY key field increment"
+    "hincrby" 4 [GROWS] [Write Hash Fast] [MODIFY.at(1)] => Change(hincrby);
     /// Adds a decimal number to the value of a field.
-    "hincrbyfloat" 4 GROWS [Write Hash Fast] [MODIFY.at(1)] => Change(hincrbyfloat);
+    "HINCRBYFLOAT key field increment"
+    "hincrbyfloat" 4 [GROWS] [Write Hash Fast] [MODIFY.at(1)] => Change(hincrbyfloat);
     /// Returns the names of all fields.
-    "hkeys" 2 PLAIN [Read Hash] [READ.at(1)] =>
+    "HKEYS key"
+    "hkeys" 2 [] [Read Hash] [READ.at(1)] =>
         Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.name)));
     /// Counts the fields of a hash.
-    "hlen" 2 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+    "HLEN key"
+    "hlen" 2 [] [Read Hash Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(live_len(data.get(&words[1], Hash)?, data.now_ms))));
     /// Returns the values of several fields.
-    "hmget" -3 PLAIN [Read Hash Fast] [READ.at(1)] => Query(hmget);
+    "HMGET key field [field ...]"
+    "hmget" -3 [] [Read Hash Fast] [READ.at(1)] => Query(hmget);
     /// Writes fields like HSET, but replies OK.
-    "hmset" -4 GROWS [Write Hash Fast] [UPDATE.at(1)] =>
-        Change(|words, data| hset(words, data).map(|_| ok()));
+    "HMSET key field value [field value ...]"
+    "hmset" -4 [GROWS] [Write Hash Fast] [UPDATE.at(1)] =>
+        Change(|words, data| hset(words, data).map(|_| ok())), event: Some("hset");
     /// Removes the TTL of fields.
-    "hpersist" -5 PLAIN [Write Hash Fast] [UPDATE.at(1)] => Change(expiry::hpersist);
+    "HPERSIST key FIELDS numfields field [field ...]"
+    "hpersist" -5 [] [Write Hash Fast] [UPDATE.at(1)] => Change(expiry::hpersist);
     /// Gives fields a TTL in milliseconds.
-    "hpexpire" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+    "HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
+    "hpexpire" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, PX)), uses_reserve: true;
     /// Gives fields a deadline in milliseconds since 1970.
-    "hpexpireat" -6 PLAIN [Write Hash Fast] [UPDATE.at(1)] =>
+    "HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]"
+    "hpexpireat" -6 [] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(|words, data| hexpire(words, data, PXAT)),
         has_absolute_deadline: |words| words.at_least(2, 1).is_some(), uses_reserve: true;
     /// Returns the deadlines of fields in milliseconds since 1970.
-    "hpexpiretime" -5 PLAIN [Read Hash Fast] [READ.at(1)] =>
+    "HPEXPIRETIME key FIELDS numfields field [field ...]"
+    "hpexpiretime" -5 [] [Read Hash Fast] [READ.at(1)] =>
         Query(|words, data| httl(words, data, PXAT));
     /// Returns the milliseconds until fields expire.
-    "hpttl" -5 PLAIN [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, PX));
+    "HPTTL key FIELDS numfields field [field ...]"
+    "hpttl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, PX));
     /// Returns random fields.
-    "hrandfield" -2 PLAIN [Read Hash] [READ.at(1)] => Query(hrandfield);
+    "HRANDFIELD key [count [WITHVALUES]]"
+    "hrandfield" -2 [] [Read Hash] [READ.at(1)] => Query(hrandfield), repeats: true;
     /// Returns the fields of a hash in several steps.
-    "hscan" -3 PLAIN [Read Hash] [READ.at(1)] => Query(hscan);
+    "HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]"
+    "hscan" -3 [] [Read Hash] [READ.at(1)] => Query(hscan);
     /// Writes fields, and counts the new ones.
-    "hset" -4 GROWS [Write Hash Fast] [UPDATE.at(1)] => Change(hset);
+    "HSET key field value [field value ...]"
+    "hset" -4 [GROWS] [Write Hash Fast] [UPDATE.at(1)] => Change(hset);
     /// Writes fields with a TTL or on a condition.
-    "hsetex" -6 GROWS [Write Hash Fast] [UPDATE.at(1)] =>
+    "HSETEX key [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+     | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]"
+    "hsetex" -6 [GROWS] [Write Hash Fast] [UPDATE.at(1)] =>
         Change(expiry::hsetex), has_absolute_deadline: has_absolute_option;
     /// Writes a field if it is absent.
-    "hsetnx" 4 GROWS [Write Hash Fast] [EXTEND.at(1)] => Change(hsetnx);
+    "HSETNX key field value"
+    "hsetnx" 4 [GROWS] [Write Hash Fast] [EXTEND.at(1)] => Change(hsetnx), event: Some("hset");
     /// Counts the bytes in the value of a field.
-    "hstrlen" 3 PLAIN [Read Hash Fast] [INSPECT.at(1)] =>
+    "HSTRLEN key field"
+    "hstrlen" 3 [] [Read Hash Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(named_value(words, data)?.map_or(0, <[u8]>::len))));
     /// Returns the seconds until fields expire.
-    "httl" -5 PLAIN [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, EX));
+    "HTTL key FIELDS numfields field [field ...]"
+    "httl" -5 [] [Read Hash Fast] [READ.at(1)] => Query(|words, data| httl(words, data, EX));
     /// Returns the values of all fields.
-    "hvals" 2 PLAIN [Read Hash] [READ.at(1)] =>
+    "HVALS key"
+    "hvals" 2 [] [Read Hash] [READ.at(1)] =>
         Query(|words, data| data.list(all_fields(words, data)?.map(|field| field.value)));
 }
 

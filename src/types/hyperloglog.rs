@@ -14,7 +14,9 @@ use std::borrow::Cow;
 
 use super::base::data::{Content, Data, Outcome};
 use super::base::declaration::Access;
-use super::base::definition::{ALL_ROWS, commands};
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::{ALL_ROWS, Definition};
+use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::WRONG_TYPE;
 use super::base::value::Value;
@@ -22,15 +24,20 @@ use super::base::words::Words;
 use crate::collection::{Kind, joined_len};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "hyperloglog"
     /// Notes elements in a HyperLogLog.
-    "pfadd" -2 GROWS [Write HyperLogLog Fast] [EXTEND.at(1)] =>
+    "PFADD key [element ...]"
+    "pfadd" -2 [GROWS] [Write HyperLogLog Fast] [EXTEND.at(1)] =>
         Change(pfadd), size: |_| DENSE_BYTES as u64;
     /// Estimates the number of distinct elements in HyperLogLogs.
-    "pfcount" -2 PLAIN [Read HyperLogLog] [READ.rest(1, 1)] => Query(pfcount);
+    "PFCOUNT key [key ...]"
+    "pfcount" -2 [] [Read HyperLogLog] [READ.rest(1, 1)] => Query(pfcount);
     /// Adds the elements of other HyperLogLogs to the first.
-    "pfmerge" -2 GROWS [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
-        Change(pfmerge), size: |_| DENSE_BYTES as u64, visits: ALL_ROWS;
+    "PFMERGE destkey [sourcekey ...]"
+    "pfmerge" -2 [GROWS] [Write HyperLogLog] [MERGE.at(1), READ.rest(2, 1)] =>
+        Change(pfmerge), size: |_| DENSE_BYTES as u64, visits: ALL_ROWS, event: Some("pfadd");
 }
 
 impl Access {

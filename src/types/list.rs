@@ -10,7 +10,9 @@
 use std::ops::Range;
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::{ALL_ROWS, commands};
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::{ALL_ROWS, Definition};
+use super::base::facts::commands;
 use super::base::members::signed_count;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
@@ -21,49 +23,71 @@ use crate::collection::{Name, Row, Rows};
 use End::{Left, Right};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "list"
     /// Returns the element at an index.
-    "lindex" 3 PLAIN [Read List] [READ.at(1)] => Query(lindex);
+    "LINDEX key index"
+    "lindex" 3 [] [Read List] [READ.at(1)] => Query(lindex);
     /// Adds an element beside another.
-    "linsert" 5 GROWS [Write List] [EXTEND.at(1)] => Change(linsert), visits: ALL_ROWS;
+    "LINSERT key <BEFORE | AFTER> pivot element"
+    "linsert" 5 [GROWS] [Write List] [EXTEND.at(1)] => Change(linsert), visits: ALL_ROWS;
     /// Counts the elements of a list.
-    "llen" 2 PLAIN [Read List Fast] [INSPECT.at(1)] =>
+    "LLEN key"
+    "llen" 2 [] [Read List Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(data.get(&words[1], List)?.len())));
     /// Moves an element from an end of one list to an end of another.
-    "lmove" 5 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
+    "LMOVE source destination <LEFT | RIGHT> <LEFT | RIGHT>"
+    "lmove" 5 [GROWS] [Write List] [TAKE.at(1), EXTEND.at(2)] =>
         Change(|words, data| lmove(words, data, End::parse(words, 3)?, End::parse(words, 4)?)),
         uses_reserve: true;
     /// Removes and returns elements of the first list that has any.
-    "lmpop" -4 PLAIN [Write List] [TAKE.counted(1, 1)] => Change(lmpop);
+    "LMPOP numkeys key [key ...] <LEFT | RIGHT> [COUNT count]"
+    "lmpop" -4 [] [Write List] [TAKE.counted(1, 1)] => Change(lmpop),
+        returns: Some(Words::popped_by_option);
     /// Removes and returns the first elements.
-    "lpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Left));
+    "LPOP key [count]"
+    "lpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Left)),
+        returns: Some(Words::popped);
     /// Finds the indexes of an element.
-    "lpos" -3 PLAIN [Read List] [READ.at(1)] => Query(lpos);
+    "LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]"
+    "lpos" -3 [] [Read List] [READ.at(1)] => Query(lpos);
     /// Adds elements at the front of a list.
-    "lpush" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+    "LPUSH key element [element ...]"
+    "lpush" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
         Change(|words, data| push(words, data, Left));
     /// Adds elements at the front of a list that exists.
-    "lpushx" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| pushx(words, data, Left));
+    "LPUSHX key element [element ...]"
+    "lpushx" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| pushx(words, data, Left)), event: Some("lpush");
     /// Returns the elements between two indexes.
-    "lrange" 4 PLAIN [Read List] [READ.at(1)] => Query(lrange);
+    "LRANGE key start stop"
+    "lrange" 4 [] [Read List] [READ.at(1)] => Query(lrange);
     /// Removes the elements that equal a value.
-    "lrem" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
+    "LREM key count element"
+    "lrem" 4 [] [Write List] [DELETE_IF.at(1)] => Change(lrem), visits: ALL_ROWS;
     /// Replaces the element at an index.
-    "lset" 4 GROWS [Write List] [UPDATE.at(1)] => Change(lset);
+    "LSET key index element"
+    "lset" 4 [GROWS] [Write List] [UPDATE.at(1)] => Change(lset);
     /// Keeps only the elements between two indexes.
-    "ltrim" 4 PLAIN [Write List] [DELETE_IF.at(1)] => Change(ltrim);
+    "LTRIM key start stop"
+    "ltrim" 4 [] [Write List] [DELETE_IF.at(1)] => Change(ltrim);
     /// Removes and returns the last elements.
-    "rpop" -2 PLAIN [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right));
+    "RPOP key [count]"
+    "rpop" -2 [] [Write List Fast] [TAKE.at(1)] => Change(|words, data| pop(words, data, Right)),
+        returns: Some(Words::popped);
     /// Moves the last element of a list to the front of another.
-    "rpoplpush" 3 GROWS [Write List] [TAKE.at(1), EXTEND.at(2)] =>
+    "RPOPLPUSH source destination"
+    "rpoplpush" 3 [GROWS] [Write List] [TAKE.at(1), EXTEND.at(2)] =>
         Change(|words, data| lmove(words, data, Right, Left)), uses_reserve: true;
     /// Adds elements at the back of a list.
-    "rpush" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
+    "RPUSH key element [element ...]"
+    "rpush" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
         Change(|words, data| push(words, data, Right));
     /// Adds elements at the back of a list that exists.
-    "rpushx" -3 GROWS [Write List Fast] [EXTEND.at(1)] =>
-        Change(|words, data| pushx(words, data, Right));
+    "RPUSHX key element [element ...]"
+    "rpushx" -3 [GROWS] [Write List Fast] [EXTEND.at(1)] =>
+        Change(|words, data| pushx(words, data, Right)), event: Some("rpush");
 }
 
 /// The first position in a new list. Eight million pushes at either end fit into four bytes.

@@ -41,8 +41,10 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 pub use base::data::{Budget, Content, Context, Object, Slot};
-pub use base::definition::{Code, Definition, Memory};
-pub use base::words::Words;
+pub use base::definition::{Definition, Script};
+pub(crate) use base::facts::commands;
+pub use base::facts::{Facts, Flags, Route};
+pub use base::words::{Span, Spans, Words};
 pub use blocking::Unblock;
 pub use call::Call;
 #[cfg(feature = "server")]
@@ -52,10 +54,11 @@ pub(crate) use hash::put_shifted;
 
 /// Returns the commands that clients can call.
 pub fn definitions() -> impl Iterator<Item = &'static Definition> {
-    all().filter(|it| !it.is_internal())
+    all().filter(|it| !it.has(Flags::INTERNAL))
 }
 
-fn all() -> impl Iterator<Item = &'static Definition> {
+/// Returns all calls, the internal ones included.
+pub fn all() -> impl Iterator<Item = &'static Definition> {
     [
         bitmap::COMMANDS,
         blocking::COMMANDS,

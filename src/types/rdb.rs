@@ -24,7 +24,9 @@ use std::borrow::Cow;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 use super::base::data::{Data, Object, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::reply::ok;
 use super::base::syntax::{CommandError, SYNTAX};
 use super::base::value::Value;
@@ -32,12 +34,17 @@ use super::base::words::Words;
 use read::{Decoder, Part, Sink};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "generic"
     /// Returns the value of a key as a payload for RESTORE.
-    "dump" 2 PLAIN [Keyspace Read] [READ.at(1)] => Query(dump);
+    "DUMP key"
+    "dump" 2 [] [Keyspace Read] [READ.at(1)] => Query(dump);
     /// Sets a key to the value in a payload of DUMP.
-    "restore" -4 GROWS [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
-        size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline;
+    "RESTORE key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
+    "restore" -4 [GROWS] [Keyspace Write Dangerous] [REPLACE.at(1)] => Change(restore),
+        size: |words| most_restored(&words[3]) as u64, has_absolute_deadline: has_absolute_deadline,
+        creates_anew: true;
 }
 
 /// The codes for the types of values, with their encodings.

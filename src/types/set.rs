@@ -5,7 +5,9 @@
 //! ```
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::members::{Page, random_rows, signed_count};
 use super::base::reply::count;
 use super::base::syntax::SYNTAX;
@@ -15,50 +17,69 @@ use crate::collection::{Name, Row, Rows};
 use crate::encoding::parse_i64;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "set"
     /// Adds members to a set.
-    "sadd" -3 GROWS [Write Set Fast] [EXTEND.at(1)] => Change(sadd);
+    "SADD key member [member ...]"
+    "sadd" -3 [GROWS] [Write Set Fast] [EXTEND.at(1)] => Change(sadd);
     /// Counts the members of a set.
-    "scard" 2 PLAIN [Read Set Fast] [INSPECT.at(1)] =>
+    "SCARD key"
+    "scard" 2 [] [Read Set Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(data.get(&words[1], Set)?.len())));
     /// Returns the members of the first set that no other has.
-    "sdiff" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
+    "SDIFF key [key ...]"
+    "sdiff" -2 [] [Read Set] [READ.rest(1, 1)] =>
         Query(|words, data| combine(words, data, difference));
     /// Stores the members of the first set that no other has.
-    "sdiffstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+    "SDIFFSTORE destination key [key ...]"
+    "sdiffstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
         Change(|words, data| store(words, data, difference));
     /// Returns the members that all sets have.
-    "sinter" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
+    "SINTER key [key ...]"
+    "sinter" -2 [] [Read Set] [READ.rest(1, 1)] =>
         Query(|words, data| combine(words, data, intersection));
     /// Counts the members that all sets have.
-    "sintercard" -3 PLAIN [Read Set] [READ.counted(1, 1)] => Query(sintercard);
+    "SINTERCARD numkeys key [key ...] [LIMIT limit]"
+    "sintercard" -3 [] [Read Set] [READ.counted(1, 1)] => Query(sintercard);
     /// Stores the members that all sets have.
-    "sinterstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+    "SINTERSTORE destination key [key ...]"
+    "sinterstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
         Change(|words, data| store(words, data, intersection));
     /// Says whether a set has a member.
-    "sismember" 3 PLAIN [Read Set Fast] [INSPECT.at(1)] =>
+    "SISMEMBER key member"
+    "sismember" 3 [] [Read Set Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(has(data.get(&words[1], Set)?, &words[2]))));
     /// Returns all members of a set.
-    "smembers" 2 PLAIN [Read Set] [READ.at(1)] =>
+    "SMEMBERS key"
+    "smembers" 2 [] [Read Set] [READ.at(1)] =>
         Query(|words, data| data.set(members(data.get(&words[1], Set)?)));
     /// Says which of several members a set has.
-    "smismember" -3 PLAIN [Read Set Fast] [READ.at(1)] => Query(smismember);
+    "SMISMEMBER key member [member ...]"
+    "smismember" -3 [] [Read Set Fast] [READ.at(1)] => Query(smismember);
     /// Moves a member to another set.
-    "smove" 4 PLAIN [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove),
+    "SMOVE source destination member"
+    "smove" 4 [] [Write Set Fast] [TAKE.at(1), EXTEND.at(2)] => Change(smove),
         uses_reserve: true;
     /// Removes and returns random members.
-    "spop" -2 PLAIN [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true;
+    "SPOP key [count]"
+    "spop" -2 [] [Write Set Fast] [TAKE.at(1)] => Change(spop), draws: true,
+        returns: Some(Words::popped);
     /// Returns random members.
-    "srandmember" -2 PLAIN [Read Set] [READ.at(1)] => Query(srandmember);
+    "SRANDMEMBER key [count]"
+    "srandmember" -2 [] [Read Set] [READ.at(1)] => Query(srandmember), repeats: true;
     /// Removes members from a set.
-    "srem" -3 PLAIN [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
+    "SREM key member [member ...]"
+    "srem" -3 [] [Write Set Fast] [DELETE_IF.at(1)] => Change(srem);
     /// Returns the members of a set in several steps.
-    "sscan" -3 PLAIN [Read Set] [READ.at(1)] => Query(sscan);
+    "SSCAN key cursor [MATCH pattern] [COUNT count]"
+    "sscan" -3 [] [Read Set] [READ.at(1)] => Query(sscan);
     /// Returns the members of all sets.
-    "sunion" -2 PLAIN [Read Set] [READ.rest(1, 1)] =>
-        Query(|words, data| combine(words, data, union));
+    "SUNION key [key ...]"
+    "sunion" -2 [] [Read Set] [READ.rest(1, 1)] => Query(|words, data| combine(words, data, union));
     /// Stores the members of all sets.
-    "sunionstore" -3 STORES [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
+    "SUNIONSTORE destination key [key ...]"
+    "sunionstore" -3 [GROWS STORES] [Write Set] [REPLACE.at(1), READ.rest(2, 1)] =>
         Change(|words, data| store(words, data, union));
 }
 

@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use super::base::data::{Budget, Content, Data, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, WRONG_TYPE};
 use super::base::words::Words;
@@ -14,12 +16,19 @@ use super::{hash, list, set};
 use crate::collection::{Kind, Rows, joined, joined_len};
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "generic"
     /// Returns or stores the elements of a list, a set or a sorted set in order.
-    "sort" -2 STORES [Write Set SortedSet List Dangerous] [READ.at(1), REPLACE.after("STORE", 2)] =>
-        Change(sort), reads_other_keys: reads_other_keys, size: most_stored_by_get;
+    "SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA] \
+     [STORE destination]"
+    "sort" -2 [GROWS STORES] [Write Set SortedSet List Dangerous]
+        [READ.at(1), REPLACE.after("STORE", 2)] =>
+        Change(sort), reads_other_keys: reads_other_keys, size: most_stored_by_get,
+        event: Some("sortstore");
     /// Returns the elements of a list, a set or a sorted set in order.
-    "sort_ro" -2 PLAIN [Read Set SortedSet List Dangerous] [READ.at(1)] =>
+    "SORT_RO key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC | DESC] [ALPHA]"
+    "sort_ro" -2 [] [Read Set SortedSet List Dangerous] [READ.at(1)] =>
         Query(|words, data| Sort::parse(words, false)?.reply(data)), reads_other_keys: reads_other_keys;
 }
 

@@ -18,7 +18,9 @@ use smallvec::SmallVec;
 pub(super) use score::{NOT_A_FLOAT, Score, parse_score};
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::members::{Page, random_count, random_rows};
 use super::base::reply::count;
 use super::base::syntax::{SYNTAX, wrong_arity};
@@ -31,96 +33,135 @@ use combine::Operator::{Difference, Intersection, Union};
 use range::By;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "sorted-set"
     /// Adds members to a sorted set, or changes their scores.
-    "zadd" -4 GROWS [Write SortedSet Fast] [UPDATE.at(1)] =>
+    "ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]"
+    "zadd" -4 [GROWS] [Write SortedSet Fast] [UPDATE.at(1)] =>
         Change(|words, data| zadd(words, data, false));
     /// Counts the members of a sorted set.
-    "zcard" 2 PLAIN [Read SortedSet Fast] [INSPECT.at(1)] =>
+    "ZCARD key"
+    "zcard" 2 [] [Read SortedSet Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(len(data.get(&words[1], SortedSet)?))));
     /// Counts the members between two scores.
-    "zcount" 4 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+    "ZCOUNT key min max"
+    "zcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| range::zcount(words, data, By::Score));
     /// Returns the members of the first sorted set that no other has.
-    "zdiff" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+    "ZDIFF numkeys key [key ...] [WITHSCORES]"
+    "zdiff" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
         Query(|words, data| combine::list(words, data, Difference));
     /// Stores the members of the first sorted set that no other has.
-    "zdiffstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+    "ZDIFFSTORE destination numkeys key [key ...]"
+    "zdiffstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
         Change(|words, data| combine::store(words, data, Difference));
     /// Adds a number to the score of a member.
-    "zincrby" 4 GROWS [Write SortedSet Fast] [MODIFY.at(1)] =>
+    "ZINCRBY key increment member"
+    "zincrby" 4 [GROWS] [Write SortedSet Fast] [MODIFY.at(1)] =>
         Change(|words, data| zadd(words, data, true));
     /// Returns the members that all sorted sets have.
-    "zinter" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+    "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] \
+     [WITHSCORES]"
+    "zinter" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
         Query(|words, data| combine::list(words, data, Intersection));
     /// Counts the members that all sorted sets have.
-    "zintercard" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
+    "ZINTERCARD numkeys key [key ...] [LIMIT limit]"
+    "zintercard" -3 [] [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
     /// Stores the members that all sorted sets have.
-    "zinterstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+    "ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
+     | MIN | MAX>]"
+    "zinterstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
         Change(|words, data| combine::store(words, data, Intersection));
     /// Counts the members between two strings.
-    "zlexcount" 4 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+    "ZLEXCOUNT key min max"
+    "zlexcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| range::zcount(words, data, By::Member));
     /// Removes and returns members at one end of the first sorted set that exists.
-    "zmpop" -4 PLAIN [Write SortedSet] [TAKE.counted(1, 1)] => Change(zmpop);
+    "ZMPOP numkeys key [key ...] <MIN | MAX> [COUNT count]"
+    "zmpop" -4 [] [Write SortedSet] [TAKE.counted(1, 1)] => Change(zmpop),
+        returns: Some(Words::popped_by_option);
     /// Returns the scores of several members.
-    "zmscore" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] => Query(zmscore);
+    "ZMSCORE key member [member ...]"
+    "zmscore" -3 [] [Read SortedSet Fast] [READ.at(1)] => Query(zmscore);
     /// Removes and returns the members with the highest scores.
-    "zpopmax" -2 PLAIN [Write SortedSet Fast] [TAKE.at(1)] =>
-        Change(|words, data| zpop(words, data, Descending));
+    "ZPOPMAX key [count]"
+    "zpopmax" -2 [] [Write SortedSet Fast] [TAKE.at(1)] =>
+        Change(|words, data| zpop(words, data, Descending)), returns: Some(Words::popped);
     /// Removes and returns the members with the lowest scores.
-    "zpopmin" -2 PLAIN [Write SortedSet Fast] [TAKE.at(1)] =>
-        Change(|words, data| zpop(words, data, Ascending));
+    "ZPOPMIN key [count]"
+    "zpopmin" -2 [] [Write SortedSet Fast] [TAKE.at(1)] =>
+        Change(|words, data| zpop(words, data, Ascending)), returns: Some(Words::popped);
     /// Returns random members.
-    "zrandmember" -2 PLAIN [Read SortedSet] [READ.at(1)] => Query(zrandmember);
+    "ZRANDMEMBER key [count [WITHSCORES]]"
+    "zrandmember" -2 [] [Read SortedSet] [READ.at(1)] => Query(zrandmember), repeats: true;
     /// Returns the members between two ranks, scores or strings.
-    "zrange" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]"
+    "zrange" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, None));
     /// Returns the members between two strings.
-    "zrangebylex" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZRANGEBYLEX key min max [LIMIT offset count]"
+    "zrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, Some((By::Member, Ascending))));
     /// Returns the members between two scores.
-    "zrangebyscore" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]"
+    "zrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, Some((By::Score, Ascending))));
     /// Stores the members between two ranks, scores or strings.
-    "zrangestore" -5 STORES [Write SortedSet] [REPLACE.at(1), READ.at(2)] =>
+    "ZRANGESTORE destination source min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]"
+    "zrangestore" -5 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.at(2)] =>
         Change(range::zrangestore);
     /// Counts the members before a member.
-    "zrank" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+    "ZRANK key member [WITHSCORE]"
+    "zrank" -3 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| zrank(words, data, Ascending));
     /// Removes members from a sorted set.
-    "zrem" -3 PLAIN [Write SortedSet Fast] [DELETE_IF.at(1)] => Change(zrem);
+    "ZREM key member [member ...]"
+    "zrem" -3 [] [Write SortedSet Fast] [DELETE_IF.at(1)] => Change(zrem);
     /// Removes the members between two strings.
-    "zremrangebylex" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+    "ZREMRANGEBYLEX key min max"
+    "zremrangebylex" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
         Change(|words, data| range::zremrange(words, data, By::Member));
     /// Removes the members between two ranks.
-    "zremrangebyrank" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+    "ZREMRANGEBYRANK key start stop"
+    "zremrangebyrank" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
         Change(|words, data| range::zremrange(words, data, By::Rank));
     /// Removes the members between two scores.
-    "zremrangebyscore" 4 PLAIN [Write SortedSet] [DELETE_IF.at(1)] =>
+    "ZREMRANGEBYSCORE key min max"
+    "zremrangebyscore" 4 [] [Write SortedSet] [DELETE_IF.at(1)] =>
         Change(|words, data| range::zremrange(words, data, By::Score));
     /// Returns the members between two ranks, the highest first.
-    "zrevrange" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZREVRANGE key start stop [WITHSCORES]"
+    "zrevrange" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, Some((By::Rank, Descending))));
     /// Returns the members between two strings, the highest first.
-    "zrevrangebylex" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZREVRANGEBYLEX key max min [LIMIT offset count]"
+    "zrevrangebylex" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, Some((By::Member, Descending))));
     /// Returns the members between two scores, the highest first.
-    "zrevrangebyscore" -4 PLAIN [Read SortedSet] [READ.at(1)] =>
+    "ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]"
+    "zrevrangebyscore" -4 [] [Read SortedSet] [READ.at(1)] =>
         Query(|words, data| range::zrange(words, data, Some((By::Score, Descending))));
     /// Counts the members after a member.
-    "zrevrank" -3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+    "ZREVRANK key member [WITHSCORE]"
+    "zrevrank" -3 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| zrank(words, data, Descending));
     /// Returns the members of a sorted set and their scores in several steps.
-    "zscan" -3 PLAIN [Read SortedSet] [READ.at(1)] => Query(zscan);
+    "ZSCAN key cursor [MATCH pattern] [COUNT count]"
+    "zscan" -3 [] [Read SortedSet] [READ.at(1)] => Query(zscan);
     /// Returns the score of a member.
-    "zscore" 3 PLAIN [Read SortedSet Fast] [READ.at(1)] =>
+    "ZSCORE key member"
+    "zscore" 3 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| Ok(double(score_of(data.get(&words[1], SortedSet)?, &words[2]))));
     /// Returns the members of all sorted sets.
-    "zunion" -3 PLAIN [Read SortedSet] [READ.counted(1, 1)] =>
+    "ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] \
+     [WITHSCORES]"
+    "zunion" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
         Query(|words, data| combine::list(words, data, Union));
     /// Stores the members of all sorted sets.
-    "zunionstore" -4 STORES [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
+    "ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
+     | MIN | MAX>]"
+    "zunionstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
         Change(|words, data| combine::store(words, data, Union));
 }
 

@@ -26,7 +26,9 @@ pub(super) use id::Id;
 pub(super) use layout::{Consumer, Counters, Entry, Group, Pending};
 
 use super::base::data::{Data, Outcome};
-use super::base::definition::commands;
+use super::base::definition::Code::{Change, Query};
+use super::base::definition::Definition;
+use super::base::facts::commands;
 use super::base::reply::{count, ok};
 use super::base::syntax::{SYNTAX, wrong_arity};
 use super::base::value::Value;
@@ -35,61 +37,93 @@ use crate::collection::Kind::Stream;
 use crate::collection::Rows;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "stream"
     /// Marks pending entries of a group as done.
-    "xack" -4 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack);
+    "XACK key group id [id ...]"
+    "xack" -4 [] [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack), event: None;
     /// Adds an entry at the end of a stream.
-    "xadd" -5 GROWS [Write Stream Fast] [UPDATE.at(1)] => Change(xadd);
+    "XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
+     field value [field value ...]"
+    "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] => Change(xadd);
     /// Finds idle pending entries, and gives them to a consumer.
-    "xautoclaim" -6 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim),
-        uses_reserve: true, visits: delivery::most_visited_to_claim;
+    "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
+    "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim),
+        uses_reserve: true, visits: delivery::most_visited_to_claim, event: None,
+        returns: Some(delivery::most_claimed);
     /// Gives pending entries to a consumer.
-    "xclaim" -6 PLAIN [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim),
-        uses_reserve: true, visits: Words::len;
+    "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
+     [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
+    "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim),
+        uses_reserve: true, visits: Words::len, event: None, returns: Some(Words::len);
     /// Removes entries by their ids.
-    "xdel" -3 PLAIN [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
+    "XDEL key id [id ...]"
+    "xdel" -3 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
     /// Adds a consumer group to a stream.
-    "xgroup|create" -5 GROWS [Write Stream] [EXTEND.at(2)] => Change(groups::create);
+    "XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]"
+    "xgroup|create" -5 [GROWS] [Write Stream] [EXTEND.at(2)] => Change(groups::create),
+        event: Some("xgroup-create");
     /// Adds a consumer to a group.
-    "xgroup|createconsumer" 5 GROWS [Write Stream] [EXTEND.at(2)] => Change(groups::createconsumer);
+    "XGROUP CREATECONSUMER key group consumer"
+    "xgroup|createconsumer" 5 [GROWS] [Write Stream] [EXTEND.at(2)] =>
+        Change(groups::createconsumer), event: Some("xgroup-createconsumer");
     /// Removes a consumer, and forgets its pending entries.
-    "xgroup|delconsumer" 5 PLAIN [Write Stream] [DELETE_IF.at(2)] => Change(groups::delconsumer);
+    "XGROUP DELCONSUMER key group consumer"
+    "xgroup|delconsumer" 5 [] [Write Stream] [DELETE_IF.at(2)] => Change(groups::delconsumer),
+        event: Some("xgroup-delconsumer");
     /// Removes a group with its consumers.
-    "xgroup|destroy" 4 PLAIN [Write Stream] [DELETE_IF.at(2)] => Change(groups::destroy);
+    "XGROUP DESTROY key group"
+    "xgroup|destroy" 4 [] [Write Stream] [DELETE_IF.at(2)] => Change(groups::destroy),
+        event: Some("xgroup-destroy");
     /// Sets the id after which a group goes on reading.
-    "xgroup|setid" -5 PLAIN [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
-        uses_reserve: true;
+    "XGROUP SETID key group <id | $> [ENTRIESREAD entries-read]"
+    "xgroup|setid" -5 [] [Write Stream] [UPDATE.at(2)] => Change(groups::setid),
+        uses_reserve: true, event: Some("xgroup-setid");
     /// Describes the consumers of a group.
-    "xinfo|consumers" 4 PLAIN [Read Stream] [READ.at(2)] => Query(info::consumers);
+    "XINFO CONSUMERS key group"
+    "xinfo|consumers" 4 [] [Read Stream] [READ.at(2)] => Query(info::consumers);
     /// Describes the groups of a stream.
-    "xinfo|groups" 3 PLAIN [Read Stream] [READ.at(2)] => Query(info::groups);
+    "XINFO GROUPS key"
+    "xinfo|groups" 3 [] [Read Stream] [READ.at(2)] => Query(info::groups);
     /// Describes a stream.
-    "xinfo|stream" -3 PLAIN [Read Stream] [READ.at(2)] => Query(info::stream);
+    "XINFO STREAM key [FULL [COUNT count]]"
+    "xinfo|stream" -3 [] [Read Stream] [READ.at(2)] => Query(info::stream);
     /// Counts the entries of a stream.
-    "xlen" 2 PLAIN [Read Stream Fast] [INSPECT.at(1)] =>
+    "XLEN key"
+    "xlen" 2 [] [Read Stream Fast] [INSPECT.at(1)] =>
         Query(|words, data| Ok(count(Entry::all(data.get(&words[1], Stream)?).len())));
     /// Describes the entries that a group has read but not acknowledged.
-    "xpending" -3 PLAIN [Read Stream] [READ.at(1)] => Query(info::xpending);
+    "XPENDING key group [[IDLE min-idle-time] start end count [consumer]]"
+    "xpending" -3 [] [Read Stream] [READ.at(1)] => Query(info::xpending);
     /// Returns the entries between two ids.
-    "xrange" -4 PLAIN [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3));
+    "XRANGE key start end [COUNT count]"
+    "xrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 2, 3));
     /// Returns the entries after an id, for each of several streams.
-    "xread" -4 PLAIN [Read Stream Blocking] [READ.streams(1)] =>
+    "XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]"
+    "xread" -4 [] [Read Stream Blocking] [READ.streams(1)] =>
         Query(delivery::xread), blocking: delivery::BLOCKING;
     /// Delivers new entries to a consumer, or its pending ones again.
-    "xreadgroup" -7 PLAIN [Write Stream Blocking] [MODIFY.streams(4)] =>
+    "XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
+     STREAMS key [key ...] id [id ...]"
+    "xreadgroup" -7 [] [Write Stream Blocking] [MODIFY.streams(4)] =>
         Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
-        visits: delivery::most_read;
+        visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered);
     /// Returns the last id of each stream.
-    "_xlast" -2 PLAIN [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
+    "_XLAST key [key ...]"
+    "_xlast" -2 [INTERNAL] [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
     /// Counts the blocked readers of an id or of a group that a stream can serve.
-    "_xready" -3 PLAIN [Read Stream] [READ.at(1)] => Query(delivery::ready);
+    "_XREADY key id [group]"
+    "_xready" -3 [INTERNAL] [Read Stream] [READ.at(1)] => Query(delivery::ready);
     /// Returns the entries between two ids, the newest first.
-    "xrevrange" -4 PLAIN [Read Stream] [READ.at(1)] =>
-        Query(|words, data| xrange(words, data, 3, 2));
+    "XREVRANGE key end start [COUNT count]"
+    "xrevrange" -4 [] [Read Stream] [READ.at(1)] => Query(|words, data| xrange(words, data, 3, 2));
     /// Sets the last id and the counters of a stream.
-    "xsetid" -3 GROWS [Write Stream Fast] [UPDATE.at(1)] => Change(xsetid);
+    "XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"
+    "xsetid" -3 [GROWS] [Write Stream Fast] [UPDATE.at(1)] => Change(xsetid);
     /// Removes the oldest entries.
-    "xtrim" -4 PLAIN [Write Stream] [DELETE_IF.at(1)] => Change(xtrim);
+    "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]"
+    "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] => Change(xtrim);
 }
 
 /// Redis keeps entries in blocks up to this number and size. A trim with `~` removes whole blocks.

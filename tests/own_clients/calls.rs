@@ -8,10 +8,13 @@ use std::time::Duration;
 use raftcache::client::Error;
 use raftcache::protocol::http::result_json;
 use raftcache::request::*;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 
 use crate::logins::{add_closed_node, cli};
 use crate::support::processes::{Cluster, User};
-use crate::support::resp_client::RespClient;
+use crate::support::resp_client::{self, RespClient};
+use crate::templates;
 
 /// A script that counts its runs.
 pub const COUNTING_SCRIPT: &str = "return(redis.call('incr','runs'))";
@@ -73,6 +76,52 @@ fn a_follower_gives_the_same_results_in_frames_and_over_http() {
                    \x1f\x20\x12\0\0\0\0\0\0\x01\0\0\0\x07\0\0\0FLUSHDB";
     let replies = exchange(&node.address, frames);
     assert!(replies.starts_with("\x01\x09\0\0\0\x04\x04\0\0\0PONG\x01\0\0\0\0\x14"), "{replies:?}");
+}
+
+/// Makes of a reply in RESP3 the value that the other protocols have for it.
+fn value_of(reply: resp_client::Reply) -> Value {
+    use resp_client::Reply::{Bulk, Line, Many};
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    match reply {
+        Line(b'_', _) => Value::Null,
+        Line(b':', _) => Value::Integer(reply.integer().unwrap()),
+        Line(b',', bytes) => Value::Double(text(bytes)),
+        Line(b'+', bytes) => Value::Status(text(bytes)),
+        Line(_, bytes) => Value::Error(text(bytes)),
+        Bulk(_, bytes) => Value::Bytes(bytes.into()),
+        Many(b'~', all) => Value::Set(all.into_iter().map(value_of).collect()),
+        Many(b'%', all) => {
+            let pair = |pair: &[resp_client::Reply]| (pair[0].clone(), pair[1].clone());
+            let pairs = all.chunks(2).map(pair);
+            Value::Map(pairs.map(|(name, value)| (value_of(name), value_of(value))).collect())
+        }
+        Many(_, all) => Value::List(all.into_iter().map(value_of).collect()),
+    }
+}
+
+#[test]
+fn every_template_has_the_same_result_in_a_frame_as_in_resp3() {
+    let cluster = Cluster::one(&[]);
+    let (mut user, mut resp3) = (cluster.user(), RespClient::to(&cluster.nodes[0].address));
+    resp3.ask(&["HELLO", "3"]);
+    resp3.ask(&["SELECT", "1"]);
+    let any_type = templates::parse(include_str!("../compatibility/differential/any_type.txt"));
+    // The others depend on the clock or on chance, which differ between two databases.
+    let is_repeatable = |template: &&templates::Template| {
+        !matches!(&template.mark[..], "shape" | "ours") && template.words[0] != "SPOP"
+    };
+    let all = Vec::from_iter(templates::ALL.iter().chain(&any_type).filter(is_repeatable));
+    let mut rng = SmallRng::seed_from_u64(1);
+    for template in all.iter().cycle().take(4 * all.len()) {
+        let words = template.draw(&mut rng, 0.0);
+        let expected = value_of(resp3.ask(&Vec::from_iter(words.iter().map(String::as_str))));
+        match (user.ask(async |client| client.run_call(0, &words).await), expected) {
+            (Err(Error::Refused(_, found)), Value::Error(expected)) => {
+                assert!(expected.ends_with(&found), "{words:?}: {found}, not {expected}");
+            }
+            (found, expected) => assert_eq!(found, Ok(expected), "{words:?}"),
+        }
+    }
 }
 
 /// Starts a proxy for one connection, which it closes when a call has been executed.

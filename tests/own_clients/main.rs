@@ -12,3 +12,6 @@ mod rust;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]
 mod support;
+#[expect(dead_code, reason = "other suites use the rest")]
+#[path = "../support/templates.rs"]
+mod templates;

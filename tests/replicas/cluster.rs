@@ -242,7 +242,7 @@ impl Cluster {
             clock_note: self.clock_notes.get(&id(number)).copied(),
             boot: self.boot,
             built_ms: WALL_MS - 100 * 24 * 3600 * 1000,
-            interpreter: Some(raftcache::protocol::resp::interpreter(None)),
+            interpreter: Some(raftcache::group::Interpreter::new(None)),
             ..Config::new(format!("node{number}"), 0)
         };
         let last = journal.snapshot.as_ref().map(|meta| meta.last);

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Layers that must be functions of their inputs.
-const PURE: [&str; 18] = [
+const PURE: [&str; 19] = [
     "src/encoding.rs",
     "src/units.rs",
     "src/format.rs",
@@ -17,6 +17,7 @@ const PURE: [&str; 18] = [
     "src/types",
     "src/request",
     "src/acl",
+    "src/commands",
     "src/lua",
     "src/raft",
     "src/fsm",
@@ -49,7 +50,7 @@ const FORBIDDEN: [(&str, &str); 12] = [
 ];
 
 /// For each layer, the modules that it may import besides `mutants`.
-const LAYERS: [(&str, &str); 18] = [
+const LAYERS: [(&str, &str); 19] = [
     ("mutants.rs", ""),
     ("encoding.rs", ""),
     ("format.rs", "encoding"),
@@ -58,14 +59,15 @@ const LAYERS: [(&str, &str); 18] = [
     ("types", "encoding format collection slots"),
     ("request", "encoding format collection slots types"),
     ("acl", "encoding types request format"),
-    ("lua", "encoding types request acl"),
+    ("commands", "encoding format units collection types request acl"),
+    ("lua", "encoding format types request acl commands"),
     ("raft", "encoding format"),
     ("fsm", "encoding format collection types request acl old_paths"),
     ("wal", "encoding format raft"),
     ("group", "encoding format types request acl lua raft fsm old_paths"),
-    ("shards", "encoding format types request acl raft fsm group"),
+    ("shards", "encoding format types request acl commands raft fsm group"),
     ("router", "format types request acl raft group shards"),
-    ("protocol", "encoding format units collection types request acl lua"),
+    ("protocol", "encoding format units collection types request acl commands old_paths"),
     ("storage", "encoding format types request raft fsm wal group"),
     ("frontend", "address format types request acl group protocol tls"),
 ];
@@ -73,7 +75,7 @@ const LAYERS: [(&str, &str); 18] = [
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
 /// folder's own module, which is on top. A subfolder counts as a part of the file with its name,
 /// unless its files are listed.
-const FOLDERS: [(&str, &str); 8] = [
+const FOLDERS: [(&str, &str); 7] = [
     (
         "fsm",
         "data/hash data/key_hash data/form data/item data/hasher data/prefetched data/heap data/expiry \
@@ -111,12 +113,16 @@ const FOLDERS: [(&str, &str); 8] = [
          monitors shared context revocation codecs pipeline encryption excess connection rounds",
     ),
     (
-        "protocol/resp",
-        "parse write pending_commands unknown lcs format scripts session call subscriptions strings keys eval \
-         tracking connection clients sentinel cluster server info settings config slow acl table in_script transaction continuation",
+        "commands",
+        "context/limits context/protocol context/slow_log context/node_context context/denial_log \
+         reply/writer reply/lcs reply/format pending_commands unknown syntax \
+         before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
+         strings keys transaction rights \
+         connection/clients connection/subscriptions connection/tracking connection/settings \
+         node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
+         node/acl describe table effect exec continuation session",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
-    ("protocol/resp/scripts", "lua reply known"),
 ];
 
 fn root() -> PathBuf {
@@ -291,6 +297,85 @@ fn circles_are_found() {
     assert_eq!(found("low/part", "use super::X; use super::super::middle::Y;"), ["middle/Y"]);
     let found = |code| imports_from_above("a", "part/low core part/high", "core", code);
     assert_eq!(found("use super::part::{low::X as Y, high::{self}};"), ["part/high/self"]);
+}
+
+/// The ways in which code looks at the name of a command, or at its group.
+const COMPARISONS: [&str; 10] = [
+    "name ==",
+    "name !=",
+    "name.starts_with(",
+    "name.ends_with(",
+    "name.contains(",
+    "name, \"",
+    "command ==",
+    "command !=",
+    ".is(0,",
+    ".group",
+];
+
+/// Returns the names of the commands whose rows are in this code. A row has its arity behind them.
+fn declared_commands(code: &str) -> Vec<String> {
+    let name_of_row = |line: &str| {
+        let (name, rest) = line.strip_prefix("    \"")?.split_once("\" ")?;
+        rest.split(' ').next()?.parse::<i32>().ok().map(|_| name.to_owned())
+    };
+    code.lines().filter_map(name_of_row).collect()
+}
+
+/// Returns the texts with which this code compares a name, in a condition or in a `match`.
+fn compared_names(code: &str) -> Vec<String> {
+    let (mut found, mut end_of_match) = (Vec::new(), None);
+    for line in code.lines() {
+        let indent = line.len() - line.trim_start().len();
+        end_of_match = end_of_match.filter(|&end| indent > end);
+        let is_arm = end_of_match == Some(indent.saturating_sub(4));
+        let is_format = line.contains("format!(") || line.contains("bulks(");
+        if is_arm || (!is_format && COMPARISONS.iter().any(|it| line.contains(it))) {
+            let pattern = line.split("=>").next().filter(|_| is_arm).unwrap_or(line);
+            found.extend(pattern.split('"').skip(1).step_by(2).map(str::to_owned));
+        }
+        if line.contains("match ") && (line.ends_with("name {") || line.ends_with("command {")) {
+            end_of_match = Some(indent);
+        }
+    }
+    found
+}
+
+/// A list of names far from the rows is forgotten when a command is added. `acl` is exempt, because
+/// it lies below the table and its rules are names. So is the code that only old formats need.
+#[test]
+fn only_the_file_of_a_command_compares_its_name() {
+    let files = Vec::from_iter(product_code(""));
+    let all = Vec::from_iter(files.iter().flat_map(|(_, code)| declared_commands(code)));
+    assert!(all.len() > 300, "only {} rows were recognised", all.len());
+    let mut wrong = Vec::new();
+    for (file, code) in &files {
+        if file.starts_with("src/acl/") || file.starts_with("src/commands/before_lua/") {
+            continue;
+        }
+        // The files in the folder of a type belong to the file with its rows.
+        let is_own = |other: &str| other == file || file.starts_with(&other.replace(".rs", "/"));
+        let own_files = files.iter().filter(|(other, _)| is_own(other));
+        let own = Vec::from_iter(own_files.flat_map(|(_, code)| declared_commands(code)));
+        for text in compared_names(code).iter().filter(|text| text.len() > 2) {
+            let is_meant = |name: &String| name.starts_with(text) || name.ends_with(text);
+            if all.iter().any(is_meant) && !own.iter().any(is_meant) {
+                wrong.push(format!(
+                    "{file} compares with \"{text}\": add a fact to the command's row"
+                ));
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{}\n", wrong.join("\n"));
+}
+
+#[test]
+fn comparisons_of_names_are_found() {
+    assert_eq!(compared_names("if spec.name.ends_with(\"publish\") {"), ["publish"]);
+    assert_eq!(compared_names("matches!(it.name, \"get\" | \"set\")"), ["get", "set"]);
+    let arms = "match spec.name {\n    \"time\" => f(\"x\"),\n}\nlet text = \"info\";";
+    assert_eq!(compared_names(arms), ["time"]);
+    assert_eq!(declared_commands("    \"GET key\"\n    \"get\" 2 [] [Read] => get;"), ["get"]);
 }
 
 #[test]

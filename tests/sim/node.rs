@@ -274,7 +274,7 @@ pub fn boot(
         // The defaults would outlast a run.
         lost_after: std::time::Duration::from_secs(2),
         longest_snapshot_refusal: std::time::Duration::from_secs(8),
-        interpreter: Some(raftcache::protocol::resp::interpreter(None)),
+        interpreter: Some(raftcache::group::Interpreter::new(None)),
         ..group::Config::new(machine.name.clone(), 1 << 30)
     };
     if plan.applies_slowly {

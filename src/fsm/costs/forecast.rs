@@ -22,8 +22,8 @@ use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::call::{Budget, Memory};
 use crate::request::{Access, Batch, Call, Command, Key, Verb};
+use crate::types::{Budget, Flags};
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
 const MAX_BYTES: u64 = 1 << 40;
@@ -290,7 +290,7 @@ impl Forecast {
         let named_bytes = (definition.size)(words);
         let visit_bytes = self.visit_bytes(fsm, call, named_bytes, measuring);
         sum.cost.work_bytes += (words.len() * ROW_COST_BYTES) as u64 + visit_bytes;
-        if definition.memory == Memory::PLAIN && !definition.uses_reserve {
+        if !definition.has(Flags::GROWS) && !definition.uses_reserve {
             return;
         }
         let reserve = if definition.uses_reserve { Reserve::Whole } else { Reserve::None };
@@ -324,7 +324,7 @@ impl Forecast {
 
     /// The most that a call stores in place of a key's value.
     fn result_bytes(&self, fsm: &Fsm, call: &Call, named_bytes: u64) -> u64 {
-        if call.definition().memory != Memory::STORES {
+        if !call.definition().has(Flags::STORES) {
             // The size that RESTORE names leaves out a few bytes of each row.
             return if named_bytes > 0 && replaces(call) {
                 named_bytes + named_bytes / 4

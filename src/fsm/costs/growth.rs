@@ -6,9 +6,9 @@ use crate::fsm::data::item::OVERHEAD_BYTES;
 use crate::fsm::entries::command::{Action, DECIMAL_BYTES, INTEGER_BYTES};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::sessions::SESSION_BYTES;
-use crate::request::call::Memory;
 use crate::request::shards::Change;
 use crate::request::{Batch, Call, Command, Verb};
+use crate::types::Flags;
 
 /// The memory that a word is expected to take in a row, besides its bytes and its length.
 const WORD_BYTES: u64 = 16;
@@ -98,5 +98,5 @@ pub(super) fn growth_of(command: &Command) -> u64 {
 fn growth_by_words(call: &Call) -> u64 {
     let words = call.words();
     let bytes = words.size_bytes() as u64 * 9 / 8 + words.len() as u64 * WORD_BYTES;
-    if call.definition().memory == Memory::PLAIN { 0 } else { OVERHEAD_BYTES + bytes }
+    if call.definition().has(Flags::GROWS) { OVERHEAD_BYTES + bytes } else { 0 }
 }

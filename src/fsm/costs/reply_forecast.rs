@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::growth::growth_of;
-use crate::encoding::parse_i64;
 use crate::fsm::data::item::Item;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
-use crate::request::call::Content;
-use crate::request::{Access, Batch, Call, Category, Command, Key, Many, Verb};
+use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
+use crate::types::Content;
+use crate::types::Words;
 
 /// The size that stands for a reply that would take too long to measure. Sums of it can't overflow.
 const HUGE_BYTES: usize = 64 << 20;
@@ -30,9 +30,6 @@ const SCRIPT_BYTES: (usize, usize) = (64 << 10, 256 << 10);
 
 /// The keys of a longer list aren't looked up.
 const MAX_LISTED_KEYS: usize = 1024;
-
-/// The number of entries that XAUTOCLAIM returns by default.
-const CLAIMED_ENTRIES: usize = 100;
 
 /// A smaller entry can't make the reads of a pipeline large.
 const LARGE_ENTRY_BYTES: usize = 32 << 10;
@@ -192,9 +189,8 @@ impl Sizes<'_> {
         let Some(view) = self.0 else { return bytes };
         let Some(rows) = rows else { return bytes.min(SMALL_BYTES) };
         // Each word may name the same element again, and a draw may repeat one any number of times.
-        let draws = matches!(call.declaration().name, "srandmember" | "zrandmember" | "hrandfield");
         let is_small = bytes.saturating_mul(call.words().len()) <= SMALL_BYTES;
-        if is_small && !draws && !call.reads_other_keys() {
+        if is_small && !call.definition().repeats && !call.reads_other_keys() {
             return bytes;
         }
         let tried = view.try_query(&Batch::of(Command::Call(call.clone())), 0, rows);
@@ -210,10 +206,9 @@ impl Sizes<'_> {
             let bytes = self.of_keys(call.named_keys());
             return if stores { (None, bytes) } else { (Some(bytes), 0) };
         }
-        let claims = matches!(call.declaration().name, "xclaim" | "xautoclaim");
         let mut bytes = None;
         for (key, access) in call.named_keys().iter().take(MAX_LISTED_KEYS) {
-            if access.reads() || claims {
+            if access.reads() || call.definition().returns.is_some() {
                 let elements = self.measure(key, |item| size_of_elements(item, call));
                 *bytes.get_or_insert(0) += elements;
             }
@@ -231,20 +226,6 @@ fn size_of_elements(item: Item, call: &Call) -> usize {
         return bytes;
     }
     let Content::Rows(_, rows) = item.object().content else { return 0 };
-    (bytes / rows.len().max(1)).saturating_mul(returned_elements(call)).min(bytes)
-}
-
-/// Roughly the largest number of elements that a write returns from one key.
-fn returned_elements(call: &Call) -> usize {
-    let (words, declaration) = (call.words(), call.declaration());
-    let number_at = |at: usize| usize::try_from(parse_i64(words.get(at)?)?).ok();
-    let has_option = declaration.is_in(Category::Stream) || declaration.name.ends_with("mpop");
-    let option = (2..words.len()).find(|&at| has_option && words.is(at, "COUNT"));
-    let count = option.and_then(|at| number_at(at + 1));
-    match declaration.name {
-        "lpop" | "rpop" | "spop" | "zpopmin" | "zpopmax" => number_at(2).unwrap_or(1),
-        "xreadgroup" => count.filter(|&count| count > 0).unwrap_or(usize::MAX),
-        "xautoclaim" => count.unwrap_or(CLAIMED_ENTRIES),
-        _ => count.unwrap_or(words.len()),
-    }
+    let returned = call.definition().returns.unwrap_or(Words::len)(call.words());
+    (bytes / rows.len().max(1)).saturating_mul(returned).min(bytes)
 }

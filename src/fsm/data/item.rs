@@ -22,7 +22,7 @@ use bytes::Bytes;
 use super::form::{Form, last_pair};
 use super::hash;
 use crate::collection::{Kind, Rows, joined, joined_len};
-use crate::request::call::{Content, Object};
+use crate::types::{Content, Object};
 
 /// The deadline of a key that doesn't expire. A key is absent when its deadline is not later than
 /// the current time, so this value needs no special case.

@@ -6,7 +6,7 @@ use super::store::Store;
 use crate::collection::{Name, Rows};
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
-use crate::request::call::{Content, Object};
+use crate::types::{Content, Object};
 
 impl Store {
     /// Opens a live key for a write. The caller has to give the object back, or to write the key.

@@ -30,11 +30,11 @@ use super::walk::{Piece, Walk};
 use crate::encoding::Wire;
 use crate::format::Format;
 use crate::request::event::{Event, Events};
-use crate::request::key::HIDDEN;
 use crate::request::notification::{Classes, SETTING};
 use crate::request::shards::Standing;
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
+use crate::types::base::key::HIDDEN;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.

@@ -31,9 +31,9 @@ use super::memory::MemorySettings;
 use super::origin::Origin;
 use crate::encoding::{Malformed, Reader, Wire};
 use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
-pub use crate::request::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use crate::request::shards::Change;
 use crate::request::{Batch, SecurityChange, SessionStamp, SettingsChange};
+pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 
 const VERSION: u8 = 1;
 const SECURE: u8 = 4;

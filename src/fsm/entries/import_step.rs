@@ -1,12 +1,12 @@
-//! Recognises the steps of an [import](crate::request::call::import) in a batch.
+//! Recognises the steps of an [import](crate::types::hidden::import) in a batch.
 
-use crate::request::call::import::{POSITION_BYTES, follows};
 use crate::request::{Batch, Command};
+use crate::types::hidden::import::{POSITION_BYTES, follows, is_step};
 
 /// Returns the old and the new position, if a command is IMPORT STEP.
 pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
     let Command::Call(call) = command else { return None };
-    (call.declaration().name == "import|step").then(|| [&call.words()[2], &call.words()[3]])
+    is_step(call.declaration()).then(|| [&call.words()[2], &call.words()[3]])
 }
 
 /// Checks the place of a step in its batch. One that changes the grace has to be alone, or the

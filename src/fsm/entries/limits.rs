@@ -1,8 +1,8 @@
 //! Limits on commands, batches and sessions.
 
 use super::import_step::step_of;
-pub use crate::request::key::GROWN_VALUE_BYTES;
 use crate::request::{Batch, Command, Condition, DATABASES, Key, MAX_PARTS, Many, Verb, many};
+pub use crate::types::base::key::GROWN_VALUE_BYTES;
 
 /// The maximum number of keys that a `Scan` looks at, whatever it asks for. It continues to the end
 /// of the leaf in which it reaches this number. A part of the log's format, because entries with

@@ -11,11 +11,11 @@ use crate::collection::CHUNK_BYTES;
 use crate::format::Format;
 use crate::fsm::data::hash;
 use crate::fsm::data::item::Item;
-use crate::request::call::{Budget, Context, Slot};
 use crate::request::event::Events;
 use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, Failure, Reply, Value, max_answer_bytes,
 };
+use crate::types::{Budget, Context, Slot};
 
 /// Work on a row takes about as long as copying this many bytes.
 pub const ROW_COST_BYTES: usize = 100;

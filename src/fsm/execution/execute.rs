@@ -17,13 +17,13 @@ use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::limits::ENTRY_WORK_BYTES;
 use crate::mutants::{self, Mutant};
-use crate::request::call::Budget;
 use crate::request::event::Event;
 use crate::request::expected::{self, Expected};
 use crate::request::{
     Answer, Batch, Command, Condition, DATABASES, ErrorKind, Expiry, Failure, Key, Many, Only,
     Reply, TOO_LARGE_TO_SEND, Test, Verb, max_answer_bytes,
 };
+use crate::types::Budget;
 
 /// Executing a command takes about as long as copying this many bytes.
 pub const COMMAND_COST_BYTES: usize = 256;

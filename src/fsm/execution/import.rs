@@ -1,4 +1,4 @@
-//! The rules for the transactions of an [import](crate::request::call::import).
+//! The rules for the transactions of an [import](crate::types::hidden::import).
 //!
 //! While an import follows its source, the source may have renewed a key whose deadline has passed
 //! here. So keys and fields get a *grace*: they outlive their deadlines, and only the source's own
@@ -8,9 +8,9 @@ use super::execute::Execution;
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
 use crate::mutants::{self, Mutant};
-use crate::request::call::import::{KEY, State, follows};
-use crate::request::key::HIDDEN;
 use crate::request::{Answer, Batch, Command, Value};
+use crate::types::base::key::HIDDEN;
+use crate::types::hidden::import::{KEY, State, follows};
 
 impl Execution<'_> {
     /// Whether a batch is no step of an import, or is the one that comes next.

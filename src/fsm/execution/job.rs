@@ -2,9 +2,9 @@
 
 use super::view::View;
 use crate::fsm::data::item::Item;
-use crate::request::call::{Budget, Content, Context, Slot};
 use crate::request::event::Events;
 use crate::request::{Answer, Call, Item as ItemAnswer, Key, Reply, Value};
+use crate::types::{Budget, Content, Context, Slot};
 
 /// A call with its opened keys.
 #[derive(Debug)]

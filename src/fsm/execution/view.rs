@@ -14,12 +14,12 @@ use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use crate::fsm::entries::limits::SCANNED_KEYS;
 use crate::mutants::{self, Mutant};
-use crate::request::call::{Content, encoding_of};
 use crate::request::glob::Pattern;
 use crate::request::{
     Answer, Collection, Command, Condition, Expiry, Failure, Guard, Item as ItemAnswer, Key, Test,
     Ttl, max_answer_bytes,
 };
+use crate::types::{Content, encoding_of};
 
 /// In a preview, the last entry that uses a key.
 #[derive(Debug, Clone, Copy)]

@@ -8,9 +8,9 @@ use crate::collection::Rows;
 use crate::encoding::Wire;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
-use crate::request::call::{Content, Object};
-use crate::request::key::HIDDEN;
 use crate::request::shards::Standing;
+use crate::types::base::key::HIDDEN;
+use crate::types::{Content, Object};
 
 /// The hidden key with the highest id of a session that has ended in this shard.
 pub(super) const HORIZON: &str = "horizon";

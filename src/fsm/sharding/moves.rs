@@ -16,9 +16,9 @@ use crate::fsm::sessions::Summary;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
-use crate::request::call::{Content, Object, put_shifted};
-use crate::request::key::MAX_TIME_MS;
 use crate::request::shards::{SLOTS, Slots, slot_of};
+use crate::types::base::key::MAX_TIME_MS;
+use crate::types::{Content, Object, put_shifted};
 
 /// A piece is full at this size. Each record counts for some bytes besides its content.
 const PIECE_BYTES: usize = 512 << 10;

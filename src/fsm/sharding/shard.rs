@@ -16,14 +16,15 @@ use crate::fsm::entries::import_step::step_of;
 use crate::fsm::sessions::Sessions;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::call::shards::{OUTBOX, empty_outbox};
-use crate::request::call::{Content, functions};
 use crate::request::event::Event;
-use crate::request::key::HIDDEN;
 use crate::request::shards::{
     Change, Map, Place, SLOTS, Shard, ShardId, Slots, Stage, Standing, answer,
 };
 use crate::request::{Batch, Command, ErrorKind, Reply};
+use crate::types::Content;
+use crate::types::base::key::HIDDEN;
+use crate::types::hidden::functions;
+use crate::types::hidden::outbox::{OUTBOX, empty_outbox, is_slots_query};
 
 /// The hidden key with the first shard and the revision that have last removed this shard.
 const REMOVAL: &str = "removal";
@@ -263,7 +264,7 @@ fn refuses(own: &Standing, batch: &Batch) -> bool {
     let step = batch.commands.first().and_then(step_of);
     let is_aware = match batch.commands.last() {
         Some(Command::Count { .. } | Command::CountExpiring { .. }) if !batch.is_write() => true,
-        Some(Command::Call(call)) => call.declaration().name == "_slots" || step.is_some(),
+        Some(Command::Call(call)) => is_slots_query(call) || step.is_some(),
         _ => step.is_some(),
     };
     // Each shard has its own position in an import, so no slot may move during one.

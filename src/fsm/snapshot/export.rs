@@ -5,10 +5,11 @@ use bytes::Bytes;
 use super::{Check, RestoreError, SnapshotHead};
 use crate::encoding::Wire;
 use crate::request::Key;
-use crate::request::call::export::Writer;
-use crate::request::call::{Object, functions};
-use crate::request::key::HIDDEN;
 use crate::request::shards::Standing;
+use crate::types::Object;
+use crate::types::base::key::HIDDEN;
+use crate::types::hidden::functions;
+use crate::types::rdb::export::Writer;
 
 /// Why a snapshot can't be exported.
 #[derive(Debug)]

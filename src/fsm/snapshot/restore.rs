@@ -16,7 +16,7 @@ use crate::fsm::entries::command::MAX_TIME_MS;
 use crate::fsm::entries::limits::Limits;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::key::HIDDEN;
+use crate::types::base::key::HIDDEN;
 
 /// Why a snapshot was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -6,9 +6,9 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;
-use crate::request::call::tests::show;
-use crate::request::{Call, Value, call};
+use crate::request::{Call, Value};
 use crate::templates;
+use crate::types::tests::show;
 
 pub fn node() -> Node {
     let mut node = Node::new();
@@ -101,8 +101,8 @@ fn random_calls_never_panic_and_neither_jobs_nor_snapshots_change_a_result() {
         }
     }
     // The payloads of RESTORE have tests of their own.
-    let on_keys =
-        call::definitions().filter(|it| !it.declaration.keys.is_empty() && it.group != "scripting");
+    let on_keys = crate::types::definitions()
+        .filter(|it| !it.declaration.keys.is_empty() && it.group != "scripting");
     let names = on_keys.map(|it| it.declaration.name).filter(|&it| it != "restore");
     let untested: Vec<_> = names.filter(|name| !succeeded.contains(name)).collect();
     assert!(untested.is_empty(), "no template succeeds for {untested:?}");

@@ -2,8 +2,8 @@
 
 use super::calls::{call, node, shown};
 use super::*;
-use crate::request::call::tests::show;
 use crate::request::{Call, Ttl, Value};
+use crate::types::tests::show;
 
 const NOW: u64 = 1_800_000_000_000;
 

@@ -10,7 +10,7 @@ use super::{
     has_consistency, op,
 };
 use crate::encoding::{Malformed, Reader, Wire};
-use crate::protocol::calls::{Effect, Invocation};
+use crate::protocol::calls::{Effect, Standalone};
 use crate::protocol::{Decoded, Limits, ProtocolError};
 use crate::request::security::{MAX_PASSWORD_BYTES, Password};
 use crate::request::{
@@ -110,7 +110,7 @@ pub(super) fn is_call(input: &[u8]) -> bool {
 pub(super) fn decode_call(
     input: &mut BytesMut,
     limits: &Limits,
-) -> Result<Option<Invocation>, ProtocolError> {
+) -> Result<Option<Standalone>, ProtocolError> {
     let is_stamped = input[1] == op::STAMPED;
     let Some(body) = take_frame(input, 2, limits)? else { return Ok(None) };
     let mut fields = Fields { reader: Reader::new(body), limits, word_count: 0 };
@@ -128,7 +128,7 @@ pub(super) fn decode_call(
     };
     let (db, words) = (fields.reader.u8()?, fields.words()?);
     fields.reader.finish()?;
-    Ok(Some(Invocation { db, consistency, allowed, session, words }))
+    Ok(Some(Standalone { db, consistency, allowed, session, words }))
 }
 
 /// Takes a frame off the front of `input`. `head` is the size of its opcode, which the length

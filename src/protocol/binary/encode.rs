@@ -10,7 +10,7 @@ use super::{
     reply::{Awaited, Form},
 };
 use crate::encoding::{Wire, put_bytes};
-use crate::protocol::calls::Invocation;
+use crate::protocol::calls::Standalone;
 use crate::protocol::{Limits, ProtocolError};
 use crate::request::security::MAX_PASSWORD_BYTES;
 use crate::request::{Batch, Command, Condition, Consistency, Expiry, Key, Request};
@@ -32,7 +32,7 @@ pub fn encode_request(
 
 /// Like [`encode_request`], for a CALL.
 pub(crate) fn encode_call(
-    call: &Invocation,
+    call: &Standalone,
     limits: &Limits,
     output: &mut BytesMut,
 ) -> Result<Awaited, ProtocolError> {

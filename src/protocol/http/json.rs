@@ -7,11 +7,12 @@ use serde::Deserializer as _;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde_json::{Value, json};
 
+use crate::commands::table;
 use crate::format::{Format, VERSION};
-use crate::protocol::{calls, resp};
 use crate::request::shards::{Map, ShardId, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
+use crate::types::Flags;
 
 /// Reads an object whose values are strings. More than `limit` pairs are an error.
 pub fn pairs(body: &[u8], limit: usize) -> Result<Vec<(String, String)>, serde_json::Error> {
@@ -67,7 +68,8 @@ pub fn commands() -> Value {
         let usage = operation::find(command.name.as_bytes()).map_or("", |it| it.usage);
         json!({ "name": command.name, "usage": usage, "summary": command.summary })
     };
-    resp::declarations().filter(|it| !calls::needs_resp(it)).map(describe).collect()
+    let offered = table::ALL.iter().filter(|spec| !spec.has(Flags::NEEDS_RESP));
+    offered.map(|spec| describe(spec)).collect()
 }
 
 /// The document of `/shards`, at a node of the shard `own`.

@@ -16,7 +16,7 @@ use super::query::{Parameters, percent_decoded, percent_decoded_text};
 use super::reply::ReplyFormat;
 use super::response::{Response, bad_request};
 use super::{INDEX, MAX_SMALL_BODY_BYTES};
-use crate::protocol::calls::{Effect, Invocation};
+use crate::protocol::calls::{Effect, Standalone};
 use crate::protocol::resp::find_declaration;
 use crate::protocol::{HTTP_METHODS, Limits, ProtocolError};
 use crate::request::shards::Order;
@@ -47,13 +47,13 @@ pub(super) enum Route {
     /// Remove the node that the body names.
     Leave,
     /// Execute this command. A body that isn't empty is one more word.
-    Call(Invocation),
+    Call(Standalone),
 }
 
 /// The meaning of a complete request.
 pub(super) enum Action {
     Request(Request, ReplyFormat),
-    Call(Invocation),
+    Call(Standalone),
 }
 
 impl Route {
@@ -266,7 +266,7 @@ fn call(segments: &[&str], mut parameters: Parameters) -> Result<Route, Response
     let db = db.map_err(|_| bad_request("db must be a number from 0 to 15"))?;
     parameters.check_all_used()?;
     let words = segments.iter().map(|word| percent_decoded(word)).collect::<Result<_, _>>()?;
-    Ok(Route::Call(Invocation { db, consistency, allowed: Effect::Other, session: None, words }))
+    Ok(Route::Call(Standalone { db, consistency, allowed: Effect::Other, session: None, words }))
 }
 
 fn get(style: Style, key: Key, mut parameters: Parameters) -> Result<Route, Response> {

@@ -8,15 +8,15 @@
 //! The parser remembers how far it has read an incomplete command. Starting again with each piece
 //! would take quadratic time for a command with a million arguments. The arguments are slices of
 //! the input buffer, so they aren't copied. Only those of a command on very many keys are also
-//! packed into a [`Many`] as they arrive, because packing them all at the end would take too long.
-
-use std::ops::Range;
+//! packed into a `Many` as they arrive, because packing them all at the end would take too long.
 
 use bytes::{Bytes, BytesMut};
 
+use crate::commands::{Input, table};
 use crate::encoding::parse_i64;
 use crate::protocol::{Limits, ProtocolError, is_cross_protocol};
-use crate::request::{FORMAT_1_PARTS, Many, Packer, Verb, call};
+use crate::request::{FORMAT_1_PARTS, Packer};
+use crate::types::{Span, Spans, Words};
 
 /// The longest line, as in Redis.
 const MAX_LINE_BYTES: usize = 64 << 10;
@@ -24,75 +24,29 @@ const MAX_LINE_BYTES: usize = 64 << 10;
 /// The maximum number of arguments of a command. It is enough for an MSET of a million keys.
 const MAX_ARGUMENTS: usize = 1 << 21;
 
-/// A connection keeps the memory for at most this many arguments.
-const MAX_KEPT_ARGUMENTS: usize = 16;
-
 /// An incomplete command is packed once it has this size. All that has arrived by then is copied
 /// and packed in one turn.
 const PACK_FROM_BYTES: usize = 128 << 10;
 
-/// Returns the verb of a command whose arguments are all keys, or keys with their values.
-pub(super) fn verb_of(name: &[u8]) -> Option<Verb> {
-    const VERBS: [(&str, Verb); 6] = [
-        ("del", Verb::Delete),
-        ("unlink", Verb::Delete),
-        ("exists", Verb::Exists),
-        ("touch", Verb::Exists),
-        ("mget", Verb::Get),
-        ("mset", Verb::Set),
-    ];
-    VERBS.iter().find(|(it, _)| name.eq_ignore_ascii_case(it.as_bytes())).map(|&(_, verb)| verb)
+/// Applies the parser's limits to the words of a command that has come by another protocol.
+pub fn check_limits(words: &[Bytes], limits: &Limits) -> Result<(), ProtocolError> {
+    if words.len() > MAX_ARGUMENTS {
+        return Err(BAD_COUNT);
+    }
+    let mut end = 0;
+    for word in words {
+        end += size_of::<u32>() + word.len();
+        check_word(word.len(), end, limits)?;
+    }
+    Ok(())
 }
 
-/// The words of a command: its name and arguments.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Words {
-    bytes: Bytes,
-    ranges: Vec<Range<usize>>,
-    packed: Option<Box<Many>>,
-}
-
-impl Words {
-    /// The words that a script has passed.
-    pub(super) fn of(words: &call::Words) -> Self {
-        let (mut bytes, mut ranges) = (Vec::with_capacity(words.size_bytes()), Vec::new());
-        for word in words.from(0) {
-            ranges.push(bytes.len()..bytes.len() + word.len());
-            bytes.extend_from_slice(word);
-        }
-        Self { bytes: bytes.into(), ranges, packed: None }
-    }
-
-    /// The arguments as one command for database 0, if the parser has packed them.
-    pub(super) fn packed(&self) -> Option<&Many> {
-        self.packed.as_deref()
-    }
-
-    /// The number of words. An empty line and `*0` have none.
-    pub(super) fn count(&self) -> usize {
-        self.ranges.len()
-    }
-
-    /// Returns a copy that doesn't keep the input buffer in memory.
-    pub(super) fn copied(&self) -> Self {
-        Self { bytes: Bytes::copy_from_slice(&self.bytes), ..self.clone() }
-    }
-
-    /// The approximate memory that the words take, in bytes.
-    pub(super) fn size_bytes(&self) -> usize {
-        let packed_bytes = self.packed().map_or(0, |many| many.list().len());
-        self.bytes.len() + size_of_val(&self.ranges[..]) + packed_bytes
-    }
-
-    /// Returns word `i`.
-    pub(super) fn get(&self, i: usize) -> &[u8] {
-        &self.bytes[self.ranges[i].clone()]
-    }
-
-    /// Returns word `i` as a slice that shares the memory of the input buffer.
-    pub(super) fn bytes(&self, i: usize) -> Bytes {
-        self.bytes.slice(self.ranges[i].clone())
-    }
+/// Checks the length of a word, and the size of its command up to the word's end.
+#[inline(always)]
+fn check_word(length: usize, end: usize, limits: &Limits) -> Result<(), ProtocolError> {
+    // The error begins with the words of Redis, which clients may look for.
+    Limits::check("invalid bulk length: a size", length, limits.value_bytes)?;
+    Limits::check("request", end, limits.request_bytes.min(Span::MAX_OFFSET))
 }
 
 /// The state of a command that hasn't arrived completely.
@@ -103,7 +57,7 @@ pub(super) struct Parser {
     /// The number of arguments that are still missing.
     missing: usize,
     /// The positions of the arguments that have arrived.
-    ranges: Vec<Range<usize>>,
+    spans: Spans,
     /// The current line doesn't end before this offset, so the search continues here.
     searched: usize,
     /// The offset at which the last incomplete argument ends.
@@ -118,7 +72,7 @@ impl Parser {
         &mut self,
         input: &mut BytesMut,
         limits: &Limits,
-    ) -> Result<Option<Words>, ProtocolError> {
+    ) -> Result<Option<Input>, ProtocolError> {
         match input.first() {
             None => Ok(None),
             Some(&first) if self.position > 0 || first == b'*' => self.multibulk(input, limits),
@@ -133,23 +87,14 @@ impl Parser {
 
     /// Whether the incomplete command has announced so many arguments that they may be packed.
     pub(super) fn has_long_list(&self) -> bool {
-        self.ranges.len() + self.missing > FORMAT_1_PARTS
-    }
-
-    /// Keeps the memory of an executed command for the next one.
-    pub(super) fn reuse(&mut self, words: Words) {
-        let mut ranges = words.ranges;
-        if self.ranges.capacity() == 0 && ranges.capacity() <= MAX_KEPT_ARGUMENTS {
-            ranges.clear();
-            self.ranges = ranges;
-        }
+        self.spans.len() + self.missing > FORMAT_1_PARTS
     }
 
     fn multibulk(
         &mut self,
         input: &mut BytesMut,
         limits: &Limits,
-    ) -> Result<Option<Words>, ProtocolError> {
+    ) -> Result<Option<Input>, ProtocolError> {
         if self.position == 0 {
             let Some((count, after)) = self.number(input, b'*')? else { return Ok(None) };
             if count > MAX_ARGUMENTS as i64 {
@@ -166,9 +111,9 @@ impl Parser {
             self.pack(input, limits);
         }
         let bytes = input.split_to(self.position).freeze();
-        let Self { ranges, packer, .. } = std::mem::take(self);
+        let Self { spans, packer, .. } = std::mem::take(self);
         let packed = packer.and_then(|packer| packer.finish().ok().map(Box::new));
-        Ok(Some(Words { bytes, ranges, packed }))
+        Ok(Some(Input { words: Words::within(bytes, spans), packed }))
     }
 
     /// Packs the arguments that have arrived since the last call, if the command has a verb. The
@@ -176,20 +121,22 @@ impl Parser {
     #[cold]
     pub(super) fn pack(&mut self, input: &mut BytesMut, limits: &Limits) {
         let is_due = self.missing == 0 || self.position >= PACK_FROM_BYTES;
-        let name = self.ranges.first().filter(|_| is_due);
-        let Some(verb) = name.and_then(|name| verb_of(&input[name.clone()])) else { return };
+        let name = self.spans.first().filter(|_| is_due);
+        let Some(verb) = name.and_then(|name| table::find(&input[name.range()])?.verb) else {
+            return;
+        };
         let packer = self.packer.get_or_insert_with(|| {
-            // A buffer that grows may be copied. So the input, the ranges and the list get room for
+            // A buffer that grows may be copied. So the input, the spans and the list get room for
             // missing arguments of twice the size so far, within the limits. This only takes
             // address space until they arrive.
-            let expected = self.missing.saturating_mul(2 * self.position / self.ranges.len());
+            let expected = self.missing.saturating_mul(2 * self.position / self.spans.len());
             let room = expected.min(limits.request_bytes);
             input.reserve(room);
-            self.ranges.reserve_exact(self.missing);
+            self.spans.reserve_exact(self.missing);
             Box::new(Packer::new(verb, self.position + room))
         });
-        for range in &self.ranges[1 + packer.words()..] {
-            packer.push(&input[range.clone()]);
+        for span in &self.spans[1 + packer.words()..] {
+            packer.push(&input[span.range()]);
         }
     }
 
@@ -197,15 +144,13 @@ impl Parser {
     fn bulk(&mut self, input: &BytesMut, limits: &Limits) -> Result<bool, ProtocolError> {
         let Some((length, start)) = self.number(input, b'$')? else { return Ok(false) };
         let length = usize::try_from(length).map_err(|_| BAD_LENGTH)?;
-        // The error begins with the words of Redis, which clients may look for.
-        Limits::check("invalid bulk length: a size", length, limits.value_bytes)?;
-        let end = start + length;
-        Limits::check("request", end, limits.request_bytes)?;
+        let end = start.saturating_add(length);
+        check_word(length, end, limits)?;
         if input.len() < end + 2 {
             self.announced_bytes = end + 2;
             return Ok(false);
         }
-        self.ranges.push(start..end);
+        self.spans.push(Span::new(start, end));
         self.position = end + 2;
         self.missing -= 1;
         Ok(true)
@@ -252,7 +197,7 @@ impl Parser {
         Ok(found)
     }
 
-    fn inline(&mut self, input: &mut BytesMut) -> Result<Option<Words>, ProtocolError> {
+    fn inline(&mut self, input: &mut BytesMut) -> Result<Option<Input>, ProtocolError> {
         let found = self.find_line_end(input, b'\n', TOO_LONG_LINE)?;
         let Some(end) = found else { return Ok(None) };
         let line = input.split_to(end + 1);
@@ -261,7 +206,7 @@ impl Parser {
         if is_cross_protocol(line) {
             return Err(ProtocolError::Resp("a browser sent this line"));
         }
-        split_words(line).map(Some)
+        Ok(Some(Input { words: split_words(line)?, packed: None }))
     }
 }
 
@@ -309,16 +254,16 @@ const UNBALANCED: ProtocolError = ProtocolError::Resp("unbalanced quotes in requ
 
 /// Splits a line into words like a shell. Between double quotes, the escapes of C are allowed.
 pub(super) fn split_words(line: &[u8]) -> Result<Words, ProtocolError> {
-    let (mut bytes, mut ranges, mut at) = (Vec::with_capacity(line.len()), Vec::new(), 0);
+    let (mut bytes, mut spans, mut at) = (Vec::with_capacity(line.len()), Spans::new(), 0);
     loop {
         at += line[at..].iter().take_while(|byte| is_space(**byte)).count();
         if at == line.len() {
             // The boxed slice gives back the memory that was reserved for white space.
-            return Ok(Words { bytes: bytes.into_boxed_slice().into(), ranges, packed: None });
+            return Ok(Words::within(bytes.into_boxed_slice().into(), spans));
         }
         let start = bytes.len();
         at += take_word(&line[at..], &mut bytes)?;
-        ranges.push(start..bytes.len());
+        spans.push(Span::new(start, bytes.len()));
     }
 }
 

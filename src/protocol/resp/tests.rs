@@ -7,6 +7,8 @@ use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
+use crate::commands::reply::format::Format;
+use crate::commands::reply::writer::value_of;
 use crate::protocol::slow_log::SlowLog;
 use crate::request::Answer;
 use crate::request::Guard;
@@ -305,6 +307,36 @@ fn commands_are_executed_and_answered_as_in_redis() {
 }
 
 /// The replies are the same as those of the single commands.
+/// Scripts, HTTP and the binary protocol get tokens, where a literal of RESP would be garbage.
+#[test]
+fn a_reply_in_tokens_is_the_value_of_the_reply_in_resp3() {
+    let local: &[&[&str]] = &[
+        &["PING"],
+        &["SAVE"],
+        &["DEBUG", "SLEEP", "0"],
+        &["CONFIG", "GET", "*"],
+        &["COMMAND", "DOCS"],
+        &["CLIENT", "GETNAME"],
+        &["GET"],
+        &["NONSENSE", "\r\n"],
+        &["ACL", "SETUSER", "app"],
+    ];
+    let local = local.iter().map(|&words| (words, vec![Answer::Done]));
+    for (words, given) in exchanges().into_iter().map(|it| (it.0, it.2)).chain(local) {
+        let [resp3, tokens] = [Dialect::Resp3, Dialect::Tokens].map(|dialect| {
+            let (mut codec, mut output) = (codec(), BytesMut::new());
+            codec.session.state.dialect = dialect;
+            match decode_all(&mut codec, &command_bytes(words)).remove(0) {
+                Decoded::EncodedReply(bytes) | Decoded::DelayedReply(_, bytes) => return bytes,
+                _ => assert_eq!(codec.encode(&answers(given.clone()), &mut output), None),
+            }
+            output.freeze()
+        });
+        let value = value_of(tokens).unpacked().unwrap();
+        assert_eq!(Dialect::Resp3.encode(|out| out.value(&value)), resp3, "{words:?}");
+    }
+}
+
 #[test]
 fn a_transaction_is_a_single_batch() {
     let mut codec = codec();
@@ -394,7 +426,7 @@ fn watched_keys_are_limited_and_counted() {
         request_of(&mut codec, &["WATCH", "a", "a"]);
         encode(&mut codec, &answers(vec![item("v", 5)]));
     }
-    assert_eq!(codec.session.watched, [Guard { key: key("a"), version: 5 }]);
+    assert_eq!(codec.session.state.watched, [Guard { key: key("a"), version: 5 }]);
     assert!(codec.buffered_bytes() > 0);
     let names: Vec<String> = (0..1001).map(|i| format!("k{i}")).collect();
     let words: Vec<&str> = std::iter::once("WATCH").chain(names.iter().map(|n| &n[..])).collect();
@@ -544,7 +576,7 @@ fn large_values_can_be_watched() {
     };
     assert_eq!(batch.guards, [Guard { key: key("a"), version: 7 }]);
     assert!(encode(&mut codec, &long()).starts_with("-UNKNOWN done"));
-    assert_eq!(codec.session.settings.db, 3);
+    assert_eq!(codec.session.state.settings.db, 3);
 }
 
 /// Otherwise one command could check half a million conditions for every client.
@@ -569,7 +601,8 @@ fn the_size_of_a_transaction_is_limited() {
     let value = "x".repeat(1000);
     let refused = (0..20).find(|_| reply_of(&mut codec, &["SET", "k", &value]) != "+QUEUED\r\n");
     assert!(refused.is_some_and(|count| count < 10), "{refused:?}");
-    let held = codec.session.transaction.as_ref().map(|transaction| transaction.commands.len());
+    let held =
+        codec.session.state.transaction.as_ref().map(|transaction| transaction.commands.len());
     assert_eq!(held, Some(0), "the queued commands are dropped");
     assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"));
 }
@@ -618,7 +651,7 @@ fn endless_lines_are_refused() {
 fn a_line_is_split_as_in_a_shell() {
     let words = |line: &str| {
         let words = parse::split_words(line.as_bytes()).unwrap();
-        (0..words.count()).map(|i| words.get(i).escape_ascii().to_string()).collect::<Vec<_>>()
+        words.from(0).map(|word| word.escape_ascii().to_string()).collect::<Vec<_>>()
     };
     assert_eq!(words("  set  k  v "), ["set", "k", "v"]);
     assert_eq!(words(r#"set "a b" 'c d'"#), ["set", "a b", "c d"]);
@@ -642,14 +675,17 @@ fn arguments_share_the_memory_of_the_input() {
 }
 
 #[test]
-fn every_command_is_found_by_its_name() {
-    for spec in table::ALL.iter().chain(table::ALL.iter().flat_map(|spec| spec.subcommands)) {
-        let found = table::find(spec.name.to_uppercase().as_bytes()).unwrap();
-        assert!(std::ptr::eq(found, spec), "{}", spec.name);
-        assert_eq!(spec.name, spec.name.to_lowercase());
-        assert!(spec.name.len() <= 32);
+fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
+    let transaction: &[&[&str]] =
+        &[&["MULTI"], &["SET", "k", "v"], &["HSET", "h", "f", "v"], &["CONFIG", "GET", "port"]];
+    for commands in [transaction, &[&["BLPOP", "jobs", "0"]]] {
+        let mut codec = codec();
+        let mut input = BytesMut::with_capacity(1 << 20);
+        commands.iter().for_each(|words| input.extend_from_slice(&command_bytes(words)));
+        let kept = Vec::from_iter(std::iter::from_fn(|| codec.decode(&mut input).unwrap()));
+        assert_eq!(kept.len(), commands.len());
+        assert!(input.try_reclaim(1 << 20), "{commands:?} share the buffer");
     }
-    assert!(table::find(&[b'x'; 100]).is_none());
 }
 
 #[test]
@@ -675,7 +711,7 @@ fn the_memory_of_queued_commands_is_counted() {
     let mut codec = codec();
     decode_all(&mut codec, &command_bytes(&["MULTI"]));
     decode_all(&mut codec, &b"PING\n".repeat(10_000));
-    assert!(codec.buffered_bytes() >= 10_000 * size_of::<format::Format>());
+    assert!(codec.buffered_bytes() >= 10_000 * size_of::<Format>());
 }
 
 #[test]
@@ -686,7 +722,7 @@ fn an_idle_connection_releases_the_memory_of_its_pipeline() {
     });
     let stored = answers(vec![Answer::Stored { version: 1 }]);
     (0..1000).for_each(|_| assert_eq!(encode(&mut codec, &stored), "+OK\r\n"));
-    assert!(codec.pending.capacity() <= MAX_IDLE_CAPACITY);
+    assert!(codec.session.has_idle_capacity());
 }
 
 #[test]

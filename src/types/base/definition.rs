@@ -1,36 +1,11 @@
-//! A row of the table of calls, and the macro that declares rows.
+//! The row of a call: its facts, its function, and what it costs.
+
+use std::ops::Deref;
 
 use super::data::{Data, Outcome};
-use super::declaration::Declaration;
+use super::facts::{Facts, Flags};
 use super::words::Words;
-
-/// Declares the commands of a type as `COMMANDS`. After its function, a row may name further
-/// fields of its [`Definition`], as in `=> Change(setbit), size: size_after_setbit;`.
-macro_rules! commands {
-    ($(group $group:literal $(
-        #[doc = $summary:literal]
-        $name:literal $arity:literal $memory:ident [$($category:ident)*]
-        [$($access:ident $(.$method:ident $arguments:tt)+),*]
-        => $code:ident($function:expr) $(, $field:ident: $value:expr)*;
-    )+)+) => {
-        pub static COMMANDS: &[$crate::types::Definition] = &[$($($crate::types::Definition {
-            $($field: $value,)*
-            group: $group,
-            ..$crate::types::Definition::new(
-                $crate::types::base::declaration::Declaration {
-                    name: $name,
-                    arity: $arity,
-                    categories: &[$($crate::types::base::declaration::Category::$category),*],
-                    keys: &[$($crate::types::base::declaration::Access::$access$(.$method$arguments)+),*],
-                    summary: $summary.trim_ascii_start(),
-                },
-                $crate::types::Memory::$memory,
-                $crate::types::Code::$code($function),
-            )
-        },)+)+];
-    };
-}
-pub(crate) use commands;
+use crate::format::Format;
 
 /// Says that a call may visit all rows of its keys.
 pub const ALL_ROWS: fn(&Words) -> usize = |_| usize::MAX;
@@ -43,19 +18,24 @@ pub enum Code {
     /// It goes through the log.
     Change(fn(&Words, &mut Data) -> Outcome),
     /// The leader runs it in `lua`, and only its effects enter the log.
-    Script(()),
+    Lua(Script),
 }
 
-/// The memory that a command needs.
+/// The jobs for which a command needs Lua.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::upper_case_acronyms, reason = "the rows read like those of `protocol::resp`")]
-pub enum Memory {
-    /// It needs next to none, and also works when memory is full.
-    PLAIN,
-    /// It adds about as much as its words have.
-    GROWS,
-    /// It stores a result that may be as large as the keys that it reads.
-    STORES,
+pub enum Script {
+    /// Runs the text in word 1, and stores it.
+    Eval,
+    /// Runs the stored text whose digest is word 1.
+    EvalSha,
+    /// Runs the function whose name is word 1.
+    Fcall,
+    /// Compiles the text in word 2, and stores it.
+    LoadScript,
+    /// Runs the text of a library to learn its functions, and stores them.
+    LoadLibrary,
+    /// Does that for each library in a payload of FUNCTION DUMP.
+    RestoreLibraries,
 }
 
 /// The facts by which the router makes a command wait.
@@ -68,13 +48,10 @@ pub struct Blocking {
     pub queries: fn(&Words, &[&[u8]]) -> Vec<Words>,
 }
 
-/// All that is known about a command.
+/// All that is known about a call.
 #[derive(Debug, Clone, Copy)]
 pub struct Definition {
-    pub declaration: Declaration,
-    /// The command's group in the documentation of Redis.
-    pub group: &'static str,
-    pub memory: Memory,
+    pub facts: Facts,
     pub code: Code,
     pub blocking: Option<Blocking>,
     /// The keys of the hidden database on which it works. It then has no other keys.
@@ -93,15 +70,25 @@ pub struct Definition {
     pub draws: bool,
     /// Whether a call names a deadline by the wall clock.
     pub has_absolute_deadline: fn(&Words) -> bool,
+    /// Roughly the most elements that a write returns from one key. Without this function, it
+    /// returns about one for each word, and only from the keys that it reads.
+    pub returns: Option<fn(&Words) -> usize>,
+    /// Whether the reply of a read may repeat an element any number of times.
+    pub repeats: bool,
+    /// The keyspace notification for each changed key, unless the function uses [`Data::notify`].
+    pub event: Option<&'static str>,
+    /// Whether notifications report a key as new even if it has replaced another, as for RESTORE.
+    pub creates_anew: bool,
 }
 
 impl Definition {
-    pub const fn new(declaration: Declaration, memory: Memory, code: Code) -> Self {
-        let visits_all = matches!(memory, Memory::STORES) || matches!(code, Code::Query(_));
+    /// The format that has added calls. The row of a later call has to name its own.
+    pub const FIRST_FORMAT: Format = Format::V3;
+
+    pub const fn new(facts: Facts, code: Code) -> Self {
+        let visits_all = facts.has(Flags::STORES) || matches!(code, Code::Query(_));
         Self {
-            declaration,
-            group: "",
-            memory,
+            facts,
             code,
             blocking: None,
             hidden: &[],
@@ -111,12 +98,24 @@ impl Definition {
             reads_other_keys: |_| false,
             draws: false,
             has_absolute_deadline: |_| false,
+            returns: None,
+            repeats: false,
+            event: Some(facts.declaration.name),
+            creates_anew: false,
         }
     }
 
-    /// Whether only nodes call it. It then needs no right.
-    pub fn is_internal(&self) -> bool {
-        self.declaration.name.starts_with('_')
+    /// The job for Lua, if the call has one.
+    pub fn script(&self) -> Option<Script> {
+        if let Code::Lua(script) = self.code { Some(script) } else { None }
+    }
+}
+
+impl Deref for Definition {
+    type Target = Facts;
+
+    fn deref(&self) -> &Facts {
+        &self.facts
     }
 }
 

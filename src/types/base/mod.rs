@@ -15,6 +15,7 @@ pub mod decimal;
 pub mod declaration;
 pub mod definition;
 pub mod event;
+pub mod facts;
 pub mod glob;
 pub mod key;
 pub mod members;

@@ -1,33 +1,13 @@
 //! The keyspace notifications of calls.
 //!
-//! Each changed key gets an event with the name of the command, unless the function has named its
+//! Each changed key gets the event of the command's row, unless the function has named its
 //! events with `Data::notify`. The class, `new` and `del` follow from the key before and after.
 
 use super::data::Data;
 use super::declaration::Access;
+use super::definition::Definition;
 use super::key::Key;
 use crate::collection::Kind;
-
-/// The event for a key that a command has changed.
-fn event_of(command: &'static str) -> Option<&'static str> {
-    Some(match command {
-        "bitfield" => "setbit",
-        "bitop" => "set",
-        "georadius" | "georadiusbymember" => "georadiusstore",
-        "hmset" | "hsetnx" => "hset",
-        "lpushx" => "lpush",
-        "pfmerge" => "pfadd",
-        "rpushx" => "rpush",
-        "sort" => "sortstore",
-        "xack" | "xautoclaim" | "xclaim" | "xreadgroup" => return None,
-        "xgroup|create" => "xgroup-create",
-        "xgroup|createconsumer" => "xgroup-createconsumer",
-        "xgroup|delconsumer" => "xgroup-delconsumer",
-        "xgroup|destroy" => "xgroup-destroy",
-        "xgroup|setid" => "xgroup-setid",
-        _ => command,
-    })
-}
 
 fn class_of(kind: Kind) -> char {
     match kind {
@@ -41,26 +21,26 @@ fn class_of(kind: Kind) -> char {
 }
 
 /// Records the notifications of a call that has succeeded.
-pub fn record(data: &mut Data, command: &'static str, keys: &[(Key, Access)]) {
+pub fn record(data: &mut Data, command: &Definition, keys: &[(Key, Access)]) {
     let Data { slots, events, notices: Some(notices), .. } = data else { return };
     let (classes, named) = (notices.classes, &mut notices.named);
     if named.is_empty() {
         let changed = (0..slots.len()).filter(|&at| slots[at].is_changed);
-        named.extend(changed.filter_map(|at| Some((at, event_of(command)?))));
+        named.extend(changed.filter_map(|at| Some((at, command.event?))));
     }
     let targets: Vec<_> = keys.iter().filter(|it| it.1 == Access::REPLACE).collect();
     for of_key in named.chunk_by(|a, b| a.0 == b.0) {
         let at = of_key[0].0;
         let (key, kinds @ [old, new]) = (&slots[at].key, [notices.kinds[at], slots[at].kind()]);
         let Some(kind) = new.or(old) else { continue };
-        if old.is_none() || (new.is_some() && command == "restore") {
+        if old.is_none() || (new.is_some() && command.creates_anew) {
             classes.notify(events, 'n', "new", key);
         }
         match targets.iter().any(|it| it.0 == *key) {
             false => of_key.iter().for_each(|it| classes.notify(events, class_of(kind), it.1, key)),
             true if new.is_none() => {}
-            true if command == "restore" => {
-                classes.notify(events, 'g', command, key);
+            true if command.creates_anew => {
+                classes.notify(events, 'g', command.name, key);
                 classes.notify_replaced(events, kinds, key);
             }
             true => {

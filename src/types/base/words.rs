@@ -1,5 +1,6 @@
-//! The words of a call, and the parsers for the arguments that several types have.
+//! The words of a command, and the parsers for the arguments that several commands have.
 
+use std::borrow::Cow;
 use std::ops::{Index, Range};
 
 use bytes::Bytes;
@@ -14,44 +15,99 @@ const LENGTH_BYTES: usize = 4;
 /// No name of a command or an option is this long.
 const KEYWORD_BYTES: usize = 24;
 
+/// The place of a word in a buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    start: u32,
+    end: u32,
+}
+
+impl Span {
+    /// The largest offset. No request may be longer.
+    pub const MAX_OFFSET: usize = u32::MAX as usize;
+
+    #[inline]
+    pub fn new(start: usize, end: usize) -> Self {
+        debug_assert!(start <= end && end <= Self::MAX_OFFSET);
+        Self { start: start as u32, end: end as u32 }
+    }
+
+    #[inline]
+    pub fn range(self) -> Range<usize> {
+        self.start as usize..self.end as usize
+    }
+}
+
+/// The places of all words. Those of most commands need no allocation.
+pub type Spans = SmallVec<[Span; 6]>;
+
 /// The name of a command, which is word 0, and its arguments. A word beyond the last is empty.
+///
+/// The words that a parser has found lie in the connection's input, and keep all of it in memory.
+/// Words that are kept for long are [compact](Self::compact).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Words {
-    /// Each word after its length, a u32.
-    list: Bytes,
-    /// The offset at which each word ends.
-    ends: SmallVec<[u32; 6]>,
+    buffer: Bytes,
+    spans: Spans,
+    /// Whether the buffer has the layout of the log: each word after its length, a u32.
+    is_compact: bool,
 }
 
 impl Words {
+    /// Copies words into a compact buffer.
     pub fn of<'a>(words: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
-        let mut list = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
-        let mut ends = SmallVec::with_capacity(words.size_hint().0);
+        let mut buffer = Vec::with_capacity(words.clone().map(|it| LENGTH_BYTES + it.len()).sum());
+        let mut spans = Spans::with_capacity(words.size_hint().0);
         for word in words {
-            put_bytes(&mut list, word);
-            ends.push(list.len() as u32);
+            put_bytes(&mut buffer, word);
+            spans.push(Span::new(buffer.len() - word.len(), buffer.len()));
         }
-        Self { ends, list: list.into() }
+        Self { buffer: buffer.into(), spans, is_compact: true }
     }
 
+    /// Returns the words at these places of a buffer, without a copy.
+    #[inline]
+    pub fn within(buffer: Bytes, spans: Spans) -> Self {
+        Self { buffer, spans, is_compact: false }
+    }
+
+    /// Returns the same words in a buffer that holds nothing else.
+    pub fn compact(&self) -> Self {
+        if self.is_compact { self.clone() } else { Self::of(self.from(0)) }
+    }
+
+    #[inline]
     pub fn len(&self) -> usize {
-        self.ends.len()
+        self.spans.len()
     }
 
-    /// The length of the encoding.
+    /// The length of the encoding. Calls spend it of their budget, so it is a part of format 3.
     pub fn size_bytes(&self) -> usize {
-        self.list.len()
+        if self.is_compact {
+            return self.buffer.len();
+        }
+        self.from(0).map(|word| LENGTH_BYTES + word.len()).sum()
     }
 
+    /// The approximate memory that the words take.
+    pub fn memory_bytes(&self) -> usize {
+        self.buffer.len() + size_of_val(&self.spans[..])
+    }
+
+    #[inline]
     pub fn get(&self, i: usize) -> Option<&[u8]> {
-        let end = *self.ends.get(i)? as usize;
-        let start = i.checked_sub(1).map_or(0, |before| self.ends[before] as usize);
-        Some(&self.list[start + LENGTH_BYTES..end])
+        self.spans.get(i).map(|span| &self.buffer[span.range()])
+    }
+
+    /// Word `i` as text, with a replacement character for each invalid sequence.
+    pub fn text(&self, i: usize) -> Cow<'_, str> {
+        String::from_utf8_lossy(&self[i])
     }
 
     /// Word `i`, sharing the memory of all words.
+    #[inline]
     pub fn bytes(&self, i: usize) -> Bytes {
-        self.list.slice_ref(&self[i])
+        self.spans.get(i).map_or_else(Bytes::new, |span| self.buffer.slice(span.range()))
     }
 
     /// The words from `first` on.
@@ -65,6 +121,7 @@ impl Words {
     }
 
     /// Whether word `i` is this one, ignoring case.
+    #[inline]
     pub fn is(&self, i: usize, word: &str) -> bool {
         self[i].eq_ignore_ascii_case(word.as_bytes())
     }
@@ -107,6 +164,22 @@ impl Words {
         Ok(self.at_least(i, 0).ok_or("ERR value is out of range, must be positive")?)
     }
 
+    /// The number after the option COUNT, whether or not the other words are valid.
+    pub fn count_option(&self) -> Option<usize> {
+        let option = (2..self.len()).find(|&i| self.is(i, "count"))?;
+        self.at_least(option + 1, 0)
+    }
+
+    /// The most elements that LPOP or one of its relatives returns.
+    pub fn popped(&self) -> usize {
+        self.at_least(2, 0).unwrap_or(1)
+    }
+
+    /// Roughly the most elements that LMPOP or one of its relatives returns.
+    pub fn popped_by_option(&self) -> usize {
+        self.count_option().unwrap_or(self.len())
+    }
+
     /// Parses `numkeys key … end [COUNT count]` of LMPOP and ZMPOP. Returns the positions of the
     /// keys, the chosen one of the `ends`, and the count.
     pub fn multi_pop<T>(&self, ends: [(&str, T); 2]) -> Outcome<(Range<usize>, T, usize)> {
@@ -134,6 +207,7 @@ pub fn positions(start: i64, stop: i64, len: usize) -> Range<usize> {
 impl Index<usize> for Words {
     type Output = [u8];
 
+    #[inline]
     fn index(&self, i: usize) -> &[u8] {
         self.get(i).unwrap_or_default()
     }
@@ -141,19 +215,36 @@ impl Index<usize> for Words {
 
 impl Wire for Words {
     fn encode(&self, buffer: &mut Vec<u8>) {
-        self.list.encode(buffer);
+        assert!(self.is_compact, "only the words of a call are encoded");
+        self.buffer.encode(buffer);
     }
 
     fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let (list, mut ends) = (reader.bytes()?, SmallVec::new());
-        let mut rest = &list[..];
+        let buffer = reader.bytes()?;
+        let mut spans = Spans::new();
+        let mut rest = &buffer[..];
         while !rest.is_empty() {
-            let word = rest.split_first_chunk();
-            let after =
-                word.and_then(|(&length, it)| it.get(u32::from_le_bytes(length) as usize..));
-            rest = after.ok_or(Malformed("a word ends early"))?;
-            ends.push((list.len() - rest.len()) as u32);
+            let ends_early = Malformed("a word ends early");
+            let (&length, after_length) = rest.split_first_chunk().ok_or(ends_early)?;
+            rest = after_length.get(u32::from_le_bytes(length) as usize..).ok_or(ends_early)?;
+            spans.push(Span::new(buffer.len() - after_length.len(), buffer.len() - rest.len()));
         }
-        Ok(Self { list, ends })
+        Ok(Self { buffer, spans, is_compact: true })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Old entries would get other results if calls spent more or less for their words.
+    #[test]
+    fn the_size_is_that_of_format_3_wherever_the_words_lie() {
+        let spans = Spans::from_slice(&[Span::new(1, 5), Span::new(6, 7), Span::new(8, 8)]);
+        let parsed = Words::within(Bytes::from_static(b" SADD k  and more"), spans);
+        let compact = Words::of([&b"SADD"[..], b"k", b""].into_iter());
+        assert_eq!((parsed.size_bytes(), compact.size_bytes()), (17, 17));
+        assert_eq!(parsed.compact(), compact);
+        assert_eq!(Words::decode_all(compact.encoded().into()), Ok(compact));
     }
 }

@@ -12,7 +12,9 @@
 use super::scripts::{self, Digest, kill};
 use crate::collection::{Iter, Kind, Name, Row, Rows};
 use crate::types::base::data::{Content, Data, Outcome};
-use crate::types::base::definition::commands;
+use crate::types::base::definition::Code::{Change, Lua, Query};
+use crate::types::base::definition::{Definition, Script};
+use crate::types::base::facts::{Route, commands};
 use crate::types::base::glob::Pattern;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
@@ -23,31 +25,50 @@ pub use crate::types::rdb::libraries::from_payload;
 use crate::types::rdb::libraries::to_payload;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "scripting"
     /// Runs a function of a library.
-    "fcall" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    "FCALL function numkeys [key ...] [arg ...]"
+    "fcall" -3 [NO_SCRIPT RUNS_SCRIPT] [Scripting] [MODIFY.counted(2, 1)] => Lua(Script::Fcall);
     /// Runs a function that only reads.
-    "fcall_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    "FCALL_RO function numkeys [key ...] [arg ...]"
+    "fcall_ro" -3 [NO_SCRIPT RUNS_SCRIPT READ_ONLY] [Scripting] [READ.counted(2, 1)] =>
+        Lua(Script::Fcall);
     /// Removes a library with its functions.
-    "function|delete" 3 PLAIN [Write Scripting] [] => Change(delete), hidden: HIDDEN;
+    "FUNCTION DELETE library-name"
+    "function|delete" 3 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
+        Change(delete), hidden: HIDDEN;
     /// Returns all libraries as a payload for FUNCTION RESTORE.
-    "function|dump" 2 PLAIN [Scripting] [] => Query(dump), hidden: HIDDEN;
+    "FUNCTION DUMP"
+    "function|dump" 2 [NO_SCRIPT] [Scripting] => Query(dump), hidden: HIDDEN;
     /// Removes all libraries.
-    "function|flush" -2 PLAIN [Write Scripting] [] => Change(flush), hidden: HIDDEN;
+    "FUNCTION FLUSH [ASYNC | SYNC]"
+    "function|flush" -2 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
+        Change(flush), hidden: HIDDEN;
     /// Does nothing, because a function ends by itself at its time limit.
-    "function|kill" 2 PLAIN [Scripting] [] => Query(kill);
+    "FUNCTION KILL"
+    "function|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
     /// Describes the libraries and their functions.
-    "function|list" -2 PLAIN [Scripting] [] => Query(list), hidden: HIDDEN;
+    "FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]"
+    "function|list" -2 [NO_SCRIPT] [Scripting] => Query(list), hidden: HIDDEN;
     /// Stores a library of Lua functions.
-    "function|load" -3 PLAIN [Write Scripting] [] => Script(());
+    "FUNCTION LOAD [REPLACE] function-code"
+    "function|load" -3 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
+        Lua(Script::LoadLibrary);
     /// Stores the libraries in a payload of FUNCTION DUMP.
-    "function|restore" -3 PLAIN [Write Scripting] [] => Script(());
+    "FUNCTION RESTORE serialized-value [FLUSH | APPEND | REPLACE]"
+    "function|restore" -3 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
+        Lua(Script::RestoreLibraries);
     /// Counts the libraries and the functions.
-    "function|stats" 2 PLAIN [Scripting] [] => Query(stats), hidden: HIDDEN;
+    "FUNCTION STATS"
+    "function|stats" 2 [NO_SCRIPT] [Scripting] => Query(stats), hidden: HIDDEN;
     /// Returns the DIGEST or the TEXT of the library that has a function.
-    "_getlibrary" 3 PLAIN [] [] => Query(get), hidden: HIDDEN;
+    "_GETLIBRARY function <DIGEST | TEXT>"
+    "_getlibrary" 3 [INTERNAL] [] => Query(get), hidden: HIDDEN;
     /// Stores libraries, all or none.
-    "_putlibraries" -2 PLAIN [] [] => Change(put), hidden: HIDDEN;
+    "_PUTLIBRARIES <LOAD | APPEND | REPLACE | FLUSH> [word ...]"
+    "_putlibraries" -2 [INTERNAL] [] => Change(put), hidden: HIDDEN;
 }
 
 pub const HIDDEN: &[&str] = &["functions"];

@@ -7,17 +7,24 @@
 use bytes::Bytes;
 
 use crate::types::base::data::{Content, Data, Outcome};
-use crate::types::base::definition::commands;
+use crate::types::base::declaration::Declaration;
+use crate::types::base::definition::Code::{Change, Query};
+use crate::types::base::definition::Definition;
+use crate::types::base::facts::{Route, commands};
 use crate::types::base::reply::ok;
 use crate::types::base::value::Value;
 use crate::types::base::words::Words;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "server"
     /// Returns the position of an unfinished import, and the number of its failed commands.
-    "import|state" 2 PLAIN [Admin] [] => Query(state), hidden: &[KEY];
+    "IMPORT STATE"
+    "import|state" 2 [NO_SCRIPT] [Admin], route: Route::ImportState => Query(state), hidden: &[KEY];
     /// Moves an import from one position to the next, or cancels the transaction.
-    "import|step" 4 PLAIN [Admin Write] [] => Change(step), hidden: &[KEY];
+    "IMPORT STEP old-position new-position"
+    "import|step" 4 [NO_SCRIPT] [Admin Write] => Change(step), hidden: &[KEY];
 }
 
 /// The name of the hidden key.
@@ -53,6 +60,11 @@ impl<'a> State<'a> {
             _ => Self::default(),
         })
     }
+}
+
+/// Whether a command is IMPORT STEP.
+pub fn is_step(command: &Declaration) -> bool {
+    command.name == "import|step"
 }
 
 /// Whether this is the position of an import that follows its source.

@@ -15,22 +15,30 @@ use bytes::Bytes;
 use crate::collection::{Kind, Name, Rows};
 use crate::encoding::Wire;
 use crate::slots::Standing;
+use crate::types::Call;
 use crate::types::base::data::{Content, Data, Outcome};
-use crate::types::base::definition::commands;
+use crate::types::base::definition::Code::{Change, Query};
+use crate::types::base::definition::Definition;
 use crate::types::base::event::Event;
+use crate::types::base::facts::commands;
 use crate::types::base::reply::{count, ok};
 use crate::types::base::syntax::SYNTAX;
 use crate::types::base::value::Value;
 use crate::types::base::words::Words;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "cluster"
     /// Returns the slots that the shard serves, and those whose keys it stores.
-    "_slots" 1 PLAIN [] [] => Query(slots), hidden: &[Standing::KEY];
+    "_SLOTS"
+    "_slots" 1 [INTERNAL] [] => Query(slots), hidden: &[Standing::KEY];
     /// Publishes a shard's messages, which begin at a number, unless that was done before.
-    "_relay" -3 PLAIN [] [] => Change(relay), hidden: &[RELAYED];
+    "_RELAY shard first-number [message ...]"
+    "_relay" -3 [INTERNAL] [] => Change(relay), hidden: &[RELAYED];
     /// Removes the messages below a number from the outbox.
-    "_relayed" 2 PLAIN [] [] => Change(trim), hidden: &[OUTBOX];
+    "_RELAYED number"
+    "_relayed" 2 [INTERNAL] [] => Change(trim), hidden: &[OUTBOX];
 }
 
 pub const OUTBOX: &str = "outbox";
@@ -40,6 +48,16 @@ const NEXT: u8 = 1;
 
 /// The size at which an outbox takes no more. A part of the log's format.
 const OUTBOX_BYTES: usize = 15 << 20;
+
+/// The call that asks a shard for its slots.
+pub fn slots_query() -> Call {
+    Call::internal([&b"_slots"[..]])
+}
+
+/// Whether a call is the [`slots_query`].
+pub fn is_slots_query(call: &Call) -> bool {
+    call.declaration().name == "_slots"
+}
 
 /// Returns the rows of a new outbox.
 pub fn empty_outbox() -> Rows {

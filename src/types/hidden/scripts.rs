@@ -8,40 +8,58 @@
 use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
 use crate::types::Call;
 use crate::types::base::data::{Data, Outcome};
-use crate::types::base::definition::commands;
+use crate::types::base::definition::Code::{Change, Lua, Query};
+use crate::types::base::definition::{Definition, Script};
+use crate::types::base::facts::{Route, commands};
 use crate::types::base::reply::{count, ok};
 use crate::types::base::words::Words;
 use crate::types::sorted_set::Score;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "scripting"
     /// Runs a Lua script.
-    "eval" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    "EVAL script numkeys [key ...] [arg ...]"
+    "eval" -3 [NO_SCRIPT RUNS_SCRIPT] [Scripting] [MODIFY.counted(2, 1)] => Lua(Script::Eval);
     /// Runs a Lua script that only reads.
-    "eval_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    "EVAL_RO script numkeys [key ...] [arg ...]"
+    "eval_ro" -3 [NO_SCRIPT RUNS_SCRIPT READ_ONLY] [Scripting] [READ.counted(2, 1)] =>
+        Lua(Script::Eval);
     /// Runs a stored script, given its digest.
-    "evalsha" -3 PLAIN [Scripting] [MODIFY.counted(2, 1)] => Script(());
+    "EVALSHA sha1 numkeys [key ...] [arg ...]"
+    "evalsha" -3 [NO_SCRIPT RUNS_SCRIPT] [Scripting] [MODIFY.counted(2, 1)] => Lua(Script::EvalSha);
     /// Runs a stored script that only reads, given its digest.
-    "evalsha_ro" -3 PLAIN [Scripting] [READ.counted(2, 1)] => Script(());
+    "EVALSHA_RO sha1 numkeys [key ...] [arg ...]"
+    "evalsha_ro" -3 [NO_SCRIPT RUNS_SCRIPT READ_ONLY] [Scripting] [READ.counted(2, 1)] =>
+        Lua(Script::EvalSha);
     /// Says which digests belong to stored scripts.
-    "script|exists" -3 PLAIN [Scripting] [] => Query(exists), hidden: HIDDEN;
+    "SCRIPT EXISTS sha1 [sha1 ...]"
+    "script|exists" -3 [NO_SCRIPT] [Scripting] => Query(exists), hidden: HIDDEN;
     /// Removes all stored scripts.
-    "script|flush" -2 PLAIN [Scripting] [] => Change(|words, data| {
+    "SCRIPT FLUSH [ASYNC | SYNC]"
+    "script|flush" -2 [NO_SCRIPT] [Scripting], route: Route::FlushScripts => Change(|words, data| {
         flush(words, data, KEY, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     }), hidden: HIDDEN;
     /// Does nothing, because a script ends by itself at its time limit.
-    "script|kill" 2 PLAIN [Scripting] [] => Query(kill);
+    "SCRIPT KILL"
+    "script|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
     /// Stores a script, and returns its digest.
-    "script|load" 3 PLAIN [Scripting] [] => Script(());
+    "SCRIPT LOAD script"
+    "script|load" 3 [NO_SCRIPT] [Scripting] => Lua(Script::LoadScript);
     /// Returns the text of a stored script.
-    "script|show" 3 PLAIN [Scripting] [] =>
+    "SCRIPT SHOW sha1"
+    "script|show" 3 [NO_SCRIPT] [Scripting] =>
         Query(|words, data| show(data, &words[2])), hidden: HIDDEN;
     /// Says whether a digest belongs to a stored script.
-    "_hasscript" 2 PLAIN [] [] => Query(|words, data| has(data, &words[1])), hidden: HIDDEN;
+    "_HASSCRIPT sha1"
+    "_hasscript" 2 [INTERNAL] [] => Query(|words, data| has(data, &words[1])), hidden: HIDDEN;
     /// Returns the text for a digest.
-    "_getscript" 2 PLAIN [] [] => Query(|words, data| show(data, &words[1])), hidden: HIDDEN;
+    "_GETSCRIPT sha1"
+    "_getscript" 2 [INTERNAL] [] => Query(|words, data| show(data, &words[1])), hidden: HIDDEN;
     /// Stores a digest and a text, for EVAL or for LOAD.
-    "_putscript" 4 PLAIN [] [] => Change(put), hidden: HIDDEN;
+    "_PUTSCRIPT sha1 script <EVAL | LOAD>"
+    "_putscript" 4 [INTERNAL] [] => Change(put), hidden: HIDDEN;
 }
 
 pub const HIDDEN: &[&str] = &["scripts"];
@@ -81,12 +99,40 @@ pub fn number_text(number: f64) -> String {
     if number.is_nan() { "nan".to_owned() } else { Score(number).to_string() }
 }
 
+/// The text of a script that a call stores.
+pub struct NewText<'a> {
+    pub text: &'a [u8],
+    /// Whether SCRIPT LOAD has brought it, so that it is never evicted.
+    pub is_loaded: bool,
+}
+
+impl<'a> NewText<'a> {
+    /// Returns the text in a call of EVAL or of SCRIPT LOAD.
+    pub fn of(call: &'a Call) -> Option<Self> {
+        match call.definition().script()? {
+            Script::Eval => Some(Self { text: &call.words()[1], is_loaded: false }),
+            Script::LoadScript => Some(Self { text: &call.words()[2], is_loaded: true }),
+            _ => None,
+        }
+    }
+
+    /// The SHA-1 of the text, in hexadecimal.
+    pub fn digest(&self) -> String {
+        sha1_smol::Sha1::from(self.text).digest().to_string()
+    }
+
+    /// The call that stores the text in another shard.
+    pub fn copy(&self, digest: &[u8]) -> Call {
+        let way = if self.is_loaded { b"load" } else { b"eval" };
+        Call::internal([b"_putscript", digest, self.text, way])
+    }
+}
+
 /// Returns the calls that store these scripts in another shard.
 pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
     rows.in_section(TEXTS).map(|Row { name, value }| {
         let is_evictable = rows.in_section(EVICTABLE).any(|it| it.name.bytes == name.bytes);
-        let way = if is_evictable { b"eval" } else { b"load" };
-        Call::internal([b"_putscript", name.bytes, value, way])
+        NewText { text: value, is_loaded: !is_evictable }.copy(name.bytes)
     })
 }
 

@@ -19,8 +19,10 @@ use crate::collection::{Kind, Name, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::types::Call;
 use crate::types::base::data::{Content, Data, Object, Outcome};
-use crate::types::base::definition::{ALL_ROWS, commands};
+use crate::types::base::definition::Code::{Change, Query};
+use crate::types::base::definition::{ALL_ROWS, Definition};
 use crate::types::base::event::Event;
+use crate::types::base::facts::commands;
 use crate::types::base::glob::Pattern;
 use crate::types::base::key::{HIDDEN, Key};
 use crate::types::base::reply::{count, ok};
@@ -28,34 +30,45 @@ use crate::types::base::syntax::SYNTAX;
 use crate::types::base::words::Words;
 
 commands! {
+    static COMMANDS: [Definition];
+
     group "pubsub"
     /// Sends a message to the subscribers of a channel, on all nodes.
-    "publish" 3 PLAIN [PubSub Fast] [] =>
+    "PUBLISH channel message"
+    "publish" 3 [PUBLISHES] [PubSub Fast] =>
         Change(|words, data| publish(words, data, TopicKind::Channel)), hidden: &[KEYS[0], OUTBOX],
         visits: ALL_ROWS;
     /// Lists the channels that have subscribers.
-    "pubsub|channels" -2 PLAIN [PubSub] [] =>
+    "PUBSUB CHANNELS [pattern]"
+    "pubsub|channels" -2 [] [PubSub] =>
         Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
     /// Counts the patterns that have subscribers.
-    "pubsub|numpat" 2 PLAIN [PubSub] [] =>
+    "PUBSUB NUMPAT"
+    "pubsub|numpat" 2 [] [PubSub] =>
         Query(|_, data| Ok(count(data.get(KEY, Kind::Set)?.section(PATTERNS).len()))), hidden: KEYS;
     /// Counts the subscribers of channels.
-    "pubsub|numsub" -2 PLAIN [PubSub] [] =>
+    "PUBSUB NUMSUB [channel ...]"
+    "pubsub|numsub" -2 [] [PubSub] =>
         Query(|words, data| numsub(words, data, TopicKind::Channel)), hidden: KEYS;
     /// Lists the shard channels that have subscribers.
-    "pubsub|shardchannels" -2 PLAIN [PubSub] [] =>
+    "PUBSUB SHARDCHANNELS [pattern]"
+    "pubsub|shardchannels" -2 [] [PubSub] =>
         Query(|words, data| channels(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Counts the subscribers of shard channels.
-    "pubsub|shardnumsub" -2 PLAIN [PubSub] [] =>
+    "PUBSUB SHARDNUMSUB [shardchannel ...]"
+    "pubsub|shardnumsub" -2 [] [PubSub] =>
         Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
-    "spublish" 3 PLAIN [PubSub Fast] [] =>
+    "SPUBLISH shardchannel message"
+    "spublish" 3 [PUBLISHES] [PubSub Fast] =>
         Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
         visits: ALL_ROWS;
     /// Adds and removes subscriptions of a connection.
-    "_subscriptions" -2 PLAIN [] [] => Change(change), hidden: KEYS;
+    "_SUBSCRIPTIONS owner [mark topic ...]"
+    "_subscriptions" -2 [INTERNAL] [] => Change(change), hidden: KEYS;
     /// Removes all subscriptions of a run.
-    "_endrun" 2 PLAIN [] [] => Change(end_run), hidden: KEYS;
+    "_ENDRUN run"
+    "_endrun" 2 [INTERNAL] [] => Change(end_run), hidden: KEYS;
 }
 
 const KEYS: &[&str] = &["subscriptions"];

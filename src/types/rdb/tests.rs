@@ -146,7 +146,7 @@ impl Chance {
 impl Drop for Chance {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("repeat with: SEED={} cargo test --lib call::dump", self.seed);
+            eprintln!("repeat with: SEED={} cargo test --lib types::rdb", self.seed);
         }
     }
 }

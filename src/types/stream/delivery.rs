@@ -82,6 +82,16 @@ pub fn most_visited_to_claim(words: &Words) -> usize {
     counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)
 }
 
+/// The most entries that XREADGROUP returns from one stream.
+pub fn most_delivered(words: &Words) -> usize {
+    words.count_option().filter(|&count| count > 0).unwrap_or(usize::MAX)
+}
+
+/// The most entries that XAUTOCLAIM returns.
+pub fn most_claimed(words: &Words) -> usize {
+    words.count_option().unwrap_or(DEFAULT_CLAIMS)
+}
+
 /// Makes `_XREADY key id [group]` for each stream.
 fn queries(words: &Words, keys: &[&[u8]]) -> Vec<Words> {
     let group = Read::parse(words, 0).ok().and_then(|read| words.get(read.group?));

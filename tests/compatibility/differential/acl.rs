@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::{Redis, elements};
 use crate::support::processes::Cluster;
 use crate::support::resp_client::{Reply, RespClient};
+use crate::templates;
 
 /// A connection to a node, and one to Redis.
 struct Both([RespClient; 2]);
@@ -109,6 +110,40 @@ fn rules_permit_the_same_calls_as_in_redis() {
             assert!(found.is_empty(), "{rules}: {found:#?}");
         }
     });
+}
+
+#[test]
+fn a_client_a_script_and_both_dry_runs_get_the_same_verdict() {
+    let cluster = Cluster::one(&[]);
+    let [mut admin, mut app] = [(); 2].map(|()| RespClient::to(&cluster.nodes[0].address));
+    let more = "GETEX $string\nSET $string 1 GET\nPUBLISH news|other 1\nSORT_RO $list BY w_*\n\
+                SET $string 1 EX never";
+    let more = templates::parse(&format!("{}\n{more}", include_str!("any_type.txt")));
+    let waits = |template: &&templates::Template| template.mark == "ours";
+    let all = Vec::from_iter(templates::ALL.iter().filter(|it| !waits(it)).chain(&more));
+    let (mut rng, mut denials) = (SmallRng::seed_from_u64(1), 0);
+    for rules in ["%R~* +@all", "%W~* +@all", "~*:0 %R~*:1 &news +@all -@hash"] {
+        let line = format!("ACL SETUSER app reset on >pw {rules}");
+        assert_eq!(admin.ask(&Vec::from_iter(line.split(' '))).text(), "+OK");
+        assert_eq!(app.ask(&["AUTH", "app", "pw"]).text(), "+OK");
+        for template in &all {
+            let words = template.draw(&mut rng, 0.0);
+            let words = Vec::from_iter(words.iter().map(String::as_str));
+            let mut script = |text| app.ask(&[&["EVAL", text, "0"], &words[..]].concat());
+            let check = script("return redis.acl_check_cmd(unpack(ARGV))");
+            let in_script = script("return redis.pcall(unpack(ARGV))");
+            let dry_run = admin.ask(&[&["ACL", "DRYRUN", "app"], &words[..]].concat());
+            let replies = [app.ask(&words), in_script, dry_run];
+            let is_denied = replies.each_ref().map(|reply| !missing_right(reply).is_empty());
+            assert_eq!(
+                is_denied,
+                [check.integer() == Some(0); 3],
+                "{rules}: {words:?} {replies:?}"
+            );
+            denials += usize::from(is_denied[0]);
+        }
+    }
+    assert!((all.len()..2 * all.len()).contains(&denials), "{denials} of {}", 3 * all.len());
 }
 
 #[test]

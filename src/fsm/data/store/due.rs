@@ -2,7 +2,7 @@
 
 use super::{Database, Store};
 use crate::fsm::data::expiry::ExpiryEntry;
-use crate::request::call::Content;
+use crate::types::Content;
 
 /// The number of collections whose expired members are counted, to estimate those of all.
 const SAMPLED_COLLECTIONS: usize = 32;

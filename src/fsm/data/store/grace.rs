@@ -5,8 +5,8 @@
 use super::Store;
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
-use crate::request::call::import::{KEY, State, follows};
-use crate::request::key::HIDDEN;
+use crate::types::base::key::HIDDEN;
+use crate::types::hidden::import::{KEY, State, follows};
 
 /// The grace is a year. A part of the log's format.
 const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;

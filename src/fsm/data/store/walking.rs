@@ -6,8 +6,8 @@ use super::Store;
 use crate::fsm::data::database::Database;
 use crate::fsm::data::slots::Cursor;
 use crate::fsm::data::walk::{Pieces, SnapshotProgress, Walk, is_old};
-use crate::request::key::HIDDEN;
 use crate::request::shards::Slots;
+use crate::types::base::key::HIDDEN;
 
 /// Visiting a key takes about as long as passing over this many rows.
 const ROWS_PER_KEY: usize = 8;

@@ -167,7 +167,7 @@ fn assert_parsed(bytes: &[u8], words: &[Vec<u8>], cut: usize) {
     input.extend_from_slice(&bytes[cut..]);
     input.extend_from_slice(b"*1");
     let parsed = parser.next(&mut input, &limits).unwrap().expect("the command is complete");
-    let parsed: Vec<_> = (0..parsed.count()).map(|i| parsed.get(i).to_vec()).collect();
+    let parsed: Vec<_> = parsed.words.from(0).map(<[u8]>::to_vec).collect();
     assert_eq!(parsed, words);
     assert_eq!(input, "*1", "the next command stays in the input");
 }
@@ -184,8 +184,8 @@ proptest! {
 
     #[test]
     fn replies_are_decoded_by_the_library(reply in any_reply(), cut in any::<prop::sample::Index>()) {
-        let bytes = |resp3| write::encode_reply(resp3, |out| reply.write(out));
-        let (bytes2, bytes3) = (bytes(false), bytes(true));
+        let bytes = |dialect: Dialect| dialect.encode(|out| reply.write(out));
+        let (bytes2, bytes3) = (bytes(Dialect::Resp2), bytes(Dialect::Resp3));
         prop_assert_eq!(decoded2(&bytes2), Some((reply.frame2(), bytes2.len())));
         prop_assert_eq!(decoded3(&bytes3), Some((reply.frame3(), bytes3.len())));
         prop_assert_eq!(decoded2(&bytes2[..cut.index(bytes2.len())]), None);

@@ -1,0 +1,184 @@
+//! QUIT, and CLIENT LIST, INFO, KILL, UNBLOCK and PAUSE: commands about the clients of this node.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::commands::context::node_context::{Buffers, ClientDescription, ClientInfo, Pause};
+use crate::commands::plan::{Invocation, PlanResult, Spec};
+use crate::encoding::parse_i64;
+use crate::request::syntax::{CommandError, SYNTAX};
+use crate::types::Unblock;
+use crate::types::commands;
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "connection"
+    /// Closes the connection.
+    "QUIT"
+    "quit" -1 [LOCAL IMMEDIATE NO_SCRIPT NO_LOGIN NEEDS_RESP FOR_SUBSCRIBERS]
+        [Fast Connection] => |call| {
+        call.state.is_closing = true;
+        call.ok()
+    };
+    /// Describes this connection.
+    "CLIENT INFO"
+    "client|info" 2 [LOCAL NO_SCRIPT] [Connection] => |call| {
+        let own = call.node.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
+        call.reply(|out| out.verbatim(&own))
+    };
+    /// Describes all connections of the node.
+    "CLIENT LIST [TYPE <NORMAL | PUBSUB> | ID client-id [client-id ...]]"
+    "client|list" -2 [LOCAL NO_SCRIPT] [Admin Connection] => client_list;
+    /// Closes connections.
+    "CLIENT KILL <ip:port | <ID client-id | TYPE <NORMAL | PUBSUB> | USER username | ADDR ip:port \
+     | LADDR ip:port | SKIPME <YES | NO>> ...>"
+    "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill;
+    /// Delays the commands of the node's clients.
+    "CLIENT PAUSE timeout [WRITE | ALL]"
+    "client|pause" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
+        let writes_only = match call.len() {
+            3 => false,
+            4 if call.is(3, "WRITE") || call.is(3, "ALL") => call.is(3, "WRITE"),
+            4 => return Err("ERR CLIENT PAUSE mode must be WRITE or ALL".into()),
+            _ => return Err(call.bad_options()),
+        };
+        let length = parse_timeout(call, 2)?;
+        call.node.pause(Some(Pause { length, writes_only }));
+        call.ok()
+    };
+    /// Ends the blocking command of a client.
+    "CLIENT UNBLOCK client-id [TIMEOUT | ERROR]"
+    "client|unblock" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
+        let how = match call.len() {
+            3 => Unblock::Timeout,
+            4 if call.is(3, "TIMEOUT") => Unblock::Timeout,
+            4 if call.is(3, "ERROR") => Unblock::Error,
+            4 => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
+            _ => return Err(call.bad_options()),
+        };
+        let client = call.integer(2)?.cast_unsigned();
+        let was_blocked = call.node.unblock(client, how);
+        call.reply(|out| out.integer(was_blocked.into()))
+    };
+    /// Ends CLIENT PAUSE.
+    "CLIENT UNPAUSE"
+    "client|unpause" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => |call| {
+        call.node.pause(None);
+        call.ok()
+    };
+}
+
+/// Whether the node has a client with this number that hasn't asked to close its connection.
+pub fn exists(call: &mut Invocation<'_>, id: u64) -> bool {
+    call.node.clients().iter().any(|client| client.id == id && client.command != "quit")
+}
+
+fn client_list(call: &mut Invocation<'_>) -> PlanResult {
+    let mut clients = call.node.clients();
+    if call.len() == 4 && call.is(2, "TYPE") {
+        clients.retain(has_type(call, 3)?);
+    } else if call.len() > 3 && call.is(2, "ID") {
+        let ids: Result<BTreeSet<i64>, _> = (3..call.len()).map(|i| call.integer(i)).collect();
+        let ids = ids.map_err(|_| "ERR Invalid client ID")?;
+        clients.retain(|client| ids.contains(&client.id.cast_signed()));
+    } else if call.len() > 2 {
+        return Err(SYNTAX);
+    }
+    let text: String = clients.iter().map(|client| client_line(client) + "\n").collect();
+    call.reply(|out| out.verbatim(&text))
+}
+
+/// The fields of Redis, in its order. Those about buffers that don't exist here are 0.
+pub fn client_line(client: &ClientInfo) -> String {
+    let ClientInfo { id, address, local_address, descriptor, age_s, idle_s, user, .. } = client;
+    let ClientDescription { name, db, resp, queued, queued_bytes, watched, .. } =
+        &client.description;
+    let Buffers { input_bytes, output_bytes, total_bytes } = client.buffers;
+    let [sub, psub, ssub] = client.description.subscriptions;
+    let redirect = client.description.redirect.map_or(-1, u64::cast_signed);
+    let flags =
+        [('P', client.description.is_subscriber()), ('x', queued.is_some()), ('t', redirect >= 0)];
+    let flags: String = flags.iter().filter(|it| it.1).map(|it| it.0).collect();
+    let flags = if flags.is_empty() { "N" } else { &flags };
+    let multi = queued.map_or(-1, |count| count as i64);
+    let events = if output_bytes > 0 { "rw" } else { "r" };
+    let flags = if client.is_blocked { "b" } else { flags };
+    let flags = if client.is_monitor { "O" } else { flags };
+    let command = if client.command.is_empty() { "NULL" } else { client.command };
+    format!(
+        "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age_s} \
+         idle={idle_s} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} \
+         multi={multi} watch={watched} \
+         qbuf={input_bytes} qbuf-free=0 argv-mem=0 multi-mem={queued_bytes} rbs=0 rbp=0 obl=0 \
+         oll=0 omem={output_bytes} tot-mem={total_bytes} events={events} cmd={command} \
+         user={user} redir={redirect} resp={resp} lib-name={} lib-ver={}",
+        client.description.library, client.description.library_version,
+    )
+}
+
+/// Returns the test for the type of clients that word `i` names.
+fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(&ClientInfo) -> bool, CommandError> {
+    match &call[i].to_ascii_lowercase()[..] {
+        b"normal" => Ok(|client| !client.description.is_subscriber()),
+        b"pubsub" => Ok(|client| client.description.is_subscriber()),
+        b"master" | b"replica" | b"slave" => Ok(|_| false),
+        _ => Err(format!("ERR Unknown client type '{}'", call.text(i)).into()),
+    }
+}
+
+/// CLIENT KILL disconnects the clients that match all of its options.
+fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
+    call.check_word_limit()?;
+    let mut clients = call.node.clients();
+    if call.len() == 3 {
+        clients.retain(|client| client.address.as_bytes() == &call[2]);
+        if clients.is_empty() {
+            return Err("ERR No such client".into());
+        }
+        disconnect(call, &clients);
+        return call.ok();
+    }
+    let mut skips_self = true;
+    for i in (2..call.len()).step_by(2) {
+        if i + 1 == call.len() {
+            return Err(SYNTAX);
+        }
+        let value = &call[i + 1];
+        match &call[i].to_ascii_uppercase()[..] {
+            b"ID" => {
+                let id = parse_i64(value).filter(|&id| id > 0);
+                let id = id.ok_or("ERR client-id should be greater than 0")?;
+                clients.retain(|client| client.id.cast_signed() == id);
+            }
+            b"TYPE" => clients.retain(has_type(call, i + 1)?),
+            b"ADDR" => clients.retain(|client| client.address.as_bytes() == value),
+            b"LADDR" => clients.retain(|client| client.local_address.as_bytes() == value),
+            b"USER" if call.node.users().find(value).is_some() => {
+                clients.retain(|client| client.user.as_bytes() == value);
+            }
+            b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
+            b"SKIPME" if call.is(i + 1, "yes") => skips_self = true,
+            b"SKIPME" if call.is(i + 1, "no") => skips_self = false,
+            _ => return Err(SYNTAX),
+        }
+    }
+    clients.retain(|client| !skips_self || client.id != call.state.id);
+    disconnect(call, &clients);
+    call.reply(|out| out.integer(clients.len() as i64))
+}
+
+/// Disconnects these clients. The client that sent the command gets its reply first.
+fn disconnect(call: &mut Invocation<'_>, clients: &[ClientInfo]) {
+    let (own, others): (Vec<_>, Vec<_>) =
+        clients.iter().map(|client| client.id).partition(|&id| id == call.state.id);
+    call.state.is_closing |= !own.is_empty();
+    call.node.kill(&others);
+}
+
+/// Parses word `i` as a timeout in milliseconds.
+pub fn parse_timeout(call: &Invocation<'_>, i: usize) -> Result<Duration, CommandError> {
+    let ms = parse_i64(&call[i]).ok_or("ERR timeout is not an integer or out of range")?;
+    let ms = u64::try_from(ms).map_err(|_| "ERR timeout is negative")?;
+    Ok(Duration::from_millis(ms))
+}

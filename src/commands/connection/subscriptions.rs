@@ -1,0 +1,139 @@
+//! SUBSCRIBE and its relatives.
+//!
+//! The session has the topics of its connection, so a reply is known at once. It is sent when the
+//! router has made the changes.
+
+use bytes::Bytes;
+
+use crate::acl::User;
+use crate::commands::plan::{Confirmation, Invocation, Plan, PlanResult, Spec};
+use crate::commands::reply::format::{Format, write_error};
+use crate::commands::reply::writer::Writer;
+use crate::commands::state::State;
+use crate::request::Reply;
+use crate::request::call::pubsub::{Changes, TopicKind};
+use crate::request::syntax::CommandError;
+use crate::types::{Flags, commands};
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "pubsub"
+    /// Subscribes to the channels that match patterns.
+    "PSUBSCRIBE pattern [pattern ...]"
+    "psubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Pattern, true);
+    /// Unsubscribes from some patterns, or from all.
+    "PUNSUBSCRIBE [pattern ...]"
+    "punsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Pattern, false);
+    /// Subscribes to shard channels.
+    "SSUBSCRIBE shardchannel [shardchannel ...]"
+    "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Shard, true);
+    /// Subscribes to channels.
+    "SUBSCRIBE channel [channel ...]"
+    "subscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Channel, true);
+    /// Unsubscribes from some shard channels, or from all.
+    "SUNSUBSCRIBE [shardchannel ...]"
+    "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Shard, false);
+    /// Unsubscribes from some channels, or from all.
+    "UNSUBSCRIBE [channel ...]"
+    "unsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+        |call| change(call, TopicKind::Channel, false);
+}
+
+/// The maximum number of subscriptions of a connection.
+const MAX_SUBSCRIPTIONS: usize = 100_000;
+
+fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult {
+    // In a transaction, the user may have lost a right since the command was judged.
+    if let (true, Some(client)) = (is_on, call.node.own_client())
+        && let Some(user) = call.node.users().find(client.user.as_bytes())
+    {
+        let is_pattern = kind == TopicKind::Pattern;
+        (1..call.len()).try_for_each(|i| user.check_channel(&call[i], is_pattern))?;
+    }
+    let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
+    let names: Vec<Bytes> = match call.words.len() {
+        1 => subscriptions.iter().filter(|it| it.0 == kind).map(|it| it.1.clone()).collect(),
+        count => (1..count).map(|i| Bytes::copy_from_slice(&call.words[i])).collect(),
+    };
+    if is_on {
+        names.iter().try_for_each(|name| kind.check(name))?;
+        if subscriptions.len() + names.len() > MAX_SUBSCRIPTIONS {
+            let most = format!("at most {MAX_SUBSCRIPTIONS} subscriptions");
+            return Err(format!("ERR a connection can have {most}").into());
+        }
+    }
+    let mut changes = Changes::new();
+    let reply = dialect.encode(|out| {
+        for name in names.iter().map(Some).chain(names.is_empty().then_some(None)) {
+            out.push(3);
+            out.bulk(call.spec.name);
+            match name {
+                Some(name) => out.bulk(name),
+                None => out.null(),
+            }
+            if let Some(topic) = name.map(|name| (kind, name.clone())) {
+                if is_on && subscriptions.insert(topic.clone()) {
+                    counts[kind as usize] += 1;
+                    changes.insert(topic, true);
+                } else if !is_on && subscriptions.remove(&topic) {
+                    counts[kind as usize] -= 1;
+                    changes.insert(topic, false);
+                }
+            }
+            let [channels, patterns, shards] = *counts;
+            out.integer(if kind == TopicKind::Shard { shards } else { channels + patterns } as i64);
+        }
+    });
+    call.state.publish_description(call.node);
+    Ok(Plan::Request(Confirmation::new(reply, changes, call.state.dialect).step()))
+}
+
+/// Plans a command that ends all subscriptions without a word about them.
+pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
+    if state.subscriptions.is_empty() {
+        return Plan::Reply(reply);
+    }
+    state.subscription_counts = [0; 3];
+    let changes = std::mem::take(&mut state.subscriptions).into_iter().map(|it| (it, false));
+    Plan::Request(Confirmation::new(reply, changes.collect(), state.dialect).step())
+}
+
+/// Writes the error of a SUBSCRIBE, and takes its topics back.
+pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Writer<'_>) {
+    for topic in changes.keys().filter(|topic| state.subscriptions.remove(*topic)) {
+        state.subscription_counts[topic.0 as usize] -= 1;
+    }
+    match reply {
+        Reply::Answers(answers) => Format::Bulk.write("subscribe", &mut answers.iter(), out),
+        _ => write_error(reply, out),
+    }
+}
+
+/// Whether a user may have all subscriptions of a connection. `None` is an ended login.
+pub fn may_listen(state: &State, user: Option<&User>) -> bool {
+    let Some(user) = user else { return state.subscriptions.is_empty() };
+    let may_run = |name| COMMANDS.iter().any(|spec| spec.name == name && user.may_run(spec));
+    let [channels, patterns, shard_channels] =
+        ["subscribe", "psubscribe", "ssubscribe"].map(may_run);
+    state.subscriptions.iter().all(|(kind, name)| match kind {
+        TopicKind::Channel => channels && user.check_channel(name, false).is_ok(),
+        TopicKind::Pattern => patterns && user.check_channel(name, true).is_ok(),
+        TopicKind::Shard => shard_channels && user.check_channel(name, false).is_ok(),
+    })
+}
+
+/// Refuses a command of a subscriber in RESP2, unless its reply can't be taken for a message.
+pub fn check_allowed(spec: &Spec) -> Result<(), CommandError> {
+    if spec.has(Flags::SUBSCRIBES | Flags::FOR_SUBSCRIBERS) {
+        return Ok(());
+    }
+    let allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET";
+    Err(format!("ERR Can't execute '{}': only {allowed} are allowed in this context", spec.name)
+        .into())
+}

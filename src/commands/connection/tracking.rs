@@ -1,0 +1,212 @@
+//! CLIENT TRACKING and its relatives, and the keys that a tracking connection reads.
+
+use bytes::Bytes;
+
+use super::clients::exists;
+use crate::commands::plan::{Invocation, Plan, PlanResult, Spec};
+use crate::commands::state::Tracking;
+use crate::request::Category;
+use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::tracking::{Mode, Note};
+use crate::types::commands;
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "connection"
+    /// Says whether the keys of the next command are tracked.
+    "CLIENT CACHING <YES | NO>"
+    "client|caching" 3 [LOCAL NO_SCRIPT NEEDS_RESP] [Connection] => caching;
+    /// Returns the connection that gets the invalidations of this one.
+    "CLIENT GETREDIR"
+    "client|getredir" 2 [LOCAL NO_SCRIPT] [Connection] =>
+        |call| call.reply(|out| out.integer(redirect_of(call)));
+    /// Starts or stops to tell the client when keys change that it may have cached.
+    "CLIENT TRACKING <ON | OFF> [REDIRECT client-id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] \
+     [NOLOOP]"
+    "client|tracking" -3 [LOCAL NO_SCRIPT NEEDS_RESP] [Connection] => tracking;
+    /// Describes the tracking of this connection.
+    "CLIENT TRACKINGINFO"
+    "client|trackinginfo" 2 [LOCAL NO_SCRIPT] [Connection] => trackinginfo;
+}
+
+/// A request with more keys isn't tracked. The invalidation of all keys follows its reply.
+const MAX_READ_KEYS: usize = 10_000;
+
+/// The limits on the prefixes of a connection, and on the length of each.
+const MAX_PREFIXES: usize = 256;
+const MAX_PREFIX_BYTES: usize = 1024;
+
+fn redirect_of(call: &Invocation<'_>) -> i64 {
+    call.state.tracking.as_ref().map_or(-1, |it| it.mode.redirect.unwrap_or(0).cast_signed())
+}
+
+/// Ends the tracking of a connection, if it has any.
+pub fn turn_off(call: &mut Invocation<'_>) {
+    if call.state.tracking.is_some() {
+        set(call, None);
+    }
+}
+
+fn set(call: &mut Invocation<'_>, tracking: Option<Tracking>) {
+    call.node.track(Note::Mode(tracking.as_ref().map(|it| it.mode.clone())));
+    call.state.tracking = tracking.map(Box::new);
+    call.state.publish_description(call.node);
+}
+
+fn tracking(call: &mut Invocation<'_>) -> PlanResult {
+    if call.is(2, "on") && !call.state.knows_slots && call.node.node_info().shards > 0 {
+        return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
+    }
+    let (mut new, mut broadcasts, mut prefixes) = (Tracking::default(), false, Vec::new());
+    let mut words = 3..call.len();
+    while let Some(i) = words.next() {
+        match &call[i].to_ascii_lowercase()[..] {
+            b"bcast" => broadcasts = true,
+            b"optin" => new.opts_in = true,
+            b"optout" => new.opts_out = true,
+            b"noloop" => new.mode.skips_own = true,
+            b"prefix" => prefixes.push(&call.words[words.next().ok_or(SYNTAX)?]),
+            b"redirect" if words.next().is_some() => {
+                let id = call.integer(i + 1)?.cast_unsigned();
+                if new.mode.redirect.replace(id).is_some() {
+                    return Err("ERR A client can only redirect to a single other client".into());
+                } else if !exists(call, id) {
+                    return Err("ERR The client ID you want redirect to does not exist".into());
+                }
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    let old = call.state.tracking.as_deref();
+    let no_switch = |what| {
+        let rule = "for this client, and then re-enabling it with a different mode.";
+        Err(format!("ERR You can't switch {what} before disabling tracking {rule}").into())
+    };
+    if call.is(2, "off") {
+        set(call, None);
+        return call.ok();
+    } else if !call.is(2, "on") {
+        return Err(SYNTAX);
+    } else if !broadcasts && !prefixes.is_empty() {
+        return Err("ERR PREFIX option requires BCAST mode to be enabled".into());
+    } else if old.is_some_and(|old| old.mode.prefixes.is_empty() == broadcasts) {
+        return no_switch("BCAST mode on/off");
+    } else if broadcasts && (new.opts_in || new.opts_out) {
+        return Err("ERR OPTIN and OPTOUT are not compatible with BCAST".into());
+    } else if new.opts_in && new.opts_out {
+        return Err("ERR You can't specify both OPTIN mode and OPTOUT mode".into());
+    } else if let Some(old) = old {
+        if (old.opts_in && new.opts_out) || (old.opts_out && new.opts_in) {
+            return no_switch("OPTIN/OPTOUT mode");
+        }
+        (new.mode.prefixes, new.keys) = (old.mode.prefixes.clone(), old.keys.clone());
+    }
+    check_prefixes(&prefixes, &new.mode)?;
+    new.mode.prefixes.extend((broadcasts && prefixes.is_empty()).then(Bytes::new));
+    new.mode.prefixes.extend(prefixes.into_iter().map(Bytes::copy_from_slice));
+    set(call, Some(new));
+    call.ok()
+}
+
+fn check_prefixes(new: &[&[u8]], old: &Mode) -> Result<(), CommandError> {
+    let count = new.len() + old.prefixes.len();
+    if count > MAX_PREFIXES || new.iter().any(|it| it.len() > MAX_PREFIX_BYTES) {
+        let most = format!("{MAX_PREFIXES} prefixes of up to {MAX_PREFIX_BYTES} bytes");
+        return Err(format!("ERR a connection can track at most {most}").into());
+    }
+    for (i, &prefix) in new.iter().enumerate() {
+        let existing = old.prefixes.iter().map(|it| (&it[..], "an existing"));
+        let mut others = existing.chain(new[i + 1..].iter().map(|&it| (it, "another provided")));
+        if let Some((other, which)) =
+            others.find(|it| it.0.starts_with(prefix) || prefix.starts_with(it.0))
+        {
+            let [prefix, other] = [prefix, other].map(String::from_utf8_lossy);
+            let fault = format!("Prefix '{prefix}' overlaps with {which} prefix '{other}'");
+            return Err(
+                format!("ERR {fault}. Prefixes for a single client must not overlap.").into()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn caching(call: &mut Invocation<'_>) -> PlanResult {
+    let word = call.text(2).to_ascii_uppercase();
+    let tracking = call.state.tracking.as_mut().ok_or(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
+         OPTOUT mode enabled",
+    )?;
+    let (is_valid, mode) = match &word[..] {
+        "YES" => (tracking.opts_in, "OPTIN"),
+        "NO" => (tracking.opts_out, "OPTOUT"),
+        _ => return Err(SYNTAX),
+    };
+    tracking.has_opted |= is_valid;
+    let rule = "is only valid when tracking is enabled in";
+    if is_valid {
+        call.ok()
+    } else {
+        Err(format!("ERR CLIENT CACHING {word} {rule} {mode} mode.").into())
+    }
+}
+
+fn trackinginfo(call: &mut Invocation<'_>) -> PlanResult {
+    let (redirect, off) = (redirect_of(call), Tracking::default());
+    let is_broken = redirect > 0 && !exists(call, redirect.cast_unsigned());
+    let it = call.state.tracking.as_deref().unwrap_or(&off);
+    let flags = [
+        (if redirect < 0 { "off" } else { "on" }, true),
+        ("bcast", !it.mode.prefixes.is_empty()),
+        ("optin", it.opts_in),
+        ("optout", it.opts_out),
+        (if it.opts_in { "caching-yes" } else { "caching-no" }, it.has_opted),
+        ("noloop", it.mode.skips_own),
+        ("broken_redirect", is_broken),
+    ];
+    let flags = flags.iter().filter(|flag| flag.1).map(|flag| flag.0);
+    call.reply(|out| {
+        out.map(3);
+        out.bulk("flags");
+        out.set(flags.clone().count());
+        out.bulks(flags.chain(["redirect"]));
+        out.integer(redirect);
+        out.bulk("prefixes");
+        out.array(it.mode.prefixes.len());
+        out.bulks(&it.mode.prefixes);
+    })
+}
+
+/// Follows each command of a tracking connection. If it announces a read, it returns the number,
+/// because the node has to hear of the reply too.
+pub fn announce(plan: &PlanResult, call: &mut Invocation<'_>) -> Option<u64> {
+    let spec = call.spec;
+    // CLIENT CACHING applies to the next command that isn't a subcommand of CLIENT.
+    if matches!(plan, Ok(Plan::Pending)) || spec.name.starts_with("client|") {
+        return None;
+    }
+    // All invalidations would have to wait for the reply to a blocked XREAD.
+    let mut options = (1..call.len()).take_while(|&i| !call.is(i, "streams"));
+    let blocks = spec.is_in(Category::Blocking) && options.any(|i| call.is(i, "block"));
+    let reads = (spec.is_in(Category::Read) || spec.is_in(Category::Scripting)) && !blocks;
+    let Invocation { words, state, node, .. } = call;
+    let it = state.tracking.as_mut()?;
+    let has_failed = state.transaction.as_ref().is_some_and(|transaction| transaction.failed);
+    if reads && it.opts_in == it.has_opted && !has_failed {
+        let keys = spec.keys_of(words.len(), |i| &words[i]);
+        let keys = keys.take(MAX_READ_KEYS + 1 - it.keys.len());
+        it.keys.extend(keys.map(|(i, _)| Bytes::copy_from_slice(&words[i])));
+    }
+    if state.transaction.is_some() {
+        return None;
+    }
+    it.has_opted = false;
+    let mut keys = std::mem::take(&mut it.keys);
+    if keys.is_empty() || !matches!(plan, Ok(Plan::Execute(..) | Plan::Request(_))) {
+        return None;
+    }
+    keys.retain(|_| it.mode.prefixes.is_empty());
+    state.tracked_reads += 1;
+    node.track(Note::Read(state.tracked_reads, (keys.len() <= MAX_READ_KEYS).then_some(keys)));
+    Some(state.tracked_reads)
+}

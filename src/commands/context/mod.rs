@@ -1,0 +1,7 @@
+//! What a session is given: its limits, and its view of the node. `protocol` exports all of it.
+
+pub mod denial_log;
+pub mod limits;
+pub mod node_context;
+pub mod protocol;
+pub mod slow_log;

@@ -1,0 +1,107 @@
+//! Continues a command once its request has a reply.
+
+use super::connection::subscriptions;
+use super::context::limits::Limits;
+use super::context::node_context::NodeContext;
+use super::exec;
+use super::node::info;
+use super::plan::{Continuation, Step, batch_request};
+use super::reply::format;
+use super::reply::writer::Writer;
+use super::state::State;
+use crate::request::{Consistency, Guard, Reply, Request};
+
+/// Replaces a reply that exceeds the limit. The command has been executed.
+pub const REPLY_TOO_LARGE: &str = "UNKNOWN done, but the reply is too large to send";
+
+/// Writes the reply to the command `name`, or returns the next request that it needs.
+/// `has_later` says that later commands are pending.
+pub fn write(
+    state: &mut State,
+    limits: &Limits,
+    has_later: bool,
+    (name, continuation): (&str, Continuation),
+    reply: &Reply,
+    out: &mut Writer<'_>,
+    node: &mut dyn NodeContext,
+) -> Option<Step> {
+    // The reply to WATCH doesn't contain the values, so their size doesn't matter.
+    let is_watch = matches!(continuation, Continuation::Watch(_));
+    if !is_watch && reply.size_bytes() > limits.reply_bytes {
+        if let Continuation::Write(format::Format::Bulks(_)) = continuation {
+            format::write_error(&Reply::too_large_to_answer(limits.reply_bytes), out);
+            return None;
+        } else if let Continuation::Exec(exec) = continuation {
+            exec::apply_settings(*exec, state, node);
+        }
+        out.error(REPLY_TOO_LARGE);
+        return None;
+    }
+    match (continuation, reply) {
+        (Continuation::Write(format), Reply::Answers(answers)) => {
+            format.write(name, &mut answers.iter(), out)
+        }
+        (Continuation::Then(_, resume), Reply::Answers(answers)) => {
+            return resume(answers, out);
+        }
+        (Continuation::Watch(keys), Reply::Answers(answers)) => {
+            for (key, answer) in keys.into_iter().zip(answers) {
+                state.watched.push(Guard { key, version: answer.version() });
+            }
+            state.publish_description(node);
+            out.ok();
+        }
+        (Continuation::Watch(keys), Reply::Error(..)) => {
+            // A client may pipeline WATCH and EXEC without looking at this error. With a
+            // version that no key has, EXEC returns nil.
+            let guard = |key| Guard { key, version: u64::MAX };
+            state.watched.extend(keys.into_iter().map(guard));
+            format::write_error(reply, out);
+        }
+        (Continuation::Info(write, None), Reply::Status(status)) => {
+            let request = batch_request(info::count_keys(), Consistency::Stale);
+            return Some((request, Continuation::Info(write, Some(status.clone()))));
+        }
+        (Continuation::Info(write, Some(status)), Reply::Answers(counts)) => {
+            write(&status, counts, out)
+        }
+        // The keys can't be counted now, but INFO can still report the node's status.
+        (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
+        (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
+        (Continuation::Exec(_), Reply::GuardFailed) => out.null_array(),
+        (Continuation::Exec(mut exec), Reply::Answers(answers)) if exec.needs_status() => {
+            exec.answers.clone_from(answers);
+            return Some(match exec::cluster_change(&exec, state, node, limits) {
+                Some(it) => (Request::Configure(it), Continuation::ExecAfterConfigure(exec)),
+                None => (Request::Status, Continuation::Exec(exec)),
+            });
+        }
+        (Continuation::ExecAfterConfigure(mut exec), _) => {
+            exec.configure_error = (*reply != Reply::Done).then(|| reply.clone());
+            return Some((Request::Status, Continuation::Exec(exec)));
+        }
+        (Continuation::Configure(apply), Reply::Done) => {
+            apply(node);
+            out.ok();
+        }
+        (Continuation::Exec(exec), Reply::Answers(answers)) => {
+            exec::write_exec(*exec, answers, None, state, node, limits, out);
+        }
+        (Continuation::Exec(mut exec), Reply::Status(status)) => {
+            let answers = std::mem::take(&mut exec.answers);
+            let status = Some(&**status);
+            return exec::write_exec(*exec, &answers, status, state, node, limits, out);
+        }
+        (Continuation::Confirm(it), Reply::Done) => out.bytes.extend_from_slice(&it.reply),
+        // An error would deny the effects of the transaction.
+        (Continuation::Confirm(it), _) if it.is_of_exec => state.is_closing = true,
+        (Continuation::Confirm(it), _) => {
+            subscriptions::fail(&it.changes, reply, state, out);
+            state.publish_description(node);
+            // The replies to later commands have counted the topics.
+            state.is_closing |= has_later;
+        }
+        _ => format::write_error(reply, out),
+    }
+    None
+}

@@ -1,0 +1,203 @@
+//! COMMAND: what the rows of the table tell clients and tools.
+
+use super::plan::{Invocation, PlanResult, Spec};
+use super::reply::writer::Writer;
+use super::syntax::{self, Argument, Form};
+use crate::request::Category;
+use crate::request::declaration::{Extent, KeySpec};
+use crate::request::glob::Pattern;
+use crate::request::syntax::SYNTAX;
+use crate::types::{Flags, Script};
+
+/// COMMAND DOCS. Consoles make their help and their hints of it.
+pub fn docs(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
+    let specs = Vec::from_iter(specs.into_iter().flatten());
+    call.reply(|out| {
+        out.map(specs.len());
+        specs.into_iter().for_each(|spec| write_docs(spec, out));
+    })
+}
+
+fn write_docs(spec: &Spec, out: &mut Writer<'_>) {
+    let has_subcommands = !spec.subcommands.is_empty();
+    out.bulk(spec.name);
+    out.map(3 + usize::from(has_subcommands));
+    out.bulks(["summary", spec.summary, "group", spec.group]);
+    write_arguments(&syntax::arguments_of(spec), out);
+    if has_subcommands {
+        out.bulk("subcommands");
+        out.map(spec.subcommands.len());
+        spec.subcommands.iter().for_each(|subcommand| write_docs(subcommand, out));
+    }
+}
+
+/// Writes the field `arguments` of a command or of a group of arguments.
+fn write_arguments(arguments: &[Argument], out: &mut Writer<'_>) {
+    out.bulk("arguments");
+    out.array(arguments.len());
+    for argument in arguments {
+        let kind = match argument.form {
+            Form::Value(_) => "string",
+            Form::Token(_) => "pure-token",
+            Form::Block(_) => "block",
+            Form::OneOf(_) => "oneof",
+        };
+        out.map(4);
+        out.bulks(["name", &argument.name(), "type", kind, "flags"]);
+        let flags = [("optional", argument.is_optional), ("multiple", argument.is_repeated)];
+        write_flags(names_that_hold(&flags), out);
+        match &argument.form {
+            Form::Value(name) => out.bulks(["display_text", name]),
+            Form::Token(token) => out.bulks(["token", token]),
+            Form::Block(inner) | Form::OneOf(inner) => write_arguments(inner, out),
+        }
+    }
+}
+
+fn names_that_hold<'a>(flags: &'a [(&'a str, bool)]) -> impl Iterator<Item = &'a str> + Clone {
+    flags.iter().filter(|(_, holds)| *holds).map(|(name, _)| *name)
+}
+
+/// COMMAND LIST, given all commands and subcommands.
+pub fn list(call: &Invocation<'_>, all: impl Iterator<Item = &'static Spec>) -> PlanResult {
+    const MAX_PATTERN_BYTES: usize = 256;
+    let mut specs = Vec::from_iter(all);
+    let filters_by = |kind| call.len() == 5 && call.is(2, "FILTERBY") && call.is(3, kind);
+    if filters_by("MODULE") {
+        specs.clear();
+    } else if filters_by("ACLCAT") {
+        let category = Category::find(&call[4]);
+        specs.retain(|spec| category.is_some_and(|category| spec.is_in(category)));
+    } else if filters_by("PATTERN") && call[4].len() <= MAX_PATTERN_BYTES {
+        let lower = call[4].to_ascii_lowercase();
+        let mut pattern = Pattern::new(&lower);
+        specs.retain(|spec| pattern.matches(spec.name.as_bytes()));
+    } else if call.len() > 2 {
+        return Err(SYNTAX);
+    }
+    let names: Vec<_> = specs.iter().map(|spec| spec.name).collect();
+    call.reply(|out| out.list(&names))
+}
+
+/// COMMAND INFO. An unknown command is `None`.
+pub fn info(call: &Invocation<'_>, specs: Vec<Option<&Spec>>) -> PlanResult {
+    call.reply(|out| {
+        out.array(specs.len());
+        specs.into_iter().for_each(|spec| write_info(spec, out));
+    })
+}
+
+fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
+    let Some(spec) = spec else { return out.null() };
+    let is_fixed = |keys: &&KeySpec| {
+        matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. } | Extent::AllButLast)
+    };
+    let moves = !spec.keys.iter().all(|keys| is_fixed(&keys));
+    let (first, last, step) =
+        match spec.keys.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
+            Some((at, Extent::Fixed(count))) => (spec.keys[0].first, (at + count) as i64 - 1, 1),
+            Some((_, Extent::Rest { step })) => (spec.keys[0].first, -1, step),
+            Some((at, Extent::AllButLast)) => (at, -2, 1),
+            _ => (0, 0, 0),
+        };
+    let flag = |category, name| spec.is_in(category).then_some(name);
+    out.array(10);
+    out.bulk(spec.name);
+    out.integer(spec.arity.into());
+    write_flags(names_that_hold(&flags_of(spec)).chain(moves.then_some("movablekeys")), out);
+    [first as i64, last, step as i64].into_iter().for_each(|number| out.integer(number));
+    write_flags(Category::ALL.iter().filter_map(|&(category, name)| flag(category, name)), out);
+    // There are no tips, which are meant for clients of Redis Cluster.
+    out.array(0);
+    out.array(spec.keys.len());
+    spec.keys.iter().for_each(|keys| write_key_spec(keys, out));
+    out.array(spec.subcommands.len());
+    spec.subcommands.iter().for_each(|spec| write_info(Some(spec), out));
+}
+
+/// The flags of Redis, in its order, each with whether it holds for a command.
+fn flags_of(spec: &Spec) -> [(&'static str, bool); 13] {
+    let stores_script = spec.call.and_then(|call| call.script()) == Some(Script::LoadScript);
+    [
+        ("write", spec.is_in(Category::Write)),
+        ("readonly", spec.is_in(Category::Read) || spec.has(Flags::READ_ONLY)),
+        ("pubsub", spec.is_in(Category::PubSub)),
+        ("denyoom", spec.has(Flags::GROWS)),
+        ("noscript", spec.has(Flags::NO_SCRIPT)),
+        ("loading", spec.has(Flags::LOCAL)),
+        ("stale", spec.has(Flags::LOCAL | Flags::RUNS_SCRIPT) || stores_script),
+        ("no_multi", spec.has(Flags::NO_MULTI)),
+        ("skip_queue", spec.has(Flags::IMMEDIATE)),
+        ("skip_monitor", spec.has(Flags::RUNS_SCRIPT)),
+        ("no_mandatory_keys", spec.has(Flags::RUNS_SCRIPT)),
+        ("blocking", spec.is_in(Category::Blocking)),
+        ("fast", spec.is_in(Category::Fast)),
+    ]
+}
+
+fn write_flags<'a>(flags: impl Iterator<Item = &'a str> + Clone, out: &mut Writer<'_>) {
+    out.set(flags.clone().count());
+    flags.for_each(|flag| out.simple(flag));
+}
+
+fn write_key_spec(keys: &KeySpec, out: &mut Writer<'_>) {
+    let range = |last, step| ("range", [("lastkey", last), ("keystep", step), ("limit", 0)]);
+    let (kind, fields) = match keys.extent {
+        Extent::Fixed(count) => range(count as i64 - 1, 1),
+        Extent::Rest { step } => range(-1, step as i64),
+        Extent::AllButLast => range(-2, 1),
+        Extent::After(_) => range(0, 1),
+        Extent::Streams => ("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]),
+        Extent::Counted { step } => {
+            ("keynum", [("keynumidx", 0), ("firstkey", 1), ("keystep", step as i64)])
+        }
+    };
+    out.map(3);
+    out.bulk("flags");
+    let varies = keys.without_options.map(|_| "variable_flags");
+    write_flags(keys.access.0.iter().copied().chain(varies), out);
+    let keyword = match keys.extent {
+        Extent::After(option) => Some(option),
+        Extent::Streams => Some("STREAMS"),
+        _ => None,
+    };
+    let (search, field) =
+        if keyword.is_some() { ("keyword", "startfrom") } else { ("index", "index") };
+    let begin = ("begin_search", search, &[(field, keys.first as i64)][..]);
+    for (name, kind, fields) in [begin, ("find_keys", kind, &fields)] {
+        out.bulk(name);
+        out.map(2);
+        out.bulks(["type", kind, "spec"]);
+        let keyword = keyword.filter(|_| kind == "keyword");
+        out.map(fields.len() + keyword.iter().len());
+        out.bulks(keyword.into_iter().flat_map(|it| ["keyword", it]));
+        for (name, number) in fields {
+            out.bulk(name);
+            out.integer(*number);
+        }
+    }
+}
+
+/// COMMAND GETKEYS. `spec` is the command that begins at word 2.
+pub fn keys(call: &Invocation<'_>, spec: Option<&Spec>, with_flags: bool) -> PlanResult {
+    let spec = spec.ok_or("ERR Invalid command specified")?;
+    if !spec.fits(call.len() - 2) {
+        return Err("ERR Invalid number of arguments specified for command".into());
+    }
+    if spec.keys.is_empty() {
+        return Err("ERR The command has no key arguments".into());
+    }
+    let keys: Vec<_> = spec.keys_of(call.len() - 2, |i| &call[2 + i]).collect();
+    call.reply(|out| {
+        out.array(keys.len());
+        for (i, access) in keys {
+            if with_flags {
+                out.array(2);
+                out.bulk(&call[2 + i]);
+                write_flags(access.0.iter().copied(), out);
+            } else {
+                out.bulk(&call[2 + i]);
+            }
+        }
+    })
+}

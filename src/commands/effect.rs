@@ -1,0 +1,52 @@
+//! What a command may do, which decides whether a client may send it again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::table::{self, Unknown};
+use crate::request::{Call, Category};
+use crate::types::{Facts, Flags};
+
+/// Finds the command or the subcommand that these words call. For an unknown subcommand, that is
+/// its command.
+pub fn facts_of_words(words: &[Bytes]) -> Option<&'static Facts> {
+    match table::resolve(words.first()?, words.get(1).map(Bytes::as_ref)) {
+        Ok(spec) | Err(Unknown::Subcommand(spec)) => Some(spec),
+        Err(Unknown::Command) => None,
+    }
+}
+
+/// The time for which these words may block, if they block at all.
+pub fn wait_of(words: &[Bytes]) -> Option<Duration> {
+    facts_of_words(words).filter(|command| command.is_in(Category::Blocking))?;
+    Call::parse(0, words).ok()?.timeout()
+}
+
+/// The most that a command does. This decides whether a client may send it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    /// It changes nothing.
+    Read = 0,
+    /// It changes keys or publishes, and a session recognises a repetition.
+    Write = 1,
+    /// No session covers it: it runs a script, waits for an element to take, or changes users,
+    /// settings or connections.
+    Other = 2,
+}
+
+impl Effect {
+    /// The effect of the command that these words call, if it is known.
+    pub fn of(words: &[Bytes]) -> Option<Self> {
+        let command = facts_of_words(words)?;
+        let runs_writing_script = command.has(Flags::RUNS_SCRIPT) && !command.has(Flags::READ_ONLY);
+        if command.is_in(Category::Admin) || runs_writing_script {
+            return Some(Self::Other);
+        }
+        if command.is_in(Category::Write) {
+            let is_covered = !command.is_in(Category::Scripting) && wait_of(words).is_none();
+            return Some(if is_covered { Self::Write } else { Self::Other });
+        }
+        Some(if command.has(Flags::PUBLISHES) { Self::Write } else { Self::Read })
+    }
+}

@@ -1,0 +1,104 @@
+//! Writes the reply to EXEC. The queued commands about the node run only now.
+
+use super::context::limits::Limits;
+use super::context::node_context::NodeContext;
+use super::node::config;
+use super::plan::{Confirmation, Continuation, Invocation, Plan, Step};
+use super::reply::format::write_error;
+use super::reply::writer::Writer;
+use super::state::{Exec, Queued, State};
+use super::table;
+use crate::request::call::pubsub::Changes;
+use crate::request::{Answer, SettingsChange, Status};
+
+/// The largest encoded reply. Besides the answers, a transaction may have replies that were made
+/// when their commands were queued.
+pub fn max_encoded_bytes(limits: &Limits) -> usize {
+    limits.reply_bytes + limits.request_bytes
+}
+
+/// What the commands of a transaction change of the cluster's settings together, if anything.
+pub fn cluster_change(
+    exec: &Exec,
+    state: &mut State,
+    node: &mut dyn NodeContext,
+    limits: &Limits,
+) -> Option<SettingsChange> {
+    let mut all = SettingsChange::default();
+    for queued in &exec.queued {
+        if let Queued::AtExec(words, _) = queued
+            && let Ok(spec) = table::look_up(words)
+            && let Some(it) = config::cluster_change(&Invocation {
+                spec,
+                words,
+                packed: None,
+                state,
+                node,
+                limits,
+            })
+        {
+            all = all.followed_by(it);
+        }
+    }
+    (all != SettingsChange::default()).then_some(all)
+}
+
+/// Writes the replies of all commands, or returns them in a step that changes subscriptions.
+pub fn write_exec(
+    exec: Exec,
+    answers: &[Answer],
+    status: Option<&Status>,
+    state: &mut State,
+    node: &mut dyn NodeContext,
+    limits: &Limits,
+    out: &mut Writer<'_>,
+) -> Option<Step> {
+    let (mut answers, start, mut changes) = (answers.iter(), out.bytes.len(), Changes::new());
+    out.array(exec.queued.len());
+    for queued in &exec.queued {
+        match queued {
+            // The reply is too large already and will be replaced by an error.
+            _ if out.bytes.len() - start > max_encoded_bytes(limits) => break,
+            Queued::Planned(name, format) => format.write(name, &mut answers, out),
+            Queued::AtExec(words, count) => {
+                let status = status.expect("such a command has made EXEC request the status");
+                let spec = table::look_up(words).expect("only known commands are queued");
+                let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
+                let mut call = Invocation { spec, words, packed: None, state, node, limits };
+                match call.plan() {
+                    Err(error) => out.error(&error.0),
+                    Ok(Plan::Reply(bytes)) => out.bytes.extend_from_slice(&bytes),
+                    Ok(Plan::Request((_, Continuation::Info(write, _)))) => {
+                        write(status, &counts, out)
+                    }
+                    Ok(Plan::Request((_, Continuation::Status(write)))) => write(status, node, out),
+                    Ok(Plan::Request((_, Continuation::Configure(apply)))) => {
+                        match &exec.configure_error {
+                            Some(error) => write_error(error, out),
+                            None => {
+                                apply(node);
+                                out.ok();
+                            }
+                        }
+                    }
+                    Ok(Plan::Request((_, Continuation::Confirm(it)))) => {
+                        out.bytes.extend_from_slice(&it.reply);
+                        changes.extend(it.changes);
+                    }
+                    _ => unreachable!("the command is about the node"),
+                }
+            }
+        }
+    }
+    apply_settings(exec, state, node);
+    let reply = (!changes.is_empty()).then(|| out.bytes.split_off(start).freeze())?;
+    Some(Confirmation { reply, changes, dialect: out.dialect, is_of_exec: true }.step())
+}
+
+/// Applies the settings of a transaction that has succeeded.
+pub fn apply_settings(exec: Exec, state: &mut State, node: &mut dyn NodeContext) {
+    if let Some(settings) = exec.settings {
+        state.settings = settings;
+        state.publish_description(node);
+    }
+}

@@ -1,0 +1,410 @@
+//! Commands on keys, whatever their values are.
+
+use bytes::Bytes;
+use rand::RngExt;
+
+use super::plan::{
+    Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request, execute, mismatch,
+};
+use super::reply::format::Format;
+use super::reply::writer::Writer;
+use super::strings::get;
+use crate::collection::Kind;
+use crate::encoding::parse_i64;
+use crate::format;
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, parse_cursor};
+use crate::request::{
+    Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
+};
+use crate::types::{Route, commands};
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "generic"
+    /// Copies a key.
+    "COPY source destination [DB destination-db] [REPLACE]"
+    "copy" -3 [GROWS] [Keyspace Write] [READ.at(1), REPLACE.at(2)] => copy;
+    /// Deletes keys.
+    "DEL key [key ...]"
+    "del" -2 [] [Keyspace Write] [DELETE.rest(1, 1)], route: Route::Split =>
+        |call| call.for_each_key(), verb: Some(Verb::Delete);
+    /// Counts how many of the keys exist.
+    "EXISTS key [key ...]"
+    "exists" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+        |call| call.for_each_key(), verb: Some(Verb::Exists);
+    /// Sets a TTL in seconds.
+    "EXPIRE key seconds [NX | XX | GT | LT]"
+    "expire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, false);
+    /// Sets a deadline in seconds since 1970.
+    "EXPIREAT key unix-time-seconds [NX | XX | GT | LT]"
+    "expireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1000, true);
+    /// Returns the deadline in seconds since 1970.
+    "EXPIRETIME key"
+    "expiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] =>
+        |call| time(call, Command::Deadline, 1000);
+    /// Returns the keys that match a pattern.
+    "KEYS pattern"
+    "keys" 2 [] [Keyspace Read Dangerous] => |call| {
+        let (db, pattern) = (call.state.settings.db, Some(call.bytes(1)));
+        if call.state.is_in_transaction() {
+            let scan = Command::Scan { db, cursor: 0, count: MAX_KEYS_IN_TRANSACTION, pattern };
+            let format = Format::of(|answer, out| match answer {
+                Answer::Names { cursor: 0, names } => out.list(names),
+                _ => out.error("ERR too many keys for KEYS in a transaction, use SCAN"),
+            });
+            return execute(scan, format);
+        }
+        let search = Search { db, pattern, found: Vec::new(), max_bytes: call.limits.reply_bytes };
+        Ok(Plan::Request(search.step(0, 0, call.state.settings.consistency)))
+    };
+    /// Moves a key to another database.
+    "MOVE key db"
+    "move" 3 [] [Keyspace Write Fast] [MODIFY.at(1)] => |call| {
+        let from = call.key(1);
+        let to = Key { db: call.db(2)?, name: from.name.clone() };
+        if from == to {
+            return Err(SAME_OBJECT.into());
+        }
+        execute(Command::Rename { from, to, replace: false }, Format::Copied)
+    };
+    /// Returns the encoding that Redis would use for a value.
+    "OBJECT ENCODING key"
+    "object|encoding" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+        get(call, 2, Format::of(|answer, out| match answer {
+            Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
+            Answer::Item(Some(item)) => out.bulk(encoding_of(&item.value)),
+            _ => out.null(),
+        }))
+    };
+    /// Says how often a key is used, if the node has an LFU policy.
+    "OBJECT FREQ key"
+    "object|freq" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+        |call| usage(call, true);
+    /// Says how long a key hasn't been used, unless the node has an LFU policy.
+    "OBJECT IDLETIME key"
+    "object|idletime" 3 [LOCAL NO_MULTI NO_SCRIPT] [Keyspace Read] [INSPECT.at(2)] =>
+        |call| usage(call, false);
+    /// Returns 1 if the key exists.
+    "OBJECT REFCOUNT key"
+    "object|refcount" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
+        get(call, 2, Format::of(|it, out| if it.version() > 0 { out.integer(1) } else { out.null() }))
+    };
+    /// Removes a key's TTL.
+    "PERSIST key"
+    "persist" 2 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| {
+        execute(Command::Expire { key: call.key(1), expiry: Expiry::Never }, Format::Integer)
+    };
+    /// Sets a TTL in milliseconds.
+    "PEXPIRE key milliseconds [NX | XX | GT | LT]"
+    "pexpire" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, false);
+    /// Sets a deadline in milliseconds since 1970.
+    "PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]"
+    "pexpireat" -3 [] [Keyspace Write Fast] [UPDATE.at(1)] => |call| expire(call, 1, true);
+    /// Returns the deadline in milliseconds since 1970.
+    "PEXPIRETIME key"
+    "pexpiretime" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Deadline, 1);
+    /// Returns the remaining time in milliseconds.
+    "PTTL key"
+    "pttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1);
+    /// Returns a random key.
+    "RANDOMKEY"
+    "randomkey" 1 [] [Keyspace Read] => |call| {
+        let (db, random): (_, u64) = (call.state.settings.db, call.state.rng.random());
+        if call.state.is_in_transaction() {
+            let scan = Command::Scan { db, cursor: 0, count: RANDOMKEY_CHOICES, pattern: None };
+            return execute(scan, Format::of(move |answer, out| write_random(answer, random, out)));
+        }
+        let consistency = call.state.settings.consistency;
+        // A SCAN cursor has 46 bits, so this one can point anywhere in the database.
+        Ok(Plan::Request(random_step(db, random >> 18, random, false, consistency)))
+    };
+    /// Renames a key.
+    "RENAME key newkey"
+    "rename" 3 [] [Keyspace Write] [TAKE.at(1), REPLACE.at(2)] => |call| {
+        let (from, to) = (call.key(1), call.key(2));
+        execute(Command::Rename { from, to, replace: true }, Format::Ok)
+    };
+    /// Renames a key if the new name doesn't exist.
+    "RENAMENX key newkey"
+    "renamenx" 3 [] [Keyspace Write Fast] [TAKE.at(1), CREATE.at(2)] => |call| {
+        let (from, to) = (call.key(1), call.key(2));
+        execute(Command::Rename { from, to, replace: false }, Format::Integer)
+    };
+    /// Returns the keys of a database in several steps.
+    "SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]"
+    "scan" -2 [] [Keyspace Read] => scan;
+    /// Counts how many of the keys exist.
+    "TOUCH key [key ...]"
+    "touch" -2 [] [Keyspace Read Fast] [INSPECT.rest(1, 1)], route: Route::Split =>
+        |call| call.for_each_key(), verb: Some(Verb::Exists);
+    /// Returns the remaining time in seconds.
+    "TTL key"
+    "ttl" 2 [] [Keyspace Read Fast] [READ.at(1)] => |call| time(call, Command::Ttl, 1000);
+    /// Returns the type of a value.
+    "TYPE key"
+    "type" 2 [] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
+        get(call, 1, Format::of(|answer, out| out.simple(match answer {
+            Answer::Collection(collection) => collection.kind.name(),
+            Answer::Item(Some(_)) => "string",
+            _ => "none",
+        })))
+    };
+    /// Deletes keys.
+    "UNLINK key [key ...]"
+    "unlink" -2 [] [Keyspace Write Fast] [DELETE.rest(1, 1)], route: Route::Split =>
+        |call| call.for_each_key(), verb: Some(Verb::Delete);
+
+    group "server"
+    /// Counts the keys of a database.
+    "DBSIZE"
+    "dbsize" 1 [] [Keyspace Read Fast], route: Route::Count =>
+        |call| execute(Command::Count { db: call.state.settings.db }, Format::Integer);
+    /// Deletes all keys.
+    "FLUSHALL [ASYNC | SYNC]"
+    "flushall" -1 [] [Keyspace Write Dangerous] => |call| flush(call, None);
+    /// Deletes all keys of a database.
+    "FLUSHDB [ASYNC | SYNC]"
+    "flushdb" -1 [] [Keyspace Write Dangerous] => |call| flush(call, Some(call.state.settings.db));
+    /// Returns the memory that a key takes.
+    "MEMORY USAGE key [SAMPLES count]"
+    "memory|usage" -3 [] [Read] [INSPECT.at(2)] => memory_usage;
+}
+
+/// About how many keys KEYS examines per request.
+const KEYS_PER_STEP: u32 = 4096;
+
+/// About how many keys KEYS examines in a transaction, where it can't continue later.
+const MAX_KEYS_IN_TRANSACTION: u32 = 100_000;
+
+/// About how many keys RANDOMKEY chooses from.
+const RANDOMKEY_CHOICES: u32 = 64;
+
+/// The maximum number of keys that one SCAN examines.
+const MAX_SCAN_COUNT: i64 = 100_000;
+
+/// Memory that the state machine counts for a key in addition to its name and value, in bytes.
+const ITEM_BYTES: usize = 72;
+
+const SAME_OBJECT: &str = "ERR source and destination objects are the same";
+
+/// Replies with the remaining time or the deadline of a key, whichever `command` reads.
+fn time(call: &Invocation<'_>, command: fn(Key) -> Command, unit_ms: u64) -> PlanResult {
+    execute(command(call.key(1)), Format::Time { unit_ms })
+}
+
+/// Parses the condition of an EXPIRE command.
+fn only(call: &Invocation<'_>) -> Result<Option<Only>, CommandError> {
+    let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
+    for i in 3..call.len() {
+        match &call[i].to_ascii_uppercase()[..] {
+            b"NX" => nx = true,
+            b"XX" => xx = true,
+            b"GT" => gt = true,
+            b"LT" => lt = true,
+            _ => return Err(format!("ERR Unsupported option {}", call.text(i)).into()),
+        }
+    }
+    if nx && (xx || gt || lt) {
+        return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
+    }
+    if gt && lt {
+        return Err("ERR GT and LT options at the same time are not compatible".into());
+    }
+    Ok(match (nx, xx, gt, lt) {
+        (true, ..) => Some(Only::IfNone),
+        // GT never applies to a key without a TTL, because that counts as infinite. So XX adds
+        // nothing to it.
+        (_, _, true, _) => Some(Only::IfLater),
+        (_, true, _, true) => Some(Only::IfAnyAndEarlier),
+        (_, _, _, true) => Some(Only::IfEarlier),
+        (_, true, ..) => Some(Only::IfAny),
+        _ => None,
+    })
+}
+
+/// EXPIRE and PEXPIRE, and if the time is `absolute`, EXPIREAT and PEXPIREAT.
+fn expire(call: &Invocation<'_>, unit_ms: i64, absolute: bool) -> PlanResult {
+    let only = only(call)?;
+    let expiry = TimeUnit { unit_ms, absolute }.expiry(&call[2], call.spec.name)?;
+    let key = call.key(1);
+    let command = match only {
+        Some(only) => Command::ExpireOnly { key, expiry, only },
+        None => Command::Expire { key, expiry },
+    };
+    execute(command, Format::Integer)
+}
+
+fn copy(call: &mut Invocation<'_>) -> PlanResult {
+    let (from, mut to) = (call.key(1), call.key(2));
+    let (mut replace, mut words) = (false, 3..call.len());
+    while let Some(i) = words.next() {
+        if call.is(i, "REPLACE") {
+            replace = true;
+        } else if call.is(i, "DB") {
+            to.db = call.db(words.next().ok_or(SYNTAX)?)?;
+        } else {
+            return Err(SYNTAX);
+        }
+    }
+    if from == to {
+        return Err(SAME_OBJECT.into());
+    }
+    execute(Command::Copy { from, to, replace }, Format::Copied)
+}
+
+/// ASYNC and SYNC mean the same here: the state machine frees the memory in small steps.
+fn flush(call: &Invocation<'_>, db: Option<u8>) -> PlanResult {
+    let is_known =
+        call.len() == 1 || (call.len() == 2 && (call.is(1, "ASYNC") || call.is(1, "SYNC")));
+    if is_known { execute(Command::Clear { db }, Format::Ok) } else { Err(SYNTAX) }
+}
+
+fn scan(call: &mut Invocation<'_>) -> PlanResult {
+    let cursor = parse_cursor(&call[1])?;
+    let (mut count, mut pattern, mut kind) = (10, None, None);
+    for i in (2..call.len()).step_by(2) {
+        if i + 1 == call.len() {
+            return Err(SYNTAX);
+        }
+        if call.is(i, "COUNT") {
+            count = call.integer(i + 1)?;
+            if count < 1 {
+                return Err(SYNTAX);
+            }
+        } else if call.is(i, "MATCH") {
+            pattern = Some(call.bytes(i + 1));
+        } else if call.is(i, "TYPE") {
+            kind = Some(Kind::ALL.into_iter().find(|kind| call.is(i + 1, kind.name())));
+        } else {
+            return Err(SYNTAX);
+        }
+    }
+    let count = count.min(MAX_SCAN_COUNT) as u32;
+    let db = call.state.settings.db;
+    let (scan, type_matches) = match kind {
+        Some(Some(kind)) if call.node.format() >= format::Format::V3 => {
+            (Command::ScanKind { db, cursor, count, pattern, kind }, true)
+        }
+        // An earlier format has only strings.
+        _ => (
+            Command::Scan { db, cursor, count, pattern },
+            kind.is_none_or(|it| it == Some(Kind::String)),
+        ),
+    };
+    let format = Format::of(move |answer, out| {
+        let Answer::Names { cursor, names } = answer else { return out.null() };
+        out.array(2);
+        out.bulk(cursor.to_string());
+        out.list(if type_matches { &names[..] } else { &[] });
+    });
+    execute(scan, format)
+}
+
+/// The state of KEYS, which scans a database in several steps.
+struct Search {
+    db: u8,
+    pattern: Option<Bytes>,
+    found: Vec<Bytes>,
+    max_bytes: usize,
+}
+
+impl Search {
+    /// Returns the next step. The keys found so far take `bytes`. Each step is as consistent as the
+    /// first, because it may go to another shard.
+    fn step(mut self, cursor: u64, bytes: usize, consistency: Consistency) -> Step {
+        let (db, pattern) = (self.db, self.pattern.clone());
+        let scan = Command::Scan { db, cursor, count: KEYS_PER_STEP, pattern };
+        let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+            let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
+            self.found.extend_from_slice(names);
+            match bytes + answer.size_bytes() {
+                sum if sum > self.max_bytes => {
+                    out.error("ERR too many keys for one reply, use SCAN")
+                }
+                _ if *cursor == 0 => out.list(&self.found),
+                sum => return Some(self.step(*cursor, sum, consistency)),
+            }
+            None
+        };
+        (batch_request(vec![scan], consistency), Continuation::Then(bytes, Box::new(resume)))
+    }
+}
+
+/// Looks for keys after the cursor. Without any, it starts again at 0, unless it has `wrapped`.
+fn random_step(db: u8, cursor: u64, random: u64, wrapped: bool, consistency: Consistency) -> Step {
+    let scan = Command::Scan { db, cursor, count: RANDOMKEY_CHOICES, pattern: None };
+    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+        let [answer @ Answer::Names { cursor, names }] = answers else { return mismatch(out) };
+        if names.is_empty() && !(*cursor == 0 && wrapped) {
+            let wrapped = wrapped || *cursor == 0;
+            return Some(random_step(db, *cursor, random, wrapped, consistency));
+        }
+        write_random(answer, random, out);
+        None
+    };
+    (batch_request(vec![scan], consistency), Continuation::Then(0, Box::new(resume)))
+}
+
+fn write_random(answer: &Answer, random: u64, out: &mut Writer<'_>) {
+    match answer {
+        Answer::Names { names, .. } if !names.is_empty() => {
+            out.bulk(&names[(random % names.len() as u64) as usize]);
+        }
+        _ => out.null(),
+    }
+}
+
+/// Returns the encoding that Redis uses for a string that was just set. Redis changes it to `raw`
+/// when a command alters the string, which isn't tracked here.
+fn encoding_of(value: &[u8]) -> &'static str {
+    const EMBEDDED_BYTES: usize = 44;
+    if parse_i64(value).is_some() {
+        "int"
+    } else if value.len() <= EMBEDDED_BYTES {
+        "embstr"
+    } else {
+        "raw"
+    }
+}
+
+/// OBJECT FREQ, which needs an LFU policy on this node, and IDLETIME, which needs another.
+fn usage(call: &Invocation<'_>, frequency: bool) -> PlanResult {
+    const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
+                        data will take some time to adjust.";
+    let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
+    let node_info = call.node.node_info();
+    match (frequency, node_info.memory.eviction.order()) {
+        (true, Some(EvictionOrder::Lfu)) => {}
+        (true, _) => return refuse("not selected, access frequency not tracked"),
+        (false, Some(EvictionOrder::Lfu)) => return refuse("selected, idle time not tracked"),
+        (false, _) => {}
+    }
+    let (key, consistency) = (call.key(2), call.state.settings.consistency);
+    // The node doesn't know when the key was used before it started.
+    let uptime_s = node_info.uptime_s.cast_signed();
+    let format = Format::Custom(Box::new(move |answers, out| match answers.as_slice() {
+        [_, Answer::Integer(uses)] if frequency => out.integer(*uses),
+        [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),
+        _ => out.null(),
+    }));
+    // The first request waits for the connection's earlier commands, and doesn't use the key.
+    let first = batch_request(vec![Command::Count { db: key.db }], consistency);
+    let second = (Request::Usage(key), Continuation::Write(format));
+    Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))))
+}
+
+fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
+    let is_known =
+        call.len() == 3 || (call.len() == 5 && call.is(3, "SAMPLES") && call.integer(4)? >= 0);
+    if !is_known {
+        return Err(SYNTAX);
+    }
+    let bytes = call[2].len() + ITEM_BYTES;
+    let format = Format::of(move |answer, out| match answer {
+        Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
+        Answer::Item(Some(item)) => out.integer((item.value.len() + bytes) as i64),
+        _ => out.null(),
+    });
+    get(call, 2, format)
+}

@@ -1,0 +1,70 @@
+//! The commands of Redis: their one table, and what a client's words become.
+//!
+//! ```text
+//! words --table--> row --rights--> planner --+--> Plan::Reply    the reply is known already
+//!                                            +--> Plan::Execute  commands for the state machine,
+//!                                            |                   and the format of the reply
+//!                                            +--> Plan::Request  any other request, and how to
+//!                                                                continue with its reply
+//! ```
+//!
+//! A [`Session`] takes a client through these steps, whichever protocol it speaks. Scripts take the
+//! same steps in `lua/calls.rs`. The rows of the calls are in `types`; the table has them too, and
+//! plans each as one command with its words.
+//!
+//! Each part imports only those before it in this table.
+//!
+//! | part | contents |
+//! |---|---|
+//! | `context` | the limits, and what a session can ask of its node |
+//! | `reply` | the answers of the state machine as replies, in three dialects |
+//! | `pending_commands` | the commands that have no reply yet, as `SLOWLOG` shows them |
+//! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a row |
+//! | `state`, `plan` | the state of a connection; a row, one invocation, and its plan |
+//! | `before_lua` | the known scripts. Kept for released versions; skip it on a first reading |
+//! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
+//! | `rights` | the one function that judges a user's rights to a command |
+//! | `connection`, `node` | the commands about connections, and about the node |
+//! | `describe`, `table` | `COMMAND`; the table, which finds commands by their words |
+//! | `effect` | what a command may do, for clients that want to send it again |
+//! | `exec`, `continuation` | the reply to `EXEC`; what follows the reply to a request |
+//! | `session` | all of this for one client |
+
+pub mod before_lua;
+mod connection;
+pub mod context;
+mod continuation;
+mod describe;
+pub mod effect;
+mod exec;
+mod keys;
+mod node;
+mod pending_commands;
+pub mod plan;
+pub mod reply;
+pub mod rights;
+mod session;
+pub mod state;
+mod strings;
+mod syntax;
+pub mod table;
+#[cfg(test)]
+mod tests;
+mod transaction;
+mod unknown;
+
+pub use session::{Action, Input, Session};
+
+use crate::request::Declaration;
+use crate::types::Facts;
+
+/// Returns the other facts of a declared command. Rights such as `backup` have none.
+pub fn facts_of(command: &Declaration) -> Option<&'static Facts> {
+    table::find(command.name.as_bytes()).map(|spec| &spec.facts)
+}
+
+/// Whether a word is a command of Redis, be it one that raftcache has or not.
+pub fn is_command(word: &[u8]) -> bool {
+    let name = str::from_utf8(word).unwrap_or_default().to_ascii_lowercase();
+    table::find(word).is_some() || unknown::is_only_in_redis(&name)
+}

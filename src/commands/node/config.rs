@@ -1,0 +1,292 @@
+//! CONFIG: the settings, under the names that Redis gives them.
+//!
+//! A change applies only to this node, and only until it restarts. The memory settings, the
+//! election timeout and the notifications belong to the cluster, so changing them takes a request.
+
+use std::time::Duration;
+
+use super::redis_settings as settings;
+use crate::acl::Calls;
+use crate::commands::context::node_context::{ClientSettings, NodeContext};
+use crate::commands::context::slow_log::LatencySettings;
+use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
+use crate::encoding::parse_i64;
+use crate::format::Format;
+use crate::request::notification::{Classes, SETTING};
+use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::tracking::Note;
+use crate::request::{
+    Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
+    SettingsChange, glob::Pattern,
+};
+use crate::types::{Call, Words};
+use crate::types::{Route, commands};
+use crate::units;
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "server"
+    /// Returns settings of the node.
+    "CONFIG GET parameter [parameter ...]"
+    "config|get" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => config_get;
+    /// Resets the counters of INFO.
+    "CONFIG RESETSTAT"
+    "config|resetstat" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
+        call.node.reset_counts();
+        call.ok()
+    };
+    /// Fails, because there is no configuration file.
+    "CONFIG REWRITE"
+    "config|rewrite" 2 [LOCAL NO_SCRIPT] [Admin] =>
+        |_| Err("ERR The server is running without a config file".into());
+    /// Changes settings of the node, and those of the cluster.
+    "CONFIG SET parameter value [parameter value ...]"
+    "config|set" -4 [LOCAL AT_EXEC NO_SCRIPT] [Admin],
+        route: Route::OwnShard, shown_words: Some(|_| 2) => config_set, at_exec: commands_of;
+}
+
+/// Returns all settings and their values.
+fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
+    let node_info = call.node.node_info();
+    let latency = call.node.latency_settings();
+    let slowlog_threshold_us = latency
+        .slowlog_threshold
+        .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
+    let is_open = call.node.users().default_user().needs_no_password;
+    let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes } =
+        node_info.client_settings;
+    let output_limit = format!("normal {output_limit_bytes} 0 0 slave 0 0 0 pubsub 33554432 0 0");
+    let effective = [
+        ("client-output-buffer-limit", output_limit),
+        ("databases", DATABASES.to_string()),
+        ("election-timeout-ms", node_info.election_timeout.as_millis().to_string()),
+        ("io-threads", node_info.io_threads.to_string()),
+        ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
+        ("maxclients", node_info.clients_limit.to_string()),
+        ("maxmemory", node_info.memory.bytes.to_string()),
+        ("maxmemory-policy", node_info.memory.eviction.name().to_owned()),
+        ("port", node_info.port.to_string()),
+        ("proto-max-bulk-len", call.limits.value_bytes.to_string()),
+        ("requirepass", if is_open { "" } else { "(hidden)" }.to_owned()),
+        ("slowlog-log-slower-than", slowlog_threshold_us.to_string()),
+        ("slowlog-max-len", latency.slowlog_length.to_string()),
+        ("tcp-keepalive", keepalive_s.to_string()),
+        ("timeout", idle_timeout_s.to_string()),
+    ];
+    let ignored = settings::ignored().map(|(name, default)| match name {
+        SETTING if node_info.format >= Format::V3 => (name, node_info.notified.to_string()),
+        _ => (name, call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())),
+    });
+    let fixed = settings::fixed().map(|(name, value)| (name, value.to_owned()));
+    effective.into_iter().chain(fixed).chain(ignored).collect()
+}
+
+fn config_get(call: &mut Invocation<'_>) -> PlanResult {
+    call.check_word_limit()?;
+    if (2..call.len()).any(|i| call[i].len() > MAX_SETTING_BYTES) {
+        return Err(SYNTAX);
+    }
+    let patterns: Vec<Vec<u8>> = (2..call.len()).map(|i| call[i].to_ascii_lowercase()).collect();
+    // If a pattern is the whole name, the reply repeats it in the client's own case.
+    let name_to_report = |name: &'static str| {
+        let written = patterns.iter().position(|pattern| pattern == name.as_bytes());
+        let matches =
+            || patterns.iter().any(|pattern| Pattern::new(pattern).matches(name.as_bytes()));
+        match written {
+            Some(i) => Some(&call[2 + i]),
+            None => matches().then_some(name.as_bytes()),
+        }
+    };
+    let found: Vec<_> = settings(call)
+        .into_iter()
+        .filter_map(|(name, value)| Some((name_to_report(name)?, value)))
+        .collect();
+    call.reply(|out| {
+        out.map(found.len());
+        out.bulks(found.iter().flat_map(|(name, value)| [*name, value.as_bytes()]));
+    })
+}
+
+fn config_set(call: &mut Invocation<'_>) -> PlanResult {
+    let (Changeable { cluster: change, .. }, apply) = check_changes(call)?;
+    let commands = commands_of(call);
+    // A transaction has executed these commands with its others.
+    if !commands.is_empty() && matches!(call.state.calls, Calls::One(_)) {
+        // Even an empty change makes the node catch up before the next CONFIG GET.
+        let second = (Request::Configure(change), Continuation::Configure(Box::new(apply)));
+        let first = batch_request(commands, call.state.settings.consistency);
+        return Ok(Plan::Request((first, Continuation::Then(0, Box::new(|_, _| Some(second))))));
+    } else if change != SettingsChange::default() {
+        let continuation = Continuation::Configure(Box::new(apply));
+        return Ok(Plan::Request((Request::Configure(change), continuation)));
+    }
+    apply(call.node);
+    call.ok()
+}
+
+/// What a call changes of the cluster's settings; `None` unless it is a valid CONFIG SET.
+pub fn cluster_change(call: &Invocation<'_>) -> Option<SettingsChange> {
+    if call.spec.name == "config|set" { Some(check_changes(call).ok()?.0.cluster) } else { None }
+}
+
+/// The commands by which CONFIG SET changes the settings in the hidden database.
+fn commands_of(call: &Invocation<'_>) -> Vec<Command> {
+    let command = || {
+        let classes = check_changes(call).ok()?.0.notified?.to_string();
+        let words = Words::of(["_notify", &classes].into_iter().map(str::as_bytes));
+        Call::new(0, false, words).ok().map(Command::Call)
+    };
+    command().into_iter().collect()
+}
+
+/// Checks a CONFIG SET. Returns the new settings, and a function that changes those of the node.
+fn check_changes(
+    call: &Invocation<'_>,
+) -> Result<(Changeable, impl FnOnce(&mut dyn NodeContext) + use<>), CommandError> {
+    call.check_word_limit()?;
+    if call.len() % 2 == 1 {
+        return Err(SYNTAX);
+    }
+    let (mut ignored, settings) = (Vec::new(), settings(call));
+    let (latency, clients) = (call.node.latency_settings(), call.node.node_info().client_settings);
+    let mut changed = Changeable {
+        cluster: SettingsChange::default(),
+        notified: None,
+        tracked_keys: None,
+        latency,
+        clients,
+    };
+    // First all settings are checked, so that either all of them change or none does.
+    for i in (2..call.len()).step_by(2) {
+        let (word, value) = (call.text(i), call.text(i + 1));
+        let failed = |why: &str| set_failed(&word.to_lowercase(), why);
+        if (2..i).step_by(2).any(|j| call[j].eq_ignore_ascii_case(&call[i])) {
+            return Err(failed("duplicate parameter"));
+        }
+        let Some((name, old)) = settings.iter().find(|(name, _)| call.is(i, name)) else {
+            let what = "Unknown option or number of arguments for CONFIG SET";
+            return Err(format!("ERR {what} - '{word}'").into());
+        };
+        if *name == SETTING && call.node.node_info().format >= Format::V3 {
+            let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
+            changed.notified = Some(Classes::parse(&call[i + 1]).ok_or_else(wrong)?);
+            // This ends the warning about a value from before the upgrade.
+            ignored.push((*name, String::new()));
+        } else if settings::ignored().any(|(ignored, _)| ignored == *name) {
+            if value.len() > MAX_SETTING_BYTES {
+                return Err(format!("ERR a setting exceeds {MAX_SETTING_BYTES} bytes").into());
+            }
+            change(name, &value, &mut changed).map_err(|why| failed(&why))?;
+            ignored.push((*name, value.into_owned()));
+        } else if !change(name, &value, &mut changed).map_err(|why| failed(&why))?
+            && !call.is(i + 1, old)
+        {
+            let way = if *name == "requirepass" { "ACL SETUSER" } else { "the flags of cached" };
+            return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
+        }
+    }
+    Ok((changed, move |node: &mut dyn NodeContext| {
+        for (name, value) in ignored {
+            node.set_ignored_setting(name, value);
+        }
+        if let Some(keys) = changed.tracked_keys {
+            node.track(Note::Limit(keys));
+        }
+        if changed.clients != clients {
+            node.set_client_settings(changed.clients);
+        }
+        if changed.latency != latency {
+            node.set_latency_settings(changed.latency);
+        }
+    }))
+}
+
+/// The longest value of a setting without effect, and the longest pattern of CONFIG GET.
+const MAX_SETTING_BYTES: usize = 256;
+
+/// The maximum number of slow requests that are kept. Each takes a few kilobytes at most.
+const MAX_SLOWLOG_LENGTH: i64 = 1024;
+
+/// The settings that can be changed and have an effect.
+#[derive(Clone, Copy)]
+struct Changeable {
+    cluster: SettingsChange,
+    notified: Option<Classes>,
+    tracked_keys: Option<usize>,
+    latency: LatencySettings,
+    clients: ClientSettings,
+}
+
+/// Changes a setting. Returns false if it can't be changed.
+fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, String> {
+    let Changeable {
+        cluster: SettingsChange { memory, election_timeout }, latency, clients, ..
+    } = settings;
+    let number = |least, most| match parse_i64(value.as_bytes()) {
+        Some(number) if (least..=most).contains(&number) => Ok(number),
+        Some(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+        None => Err("argument couldn't be parsed into an integer".to_owned()),
+    };
+    match name {
+        "maxmemory" => {
+            let bytes = units::bytes(value).map_err(|_| "argument must be a memory value")?;
+            if bytes < SMALLEST_MEMORY_BYTES {
+                return Err(format!("argument must be at least {SMALLEST_MEMORY_BYTES}"));
+            }
+            memory.bytes = Some(bytes);
+        }
+        "maxmemory-policy" => {
+            let names = || EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
+            let wrong = || format!("argument(s) must be one of the following: {}", names());
+            memory.eviction = Some(EvictionPolicy::find(value).ok_or_else(wrong)?);
+        }
+        "election-timeout-ms" => {
+            let (least, most) = ElectionTimeout::RANGE_MS.into_inner();
+            let millis = number(least.into(), most.into())?;
+            *election_timeout = ElectionTimeout::from_millis(millis as u32);
+        }
+        "slowlog-log-slower-than" => {
+            let us = number(-1, i64::MAX)?;
+            latency.slowlog_threshold = u64::try_from(us).ok().map(Duration::from_micros);
+        }
+        "slowlog-max-len" => latency.slowlog_length = number(0, MAX_SLOWLOG_LENGTH)? as usize,
+        "latency-monitor-threshold" => {
+            latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
+        }
+        "tracking-table-max-keys" => settings.tracked_keys = Some(number(0, i64::MAX)? as usize),
+        "timeout" => clients.idle_timeout_s = number(0, i32::MAX.into())? as u32,
+        "client-output-buffer-limit" => set_output_limit(value, clients)?,
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+/// Takes the hard limit of normal clients from a list of classes, each with its hard limit, its soft
+/// limit and its seconds. There are no other clients, and no soft limits.
+fn set_output_limit(list: &str, clients: &mut ClientSettings) -> Result<(), &'static str> {
+    const MAX_WORDS: usize = 16;
+    let words: Vec<&str> = list.splitn(MAX_WORDS + 1, ' ').collect();
+    let (classes, []) = words.as_chunks() else {
+        return Err("Wrong number of arguments in buffer limit configuration.");
+    };
+    for [class, hard, soft, seconds] in classes {
+        let (Ok(hard), Ok(_), Ok(_)) =
+            (units::bytes(hard), units::bytes(soft), seconds.parse::<u32>())
+        else {
+            return Err(
+                "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
+            );
+        };
+        match &class.to_lowercase()[..] {
+            "normal" => clients.output_limit_bytes = usize::try_from(hard).unwrap_or(usize::MAX),
+            "slave" | "replica" | "pubsub" => {}
+            _ => return Err("Invalid client class specified in buffer limit configuration."),
+        }
+    }
+    Ok(())
+}
+
+fn set_failed(name: &str, why: &str) -> CommandError {
+    format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}").into()
+}

@@ -1,0 +1,294 @@
+//! INFO: the node's state in the form that monitoring tools for Redis read.
+
+use std::fmt::{self, Display, Write as _};
+
+use crate::commands::context::node_context::{ClientCounts, NodeInfo};
+use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
+use crate::commands::reply::format::integer;
+use crate::commands::reply::writer::Writer;
+use crate::commands::state::REDIS_VERSION;
+use crate::request::sentinel::{host_and_port, long_id};
+use crate::request::syntax::SYNTAX;
+use crate::request::{Answer, Availability, Command, DATABASES, Health, Request, Status, Value};
+use crate::types::commands;
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "server"
+    /// Describes the node.
+    "INFO [section ...]"
+    "info" -1 [LOCAL AT_EXEC] [Dangerous] => info, at_exec: |_| count_keys(),
+        in_script: Some(info_in_script);
+}
+
+/// The maximum number of words of INFO.
+const MAX_SECTIONS: usize = 64;
+
+/// Everything that INFO shows.
+struct Facts<'a> {
+    node: &'a NodeInfo,
+    knows_slots: bool,
+    availability: Availability,
+    health: &'a Health,
+    counts: ClientCounts,
+    command_counts: &'a [(&'static str, u64)],
+    status: &'a Status,
+    /// The answers to [`count_keys`].
+    key_counts: &'a [Answer],
+}
+
+/// The title of each section, and the function that appends its fields.
+type Section = (&'static str, fn(&Facts<'_>, &mut String));
+
+const SECTIONS: [Section; 12] = [
+    ("Server", server),
+    ("Clients", clients),
+    ("Memory", memory),
+    ("Persistence", persistence),
+    ("Stats", stats),
+    ("Replication", replication),
+    ("CPU", cpu),
+    ("Modules", |_, _| ()),
+    ("Commandstats", command_stats),
+    ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.knows_slots))])),
+    ("Raftcache", raftcache),
+    ("Keyspace", keyspace),
+];
+
+fn info(call: &mut Invocation<'_>) -> PlanResult {
+    if call.len() > MAX_SECTIONS {
+        return Err(SYNTAX);
+    }
+    let is_named = |name| (1..call.len()).any(|i| call.is(i, name));
+    let is_default = call.len() == 1 || is_named("default");
+    let is_wanted = |(title, _): &Section| {
+        let is_usual = *title != "Commandstats";
+        is_named(title) || is_named("all") || is_named("everything") || (is_default && is_usual)
+    };
+    let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
+    let (node, availability) = (call.node.node_info(), call.node.availability());
+    let (health, command_counts) = (call.node.health(), call.node.command_counts());
+    let (counts, knows_slots) = (call.node.client_counts(), call.state.knows_slots);
+    let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
+        let (node, health, command_counts) = (&node, &health, &command_counts[..]);
+        let facts = Facts {
+            node,
+            knows_slots,
+            counts,
+            availability,
+            health,
+            command_counts,
+            status,
+            key_counts,
+        };
+        let mut text = String::new();
+        for (title, append_fields) in &sections {
+            let gap = if text.is_empty() { "" } else { "\r\n" };
+            let _ = write!(text, "{gap}# {title}\r\n");
+            append_fields(&facts, &mut text);
+        }
+        out.verbatim(&text);
+    };
+    Ok(Plan::Request((Request::Status, Continuation::Info(Box::new(write), None))))
+}
+
+/// A script learns only the version, because its effects must not depend on the node that runs it.
+fn info_in_script(_: u64) -> Value {
+    Value::Bytes(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n").into())
+}
+
+/// Returns commands that count the keys of each database, and those with a TTL.
+pub fn count_keys() -> Vec<Command> {
+    let counts = |db| [Command::Count { db }, Command::CountExpiring { db }];
+    (0..DATABASES).flat_map(counts).collect()
+}
+
+fn put(text: &mut String, fields: &[(&str, &dyn Display)]) {
+    for (name, value) in fields {
+        let _ = write!(text, "{name}:{value}\r\n");
+    }
+}
+
+/// Appends each size twice: in bytes, and for people.
+fn put_sizes(text: &mut String, sizes: &[(&str, u64)]) {
+    for &(name, bytes) in sizes {
+        put(text, &[(name, &bytes), (&format!("{name}_human"), &Human(bytes))]);
+    }
+}
+
+/// Appends counts of things that raftcache doesn't have. Dashboards expect the fields all the same.
+fn put_zeros(text: &mut String, names: &str) {
+    names.split(' ').for_each(|name| put(text, &[(name, &0)]));
+}
+
+fn server(Facts { node, status, knows_slots, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("redis_version", &REDIS_VERSION),
+        ("redis_mode", if *knows_slots { &"cluster" } else { &"standalone" }),
+        ("raftcache_version", &env!("CARGO_PKG_VERSION")),
+        ("os", &std::env::consts::OS),
+        ("arch_bits", &usize::BITS),
+        ("process_id", &node.process_id),
+        // Some tools check that the id has 40 digits, as in Redis.
+        ("run_id", &format_args!("{:032x}{:08x}", status.node, node.process_id)),
+        ("tcp_port", &node.port),
+        ("server_time_usec", &status.log_time_ms.saturating_mul(1000)),
+        ("uptime_in_seconds", &node.uptime_s),
+        ("uptime_in_days", &(node.uptime_s / 86_400)),
+        ("config_file", &""),
+        ("io_threads_active", &u8::from(node.io_threads > 1)),
+    ];
+    put(text, fields);
+}
+
+fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("connected_clients", &counts.clients),
+        ("maxclients", &node.clients_limit),
+        ("tracking_clients", &node.tracked.clients),
+        ("pubsub_clients", &node.subscribers.clients),
+        ("total_blocking_keys", &counts.blocking_keys),
+        ("blocked_clients", &counts.blocked_clients),
+    ];
+    put(text, fields);
+}
+
+fn memory(Facts { node, status, .. }: &Facts<'_>, text: &mut String) {
+    let (used_bytes, resident_bytes) = (status.memory_bytes, node.usage.resident_bytes);
+    let sizes = [
+        ("used_memory", used_bytes),
+        ("used_memory_rss", resident_bytes),
+        ("used_memory_peak", node.peak_memory_bytes.max(used_bytes)),
+        ("total_system_memory", node.usage.system_bytes),
+        ("used_memory_lua", 0),
+        ("maxmemory", node.memory.bytes),
+    ];
+    put_sizes(text, &sizes);
+    // An empty data set takes no memory at all, so it has no ratio.
+    let ratio = if used_bytes == 0 { 1.0 } else { resident_bytes as f64 / used_bytes as f64 };
+    let fields: &[(_, &dyn Display)] = &[
+        ("maxmemory_policy", &node.memory.eviction.name()),
+        ("used_memory_dataset", &used_bytes),
+        ("mem_fragmentation_ratio", &format_args!("{ratio:.2}")),
+        ("mem_fragmentation_bytes", &resident_bytes.saturating_sub(used_bytes)),
+        ("mem_clients_normal", &node.buffered_bytes),
+    ];
+    put(text, fields);
+}
+
+/// Every acknowledged write is on disk, so the last save is now, and no change is unsaved.
+fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("loading", &u8::from(*availability == Availability::Loading)),
+        ("rdb_last_save_time", &(status.log_time_ms / 1000)),
+        ("rdb_last_bgsave_status", &"ok"),
+        ("aof_enabled", &1),
+        ("aof_last_bgrewrite_status", &"ok"),
+        // A node ends if a write to its journal fails.
+        ("aof_last_write_status", &"ok"),
+        ("aof_current_size", &status.log_bytes),
+    ];
+    put(text, fields);
+    put_zeros(text, "async_loading rdb_changes_since_last_save rdb_bgsave_in_progress");
+    put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
+}
+
+fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("total_connections_received", &counts.connections),
+        ("total_commands_processed", &counts.requests),
+        ("instantaneous_ops_per_sec", &counts.requests_per_s),
+        ("total_net_input_bytes", &counts.received_bytes),
+        ("total_net_output_bytes", &counts.sent_bytes),
+        ("rejected_connections", &counts.refused_connections),
+        ("keyspace_hits", &counts.hits),
+        ("keyspace_misses", &counts.misses),
+        ("expired_keys", &node.expired),
+        ("evicted_keys", &node.evicted),
+        ("evicted_clients", &counts.evicted_clients),
+        ("tracking_total_keys", &node.tracked.keys),
+        ("tracking_total_items", &node.tracked.items),
+        ("tracking_total_prefixes", &node.tracked.prefixes),
+        ("pubsub_channels", &node.subscribers.channels),
+        ("pubsub_patterns", &node.subscribers.patterns),
+        ("pubsubshard_channels", &node.subscribers.shard_channels),
+    ];
+    put(text, fields);
+    put_zeros(text, "total_forks latest_fork_usec");
+}
+
+/// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
+fn replication(Facts { health, status, .. }: &Facts<'_>, text: &mut String) {
+    put(text, &[("role", &"master"), ("connected_slaves", &health.replicas.len())]);
+    for (number, replica) in health.replicas.iter().enumerate() {
+        let ((ip, port), offset) = (host_and_port(&replica.client_address), replica.durable);
+        // The lag is the seconds since the last response. After a second, a replica isn't listed.
+        let state = format!("ip={ip},port={port},state=online,offset={offset},lag=0");
+        put(text, &[(&format!("slave{number}"), &state)]);
+    }
+    let id = long_id(status.cluster);
+    put(text, &[("master_replid", &id), ("master_repl_offset", &status.commit)]);
+}
+
+fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {
+    let [system, user] =
+        [node.usage.system_time, node.usage.user_time].map(|it| format!("{:.6}", it.as_secs_f64()));
+    put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
+}
+
+/// The time of each command isn't measured, but tools read a line only if it has these fields.
+fn command_stats(facts: &Facts<'_>, text: &mut String) {
+    for (name, calls) in facts.command_counts {
+        let _ = write!(text, "cmdstat_{name}:calls={calls},usec=0,usec_per_call=0.00\r\n");
+    }
+}
+
+fn raftcache(Facts { status, .. }: &Facts<'_>, text: &mut String) {
+    let fields: &[(_, &dyn Display)] = &[
+        ("raft_node", &status.name),
+        ("raft_role", &status.role.name()),
+        ("raft_leader", &status.leader.as_deref().unwrap_or_default()),
+        ("raft_term", &status.term),
+        ("raft_commit", &status.commit),
+        ("raft_applied", &status.applied),
+        ("raft_members", &status.members.len()),
+    ];
+    put(text, fields);
+}
+
+fn keyspace(facts: &Facts<'_>, text: &mut String) {
+    for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
+        let (keys, expiring) = (integer(&pair[0]), integer(&pair[1]));
+        if keys > 0 {
+            let _ = write!(text, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
+        }
+    }
+}
+
+/// A number of bytes, formatted as Redis does.
+struct Human(u64);
+
+impl Display for Human {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const UNITS: [(u64, &str); 4] =
+            [(1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
+        match UNITS.into_iter().find(|&(bytes, _)| self.0 >= bytes) {
+            Some((bytes, unit)) => write!(f, "{:.2}{unit}", self.0 as f64 / bytes as f64),
+            None => write!(f, "{}B", self.0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_formatted_as_in_redis() {
+        let human = |bytes| Human(bytes).to_string();
+        assert_eq!([0, 1023, 1024, 1536].map(human), ["0B", "1023B", "1.00K", "1.50K"]);
+        assert_eq!(human(5 << 30), "5.00G");
+        assert_eq!(human(u64::MAX), "16777216.00T");
+    }
+}

@@ -1,0 +1,188 @@
+//! Commands about the node, its disks and the cluster.
+
+use std::time::Duration;
+
+use crate::commands::connection::clients;
+use crate::commands::context::node_context::NodeContext;
+use crate::commands::plan::{
+    Continuation, Invocation, Plan, PlanResult, Spec, Step, WriteStatus, mismatch,
+};
+use crate::commands::reply::writer::Writer;
+use crate::commands::state::REDIS_VERSION;
+use crate::request::sentinel::host_and_port;
+use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::{Answer, Request, Status, Value};
+use crate::types::commands;
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "server"
+    /// Has no effect, because the journal is compacted by itself.
+    "BGREWRITEAOF"
+    "bgrewriteaof" 1 [LOCAL NO_SCRIPT] [Admin] =>
+        |call| call.reply(|out| out.simple("Background append only file rewriting started"));
+    /// Has no effect, because every acknowledged write is saved already.
+    "BGSAVE [SCHEDULE]"
+    "bgsave" -1 [LOCAL NO_SCRIPT] [Admin] => |call| {
+        let is_valid = call.len() == 1 || (call.len() == 2 && call.is(1, "SCHEDULE"));
+        if is_valid { call.reply(|out| out.simple("Background saving started")) } else { Err(SYNTAX) }
+    };
+    /// Returns the cluster's time, because every acknowledged write is saved.
+    "LASTSAVE"
+    "lastsave" 1 [LOCAL AT_EXEC NO_SCRIPT] [Admin Fast] =>
+        |_| about_node(|status, _, out| out.integer((status.log_time_ms / 1000).cast_signed()));
+    /// Returns the address of the leader for clients.
+    "LEADER"
+    "leader" 1 [LOCAL AT_EXEC NO_SCRIPT] [Fast] => |_| about_node(write_leader);
+    /// Returns the version.
+    "LOLWUT"
+    "lolwut" -1 [LOCAL NO_SCRIPT] [Read Fast] => |call| {
+        let text = format!("raftcache {}\nRedis ver. {REDIS_VERSION}\n", env!("CARGO_PKG_VERSION"));
+        call.reply(|out| out.verbatim(&text))
+    };
+    /// Says how full the memory is.
+    "MEMORY DOCTOR"
+    "memory|doctor" 2 [LOCAL AT_EXEC NO_SCRIPT] [] => |_| about_node(write_memory_report);
+    /// Says that the allocator has no statistics.
+    "MEMORY MALLOC-STATS"
+    "memory|malloc-stats" 2 [LOCAL NO_SCRIPT] [] =>
+        |call| call.reply(|out| out.verbatim("Stats not supported for the current allocator"));
+    /// Has no effect, because the node returns unused memory by itself.
+    "MEMORY PURGE"
+    "memory|purge" 2 [LOCAL NO_SCRIPT] [] => |call| call.ok();
+    /// Returns figures about the memory.
+    "MEMORY STATS"
+    "memory|stats" 2 [LOCAL AT_EXEC NO_SCRIPT] [] => |_| about_node(write_memory_stats);
+    /// Returns an empty list, because there are no modules.
+    "MODULE LIST"
+    "module|list" 2 [LOCAL NO_SCRIPT] [Admin] => |call| call.reply(|out| out.array(0));
+    /// Returns the node's role, and the other nodes that work.
+    "ROLE"
+    "role" 1 [LOCAL AT_EXEC NO_SCRIPT] [Admin Fast] => |_| about_node(write_role);
+    /// Has no effect, because every acknowledged write is saved already.
+    "SAVE"
+    "save" 1 [LOCAL NO_MULTI NO_SCRIPT] [Admin] => |call| call.ok();
+    /// Returns the cluster's time.
+    "TIME"
+    "time" 1 [LOCAL AT_EXEC] [Fast] => |_| about_node(write_time), in_script: Some(time_in_script);
+    /// Waits until followers have the writes of this connection on disk.
+    "WAIT numreplicas timeout"
+    "wait" 3 [LOCAL NO_MULTI] [Connection] => |call| {
+        let others = u32::try_from(call.integer(1)?.max(0)).unwrap_or(u32::MAX);
+        Ok(Plan::Request(wait_step(others, None, parse_remaining(call, 2)?)))
+    }, in_script: Some(|_| NO_FOLLOWERS);
+    /// Waits until the leader and followers have the writes of this connection on disk.
+    "WAITAOF numlocal numreplicas timeout"
+    "waitaof" 4 [LOCAL NO_MULTI] [Blocking Connection] => |call| {
+        let negative = CommandError::from("ERR value is out of range, must be positive");
+        let own = match call.integer(1)? {
+            own @ 0..=1 => own == 1,
+            ..0 => return Err(negative),
+            _ => return Err("ERR value is out of range, value must between 0 and 1".into()),
+        };
+        let others = u32::try_from(call.integer(2)?).map_err(|_| negative)?;
+        Ok(Plan::Request(wait_step(others, Some(own), parse_remaining(call, 3)?)))
+    }, in_script: Some(|_| Value::List(vec![NO_FOLLOWERS; 2]));
+}
+
+/// The count of WAIT in a script. No node has the script's writes before it ends.
+const NO_FOLLOWERS: Value = Value::Integer(0);
+
+/// Requests the node's status, of which `write` makes the reply.
+fn about_node(write: WriteStatus) -> PlanResult {
+    Ok(Plan::Request((Request::Status, Continuation::Status(write))))
+}
+
+/// TIME returns the cluster's time, because keys expire by it.
+fn write_time(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
+    out.array(2);
+    out.bulk((status.log_time_ms / 1000).to_string());
+    out.bulk((status.log_time_ms % 1000 * 1000).to_string());
+}
+
+/// The time stands still while a script runs.
+fn time_in_script(unix_ms: u64) -> Value {
+    let parts = [unix_ms / 1000, unix_ms % 1000 * 1000];
+    Value::List(parts.map(|part| Value::Bytes(part.to_string().into())).into())
+}
+
+/// Every node accepts writes, so each reports itself as a master with the other nodes as replicas.
+fn write_role(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    let replicas = node.health().replicas;
+    out.array(3);
+    out.bulk("master");
+    out.integer(status.applied.cast_signed());
+    out.array(replicas.len());
+    for replica in replicas {
+        let (host, port) = host_and_port(&replica.client_address);
+        out.list(&[host, port, &replica.durable.to_string()]);
+    }
+}
+
+fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    out.verbatim(&format!(
+        "The data set takes {} of at most {} bytes. The process occupies {} bytes.\n",
+        status.memory_bytes,
+        status.memory_limit_bytes,
+        node.node_info().usage.resident_bytes
+    ));
+}
+
+fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
+    let node_info = node.node_info();
+    let figures = [
+        ("peak.allocated", node_info.peak_memory_bytes),
+        ("total.allocated", status.memory_bytes),
+        ("clients.normal", node_info.buffered_bytes),
+        ("keys.count", status.keys),
+        ("keys.bytes-per-key", status.memory_bytes.checked_div(status.keys).unwrap_or(0)),
+        ("dataset.bytes", status.memory_bytes),
+        ("fragmentation.bytes", node_info.usage.resident_bytes.saturating_sub(status.memory_bytes)),
+    ];
+    out.map(figures.len());
+    for (name, figure) in figures {
+        out.bulk(name);
+        out.integer(figure.cast_signed());
+    }
+}
+
+fn write_leader(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
+    match status.members.iter().find(|member| member.leader) {
+        Some(leader) => out.bulk(&leader.client_address),
+        None => out.null(),
+    }
+}
+
+/// The timeout of one request to the leader. WAIT repeats the request, because the next leader has
+/// to answer it if leadership changes.
+const WAIT_STEP: Duration = Duration::from_secs(1);
+
+/// Asks until `others` followers have the writes on disk, or the `remaining` time is up. For
+/// WAITAOF, `own` says whether the leader must have them too, and the reply has two numbers.
+fn wait_step(others: u32, own: Option<bool>, remaining: Option<Duration>) -> Step {
+    let within = remaining.map_or(WAIT_STEP, |remaining| remaining.min(WAIT_STEP));
+    let remaining = remaining.map(|remaining| remaining - within);
+    let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
+        let [Answer::Integer(followers), Answer::Integer(leader)] = *answers else {
+            return mismatch(out);
+        };
+        let is_there = followers >= i64::from(others) && leader >= i64::from(own == Some(true));
+        if !is_there && remaining != Some(Duration::ZERO) {
+            return Some(wait_step(others, own, remaining));
+        }
+        if own.is_some() {
+            out.array(2);
+            out.integer(leader);
+        }
+        out.integer(followers);
+        None
+    };
+    let request = Request::AwaitDurable { others, own: own == Some(true), within };
+    (request, Continuation::Then(0, Box::new(resume)))
+}
+
+/// Parses word `i` as a timeout, where 0 means no limit.
+fn parse_remaining(call: &Invocation<'_>, i: usize) -> Result<Option<Duration>, CommandError> {
+    Ok(Some(clients::parse_timeout(call, i)?).filter(|remaining| !remaining.is_zero()))
+}

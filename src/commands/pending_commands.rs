@@ -1,0 +1,134 @@
+//! The commands that have no reply yet, shortened as SLOWLOG shows them.
+//!
+//! All commands are in one buffer, so adding one costs a copy and no allocation. Keeping slices of
+//! the words instead would keep whole input buffers in memory.
+
+use bytes::BufMut;
+
+use crate::types::{Facts, Words};
+
+/// The maximum number of words that SLOWLOG shows, and of bytes per word, as in Redis.
+const MAX_WORDS: usize = 32;
+const MAX_WORD_BYTES: usize = 128;
+
+/// An empty buffer keeps at most this much memory.
+const MAX_IDLE_BYTES: usize = 4 << 10;
+
+/// A queue of commands, the oldest first. Every command is added, but hardly any is ever shown. So
+/// the words are stored in a compact form, and [`shown_words`] formats them.
+///
+/// ```text
+/// command | word …
+/// word    | number of omitted bytes u32 | length u8 | bytes … |
+/// ```
+#[derive(Debug, Default)]
+pub struct PendingCommands {
+    bytes: Vec<u8>,
+    /// The offset of the oldest command. The bytes before it are unused.
+    start: usize,
+}
+
+/// The size of a command in the buffer, in bytes.
+pub type Length = u32;
+
+impl PendingCommands {
+    /// Adds a command and returns its size. The words that may be passwords are left out.
+    pub fn push(&mut self, command: &Facts, words: &Words) -> Length {
+        let before = self.bytes.len();
+        let public = command.shown_words.map_or(words.len(), |shown_words| shown_words(words));
+        let fitting = if words.len() > MAX_WORDS { MAX_WORDS - 1 } else { words.len() };
+        (0..public.min(fitting)).for_each(|i| self.push_word(&words[i]));
+        if public < words.len() {
+            self.push_word(b"(redacted)");
+        } else if fitting < words.len() {
+            let more = format!("... ({} more arguments)", words.len() - fitting);
+            self.push_word(more.as_bytes());
+        }
+        (self.bytes.len() - before) as Length
+    }
+
+    /// Returns a single command in the form that [`shown_words`] reads.
+    pub fn shown(command: &Facts, words: &Words) -> Box<[u8]> {
+        let mut single = Self::default();
+        single.push(command, words);
+        single.bytes.into()
+    }
+
+    #[inline(always)]
+    fn push_word(&mut self, word: &[u8]) {
+        let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));
+        let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
+        self.bytes.put_slice(&[a, b, c, d, start.len() as u8]);
+        self.bytes.put_slice(start);
+    }
+
+    /// Returns the oldest command, of this size, in the form that [`shown_words`] reads.
+    pub fn first(&self, length: Length) -> &[u8] {
+        &self.bytes[self.start..][..length as usize]
+    }
+
+    /// Removes the oldest command, which has this size.
+    pub fn pop(&mut self, length: Length) {
+        self.start += length as usize;
+        // Moving the rest only when it is the smaller part keeps the cost per command constant.
+        if self.start > self.bytes.len() / 2 {
+            self.bytes.drain(..self.start);
+            self.start = 0;
+        }
+        if self.bytes.is_empty() && self.bytes.capacity() > MAX_IDLE_BYTES {
+            self.bytes = Vec::new();
+        }
+    }
+
+    /// The memory in use, in bytes.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
+/// Returns the words of a command as SLOWLOG shows them.
+pub fn shown_words(mut command: &[u8]) -> Vec<Vec<u8>> {
+    let mut words = Vec::new();
+    while let [a, b, c, d, length, after @ ..] = command {
+        let (word, after) = after.split_at(usize::from(*length));
+        words.push(match u32::from_le_bytes([*a, *b, *c, *d]) {
+            0 => word.to_vec(),
+            more => [word, format!("... ({more} more bytes)").as_bytes()].concat(),
+        });
+        command = after;
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::table;
+
+    fn push(commands: &mut PendingCommands, line: &str) -> Length {
+        let words = Words::of(line.trim_end().split(' ').map(str::as_bytes));
+        commands.push(table::look_up(&words).unwrap(), &words)
+    }
+
+    #[test]
+    fn commands_are_queued_in_order_and_shortened() {
+        let mut recent = PendingCommands::default();
+        let long = format!("SET k {}", "x".repeat(200));
+        let many = format!("DEL {}", "k ".repeat(40));
+        let lengths = ["GET k", &long, "SET  v", &many].map(|line| push(&mut recent, line));
+        let mut first = |i: usize| {
+            let words = shown_words(recent.first(lengths[i]));
+            recent.pop(lengths[i]);
+            words
+        };
+        assert_eq!(first(0), [&b"GET"[..], b"k"]);
+        assert_eq!(first(1)[2], format!("{}... (72 more bytes)", "x".repeat(128)).as_bytes());
+        assert_eq!(first(2), [&b"SET"[..], b"", b"v"]);
+        let many = first(3);
+        assert_eq!((many.len(), &many[31][..]), (32, &b"... (10 more arguments)"[..]));
+        let lengths: Vec<_> = (0..1000).map(|_| push(&mut recent, &long)).collect();
+        assert!(recent.size_bytes() > MAX_IDLE_BYTES);
+        lengths.into_iter().for_each(|length| recent.pop(length));
+        assert_eq!((recent.size_bytes(), recent.bytes.capacity()), (0, 0));
+    }
+}

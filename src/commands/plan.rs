@@ -1,0 +1,264 @@
+//! A command in the table, one invocation of it, and the plan that executes the invocation.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::context::limits::Limits;
+use super::context::node_context::NodeContext;
+use super::reply::format::{Format, NO_VALID_REPLY};
+use super::reply::writer::{Dialect, Writer};
+use super::state::{Exec, State};
+use crate::acl::Denial;
+use crate::format;
+use crate::request::call::pubsub::{Changes, request_for};
+use crate::request::syntax::{CommandError, SYNTAX};
+use crate::request::{
+    Answer, Batch, Call, Category, Command, Consistency, DATABASES, FORMAT_1_PARTS, Key, Many,
+    Request, Status, Value, Verb,
+};
+use crate::types::{Definition, Facts, Flags, Words};
+
+/// The function that plans a command.
+pub type Planner = fn(&mut Invocation<'_>) -> PlanResult;
+
+/// The row of a command or a subcommand, as the table has it.
+#[derive(Clone, Copy)]
+pub struct Spec {
+    pub facts: Facts,
+    pub planner: Planner,
+    /// The definition, if the command is a call.
+    pub call: Option<&'static Definition>,
+    /// The verb, if all arguments are keys, or keys with their values. There may be a million then.
+    pub verb: Option<Verb>,
+    /// The commands that a transaction executes for this one, if it has [`Flags::AT_EXEC`].
+    pub at_exec: fn(&Invocation<'_>) -> Vec<Command>,
+    /// The reply in a script, if that is another than for a client. The argument is the script's
+    /// time, in milliseconds since 1970.
+    pub in_script: Option<fn(u64) -> Value>,
+    pub subcommands: &'static [Spec],
+}
+
+impl Deref for Spec {
+    type Target = Facts;
+
+    fn deref(&self) -> &Facts {
+        &self.facts
+    }
+}
+
+impl Spec {
+    /// A planned command becomes requests that every format has, unless its row names a later one.
+    pub const FIRST_FORMAT: format::Format = format::Format::V1;
+
+    pub const fn new(facts: Facts, planner: Planner) -> Self {
+        Self {
+            facts,
+            planner,
+            call: None,
+            verb: None,
+            at_exec: |_| Vec::new(),
+            in_script: None,
+            subcommands: &[],
+        }
+    }
+}
+
+/// How the node executes a command and makes its reply.
+pub enum Plan {
+    /// The command is done, and this is its encoded reply.
+    Reply(Bytes),
+    /// The same, but the reply is sent after a delay.
+    DelayedReply(Duration, Bytes),
+    /// The state machine executes these commands, and the format makes a reply of their answers.
+    Execute(Vec<Command>, Format),
+    /// The command needs another kind of request, or several requests.
+    Request(Step),
+    /// The verdict on the command is pending. It had no effect, and is planned again later.
+    Pending,
+}
+
+/// What to do with the reply to a request.
+pub enum Continuation {
+    /// The format makes the command's reply of the state machine's answers.
+    Write(Format),
+    /// The function continues a command of several requests. It holds this many bytes meanwhile.
+    Then(usize, Box<Resume>),
+    /// WATCH stores the versions of these keys.
+    Watch(Vec<Key>),
+    /// EXEC writes the replies of all commands.
+    Exec(Box<Exec>),
+    /// EXEC goes on after the change of the cluster's settings that its commands ask for.
+    ExecAfterConfigure(Box<Exec>),
+    /// CONFIG SET changes the node's own settings, once those of the cluster have changed.
+    Configure(Box<Configure>),
+    /// INFO needs the node's status, and then the number of keys.
+    Info(Box<WriteInfo>, Option<Box<Status>>),
+    /// TIME, ROLE and LEADER need only the node's status, of which this function makes the reply.
+    Status(WriteStatus),
+    /// The router changes the connection's subscriptions.
+    Confirm(Box<Confirmation>),
+}
+
+/// A finished reply that waits until the router has changed subscriptions.
+pub struct Confirmation {
+    pub reply: Bytes,
+    pub changes: Changes,
+    /// The dialect in which the client expects messages until then.
+    pub dialect: Dialect,
+    /// Whether the reply is that to EXEC, whose other commands have taken effect already.
+    pub is_of_exec: bool,
+}
+
+impl Confirmation {
+    pub fn new(reply: Bytes, changes: Changes, dialect: Dialect) -> Self {
+        Self { reply, changes, dialect, is_of_exec: false }
+    }
+
+    pub fn step(self) -> Step {
+        (request_for(&self.changes), Continuation::Confirm(Box::new(self)))
+    }
+}
+
+/// A request, and what to do with its reply.
+pub type Step = (Request, Continuation);
+
+/// Writes the reply of a command from the answers to its last request, or returns the next step.
+type Resume = dyn FnOnce(&[Answer], &mut Writer<'_>) -> Option<Step> + Send;
+
+type Configure = dyn FnOnce(&mut dyn NodeContext) + Send;
+
+pub type WriteStatus = fn(&Status, &dyn NodeContext, &mut Writer<'_>);
+
+type WriteInfo = dyn Fn(&Status, &[Answer], &mut Writer<'_>) + Send;
+
+pub type PlanResult = Result<Plan, CommandError>;
+
+/// A command with its words, and the connection that sent it. It derefs to the words.
+pub struct Invocation<'a> {
+    pub spec: &'static Spec,
+    pub words: &'a Words,
+    /// The arguments as one command for database 0, if the parser has packed them.
+    pub packed: Option<&'a Many>,
+    pub state: &'a mut State,
+    /// The node that serves the connection.
+    pub node: &'a mut dyn NodeContext,
+    pub limits: &'a Limits,
+}
+
+impl Deref for Invocation<'_> {
+    type Target = Words;
+
+    fn deref(&self) -> &Words {
+        self.words
+    }
+}
+
+impl Invocation<'_> {
+    /// Plans the command.
+    #[inline]
+    pub fn plan(&mut self) -> PlanResult {
+        let plan = (self.spec.planner)(self);
+        // These commands can change what CLIENT LIST shows of the connection.
+        if self.spec.has(Flags::LOCAL)
+            && (self.spec.is_in(Category::Connection) || self.spec.is_in(Category::Transaction))
+        {
+            self.state.publish_description(self.node);
+        }
+        plan
+    }
+
+    /// Limits the number of words of a command that does a lot of work for each word.
+    pub fn check_word_limit(&self) -> Result<(), CommandError> {
+        const MAX_WORDS: usize = 128;
+        if self.len() <= MAX_WORDS { Ok(()) } else { Err(SYNTAX) }
+    }
+
+    /// Returns word `i` as a key of the selected database.
+    pub fn key(&self, i: usize) -> Key {
+        Key { db: self.state.settings.db, name: self.bytes(i) }
+    }
+
+    /// Parses word `i` as the number of a database.
+    pub fn db(&self, i: usize) -> Result<u8, CommandError> {
+        let db = u8::try_from(self.integer(i)?).ok().filter(|&db| db < DATABASES);
+        Ok(db.ok_or("ERR DB index is out of range")?)
+    }
+
+    /// Plans a command whose row has a verb.
+    pub fn for_each_key(&self) -> PlanResult {
+        let verb = self.spec.verb.expect("the row has a verb");
+        let step = verb.words_per_key();
+        let count = (self.len() - 1) / step;
+        let queued = self.state.transaction.as_ref().map_or(0, |it| it.commands.len());
+        let is_packed = count > 1 && queued + count > FORMAT_1_PARTS;
+        let commands = if is_packed {
+            let (db, words) = (self.state.settings.db, self.from(1));
+            let many = match self.packed {
+                Some(many) => many.in_db(db),
+                // The parser packs only long commands, and no inline ones.
+                None => Many::new(verb, db, words).map_err(|_| SYNTAX)?,
+            };
+            vec![Command::Many(many)]
+        } else {
+            let command = |i| match verb {
+                Verb::Get => Command::Get(self.key(i)),
+                Verb::Exists => Command::Exists(self.key(i)),
+                Verb::Delete => Command::Delete(self.key(i)),
+                Verb::Set => Command::set(self.key(i), self.bytes(i + 1)),
+            };
+            (1..self.len()).step_by(step).map(command).collect()
+        };
+        let format = match verb {
+            Verb::Get if is_packed => Format::of(|answer, out| match answer {
+                Answer::Nested(Some(items)) => {
+                    Format::Bulks(items.len()).write("mget", &mut items.iter(), out);
+                }
+                _ => out.error(NO_VALID_REPLY),
+            }),
+            Verb::Get => Format::Bulks(count),
+            Verb::Exists | Verb::Delete => Format::Sum(commands.len()),
+            Verb::Set => Format::AllOk(commands.len()),
+        };
+        Ok(Plan::Execute(commands, format))
+    }
+
+    /// Makes one command of all words, which the state machine parses.
+    pub fn as_command(&self) -> Result<Command, CommandError> {
+        let definition = self.spec.call.expect("the command is a call");
+        let resp3 = self.state.dialect.has_resp3_shapes();
+        Call::of(definition, self.state.settings.db, resp3, self.compact()).map(Command::Call)
+    }
+
+    /// Returns a plan whose reply is written by `write`.
+    pub fn reply(&self, write: impl FnOnce(&mut Writer<'_>)) -> PlanResult {
+        Ok(Plan::Reply(self.state.dialect.encode(write)))
+    }
+
+    pub fn ok(&self) -> PlanResult {
+        Ok(Plan::Reply(self.state.dialect.ok()))
+    }
+}
+
+/// Returns the plan of a command that is a single command of the state machine.
+pub fn execute(command: Command, format: Format) -> PlanResult {
+    Ok(Plan::Execute(vec![command], format))
+}
+
+impl From<Denial> for CommandError {
+    fn from(denial: Denial) -> Self {
+        denial.kind().with_word(&denial.to_string()).into()
+    }
+}
+
+/// Ends a command whose answers don't match its request.
+pub fn mismatch(out: &mut Writer<'_>) -> Option<Step> {
+    out.error(NO_VALID_REPLY);
+    None
+}
+
+/// Returns a request that executes these commands as a batch, without guards.
+pub fn batch_request(commands: Vec<Command>, consistency: Consistency) -> Request {
+    Request::Run { batch: Batch::all(commands), consistency, session: None }
+}

@@ -1,0 +1,72 @@
+//! Judges whether a user may run a command with these words.
+//!
+//! [`check`] is the one judge for clients, for the commands of scripts, for ACL DRYRUN and for
+//! `redis.acl_check_cmd`. The group then checks the request again, because the node's users may be
+//! out of date; see `acl/claim.rs`.
+
+use std::task::Poll;
+
+use super::context::node_context::{Judgement, Verdict};
+use super::plan::{Invocation, Spec};
+use super::transaction;
+use crate::acl::{Denial, User};
+use crate::request::{Category, Many};
+use crate::types::{Flags, Words};
+
+/// Checks the rights to a command, to its channels and to its keys. The number of words has to fit
+/// the command. `packed` has the same keys, and only saves time.
+pub fn check(user: &User, spec: &Spec, words: &Words, packed: Option<&Many>) -> Result<(), Denial> {
+    if spec.has(Flags::NO_LOGIN) {
+        return Ok(());
+    }
+    user.check_command(spec)?;
+    user.check_channels(spec, words.from(1))?;
+    let mut keys = spec.keys_of(words.len(), |i| &words[i]).peekable();
+    // All keys of a packed command need the same access.
+    if let (Some(many), Some(&(_, access))) = (packed, keys.peek())
+        && user.has_keys_with_prefix(many.common_prefix(), access.into())
+    {
+        return Ok(());
+    }
+    keys.try_for_each(|(i, access)| user.check_key(&words[i], access.into()))?;
+    if spec.call.is_some_and(|call| (call.reads_other_keys)(words)) {
+        user.check_reads_all_keys()?;
+    }
+    Ok(())
+}
+
+/// Decides whether the connection may run its command. The node first makes sure that its users are
+/// current, unless the group will repeat the check.
+#[inline]
+pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
+    let Invocation { spec, words, packed, .. } = *call;
+    if spec.has(Flags::NO_LOGIN) {
+        return Poll::Ready(Ok(()));
+    }
+    let judgement = judgement_of(spec, call.state.is_in_transaction());
+    call.node.authorize(judgement, &|user| check(user, spec, words, packed))
+}
+
+#[inline]
+fn judgement_of(spec: &Spec, is_in_transaction: bool) -> Judgement {
+    // Below format 3, the node itself answers SCRIPT and FUNCTION.
+    let manages_scripts = spec.flags.intersection(Flags::NO_SCRIPT | Flags::RUNS_SCRIPT)
+        == Flags::NO_SCRIPT
+        && spec.is_in(Category::Scripting);
+    if !spec.has(Flags::LOCAL) && !manages_scripts {
+        let is_message = spec.keys.is_empty() && spec.is_in(Category::PubSub);
+        return if is_message { Judgement::Message } else { Judgement::Repeated };
+    }
+    if spec.is_in(Category::Admin) {
+        return Judgement::Admin;
+    }
+    // The group never sees the channels of a SUBSCRIBE.
+    if spec.is_in(Category::PubSub) {
+        return Judgement::Final;
+    }
+    // EXEC has the whole transaction judged.
+    if is_in_transaction || transaction::is_multi(spec) {
+        return Judgement::Repeated;
+    }
+    Judgement::Final
+}

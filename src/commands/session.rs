@@ -1,0 +1,382 @@
+//! A client's session: it takes the words of commands, and later the replies to their requests.
+//!
+//! A session knows no wire format for commands. RESP, HTTP and the binary protocol each hold one.
+
+use std::collections::VecDeque;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+
+use super::connection::{subscriptions, tracking};
+use super::context::limits::Limits;
+use super::context::node_context::NodeContext;
+use super::node::slow;
+use super::pending_commands::{Length, PendingCommands};
+use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
+use super::reply::format::Format;
+use super::reply::writer::{Dialect, Writer};
+use super::state::State;
+use super::{continuation, exec, rights, table, transaction};
+use crate::acl::{Calls, User};
+use crate::request::syntax::CommandError;
+use crate::request::tracking::Note;
+use crate::request::{Answer, Many, Reply, Request};
+use crate::types::{Flags, Words};
+
+/// An idle session keeps the memory for at most this many pending replies.
+const MAX_IDLE_CAPACITY: usize = 64;
+
+/// A command as it arrives.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Input {
+    pub words: Words,
+    /// The arguments of a command on very many keys as one command for database 0, if a parser has
+    /// packed them while they arrived.
+    pub packed: Option<Box<Many>>,
+}
+
+impl Input {
+    fn memory_bytes(&self) -> usize {
+        self.words.memory_bytes() + self.packed.as_ref().map_or(0, |many| many.list().len())
+    }
+}
+
+/// What a session has made of a command.
+pub enum Action {
+    /// The node has to execute this request, and to pass its reply to [`Session::finish`].
+    Request(Request),
+    /// The command is done, and this is its encoded reply.
+    Reply(Bytes),
+    /// The same, but the reply is sent after a delay.
+    DelayedReply(Duration, Bytes),
+    /// The command is done, and the client wants no reply.
+    NoReply,
+}
+
+/// A request that has no reply yet, and what to do with the reply.
+struct PendingReply {
+    spec: &'static Spec,
+    continuation: Continuation,
+    dialect: Dialect,
+    wants_reply: bool,
+    /// The number under which the request was announced for tracking.
+    read: Option<u64>,
+    /// The size of the command in [`PendingCommands`].
+    shown_length: Length,
+}
+
+/// The state of one client, and its commands that have no reply yet.
+pub struct Session {
+    pub state: State,
+    limits: Limits,
+    pending: VecDeque<PendingReply>,
+    /// The text of the commands in `pending`, for SLOWLOG.
+    pending_commands: PendingCommands,
+    /// Whether the last request needs its reply before the next command can begin.
+    awaits_reply: bool,
+    /// The last command. Most often the next one is the same, which saves a search.
+    last_spec: Option<&'static Spec>,
+    /// The command that waits for its verdict, or for a change of subscriptions.
+    held: Option<Input>,
+}
+
+impl Session {
+    /// Returns the session of the connection with the number `id`. `seed` determines its random
+    /// choices.
+    pub fn new(limits: Limits, id: u64, seed: u64) -> Self {
+        Self {
+            state: State::new(id, seed),
+            limits,
+            pending: VecDeque::new(),
+            pending_commands: PendingCommands::default(),
+            awaits_reply: false,
+            last_spec: None,
+            held: None,
+        }
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// Executes a command that needs no request, or returns its request. Returns `None` if the
+    /// command has to wait, as for its verdict. The session then holds it.
+    #[inline]
+    pub fn begin(&mut self, input: Input, node: &mut dyn NodeContext) -> Option<Action> {
+        let action = self.try_command(&input, node);
+        if action.is_none() {
+            self.hold(input);
+        }
+        action
+    }
+
+    /// Keeps a command for a later [`Self::begin`].
+    pub fn hold(&mut self, input: Input) {
+        self.held = Some(input);
+    }
+
+    /// Returns the command that has to begin before any other.
+    #[inline]
+    pub fn take_held(&mut self) -> Option<Input> {
+        if self.held.is_some() { self.held.take() } else { None }
+    }
+
+    fn try_command(&mut self, input: &Input, node: &mut dyn NodeContext) -> Option<Action> {
+        let words = &input.words;
+        let found = self.look_up(words);
+        if self.has_to_follow_subscriptions(found.as_ref().ok().copied()) {
+            self.awaits_reply = true;
+            return None;
+        }
+        let is_monitored = node.note_command(found.as_ref().map_or("", |spec| spec.name));
+        let spec = match found {
+            Ok(spec) => spec,
+            Err(error) => return Some(self.refuse(words, error)),
+        };
+        let (state, limits, packed) = (&mut self.state, &self.limits, input.packed.as_deref());
+        let mut call = Invocation { spec, words, packed, state, node, limits };
+        match rights::authorize(&mut call) {
+            Poll::Pending => return None,
+            Poll::Ready(Err(denial)) => return Some(self.refuse(words, denial.into())),
+            Poll::Ready(Ok(())) => {}
+        }
+        if call.state.only_listens()
+            && let Err(error) = subscriptions::check_allowed(spec)
+        {
+            return Some(self.refuse(words, error));
+        }
+        let plan = plan_or_queue(&mut call);
+        let mut read = None;
+        if call.state.tracking.is_some() {
+            read = tracking::announce(&plan, &mut call);
+        }
+        if is_monitored && !matches!(plan, Ok(Plan::Pending)) {
+            slow::show_to_monitors(&mut call);
+        }
+        let step = match plan {
+            Ok(Plan::Pending) => return None,
+            Err(error) => return Some(self.fail(&error)),
+            Ok(Plan::Reply(reply)) => return Some(self.answer(reply)),
+            Ok(Plan::DelayedReply(after, reply)) => {
+                let reply = if self.state.wants_reply() { reply } else { Bytes::new() };
+                return Some(Action::DelayedReply(after, reply));
+            }
+            Ok(Plan::Execute(commands, format)) => {
+                let request = batch_request(commands, self.state.settings.consistency);
+                (request, Continuation::Write(format))
+            }
+            Ok(Plan::Request(step)) => step,
+        };
+        Some(self.send(spec, words, step, read))
+    }
+
+    /// Returns the command that these words call, if it exists and takes this number of words.
+    fn look_up(&mut self, words: &Words) -> Result<&'static Spec, CommandError> {
+        let count = words.len();
+        let spec = match self.last_spec {
+            Some(spec) if words.is(0, spec.name) && spec.fits(count) => spec,
+            _ => {
+                let spec = table::look_up(words)?;
+                let is_one_word = spec.subcommands.is_empty() && spec.name.len() == words[0].len();
+                self.last_spec = is_one_word.then_some(spec);
+                spec
+            }
+        };
+        // Each word may become a command of the state machine, which is larger than the word.
+        let usual = 2 * self.limits.batch_commands + 16;
+        if count > usual && spec.verb.is_none() && spec.call.is_none() {
+            return Err(format!("ERR {count} words exceed the limit of {usual}").into());
+        }
+        Ok(spec)
+    }
+
+    /// Whether a command has to wait for an earlier change of subscriptions. Such changes share a
+    /// commit, but take another way than other commands.
+    fn has_to_follow_subscriptions(&self, spec: Option<&Spec>) -> bool {
+        let last = self.pending.back().map(|pending| &pending.continuation);
+        matches!(last, Some(Continuation::Confirm(_)))
+            && !spec.is_some_and(|spec| spec.has(Flags::SUBSCRIBES))
+            && !self.state.only_listens()
+    }
+
+    /// Ends a command that may not run. That also fails its transaction.
+    #[cold]
+    fn refuse(&mut self, words: &Words, error: CommandError) -> Action {
+        let error = transaction::reject(&mut self.state, words, error);
+        self.fail(&error)
+    }
+
+    /// Ends a command with an error.
+    fn fail(&mut self, error: &CommandError) -> Action {
+        self.answer(self.state.dialect.encode(|out| out.error(&error.0)))
+    }
+
+    /// Ends a command with a reply.
+    fn answer(&mut self, reply: Bytes) -> Action {
+        if self.state.wants_reply() { Action::Reply(reply) } else { Action::NoReply }
+    }
+
+    /// Remembers what to do with the reply to a command's request.
+    #[inline]
+    fn send(
+        &mut self,
+        spec: &'static Spec,
+        words: &Words,
+        step: Step,
+        read: Option<u64>,
+    ) -> Action {
+        let (request, continuation) = step;
+        let wants_reply =
+            self.state.wants_reply() || matches!(continuation, Continuation::Confirm(_));
+        self.awaits_reply = match &continuation {
+            Continuation::Confirm(_) => !spec.has(Flags::SUBSCRIBES),
+            Continuation::Exec(exec) => exec.settings.is_some() || exec.needs_status(),
+            Continuation::Write(_) => request.blocking_call().is_some(),
+            Continuation::Status(_) => false,
+            _ => true,
+        };
+        let shown_length = self.pending_commands.push(spec, words);
+        let dialect = self.state.dialect;
+        let pending = PendingReply { spec, continuation, dialect, wants_reply, read, shown_length };
+        self.pending.push_back(pending);
+        Action::Request(request)
+    }
+
+    /// Appends the reply to the oldest command, given the reply to its request. A command such as
+    /// KEYS may return its next request instead.
+    #[inline]
+    pub fn finish(
+        &mut self,
+        reply: &Reply,
+        output: &mut BytesMut,
+        node: &mut dyn NodeContext,
+    ) -> Option<Request> {
+        let pending = self.pending.pop_front().expect("each reply has a pending request");
+        let PendingReply { spec, continuation, dialect, wants_reply, read, shown_length } = pending;
+        let start = output.len();
+        let mut out = Writer { bytes: output, dialect };
+        let (state, has_later) = (&mut self.state, !self.pending.is_empty());
+        let command = (spec.name, continuation);
+        if let Some((request, continuation)) =
+            continuation::write(state, &self.limits, has_later, command, reply, &mut out, node)
+        {
+            self.pending.push_front(PendingReply { continuation, ..pending });
+            return Some(request);
+        }
+        self.forget(shown_length);
+        if let Some(number) = read {
+            node.track(Note::Replied(number));
+        }
+        if output.len() - start > exec::max_encoded_bytes(&self.limits) {
+            output.truncate(start);
+            Writer { bytes: output, dialect }.error(continuation::REPLY_TOO_LARGE);
+        }
+        if !wants_reply {
+            output.truncate(start);
+        }
+        None
+    }
+
+    /// Like [`Self::finish`] in RESP, for a reply that is one string of this length. It leaves out
+    /// the string, and returns its offset in `output`. If that isn't possible, it does nothing.
+    pub fn finish_around(&mut self, length: usize, output: &mut BytesMut) -> Option<usize> {
+        let pending = self.pending.pop_front_if(|pending| {
+            pending.is_plain_value() && pending.wants_reply && pending.read.is_none()
+        })?;
+        self.forget(pending.shown_length);
+        Some(Writer { bytes: output, dialect: pending.dialect }.around_bulk(length))
+    }
+
+    /// Ends the oldest command without writing its reply, if that is a finished value already.
+    pub fn skip_value(&mut self, reply: &Reply) -> bool {
+        let is_value = matches!(reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)]));
+        let skipped = self.pending.pop_front_if(|pending| is_value && pending.is_plain_value());
+        let Some(pending) = skipped else { return false };
+        self.forget(pending.shown_length);
+        true
+    }
+
+    /// Cleans up after the oldest command, which has left `pending`.
+    #[inline(always)]
+    fn forget(&mut self, shown_length: Length) {
+        self.pending_commands.pop(shown_length);
+        // Only the newest request can block later commands, so none is blocked once all are done.
+        self.awaits_reply &= !self.pending.is_empty();
+        if self.pending.is_empty() && self.pending.capacity() > MAX_IDLE_CAPACITY {
+            self.pending.shrink_to(MAX_IDLE_CAPACITY);
+        }
+    }
+
+    /// The commands of which the last request was made.
+    pub fn calls(&self) -> Calls {
+        self.state.calls.clone()
+    }
+
+    /// Whether the last request needs its reply before the next command can begin.
+    pub fn awaits_reply(&self) -> bool {
+        self.awaits_reply
+    }
+
+    /// The dialect in which the client expects pushed messages at the moment.
+    pub fn dialect_of_pushes(&self) -> Dialect {
+        match self.pending.back().map(|pending| &pending.continuation) {
+            Some(Continuation::Confirm(confirmation)) => confirmation.dialect,
+            _ => self.state.dialect,
+        }
+    }
+
+    /// Whether a user may have all subscriptions of the session. `None` is an ended login.
+    pub fn may_listen(&self, user: Option<&User>) -> bool {
+        subscriptions::may_listen(&self.state, user)
+    }
+
+    /// The oldest command without a reply, encoded for the slow log.
+    pub fn oldest_command(&self) -> Box<[u8]> {
+        let Some(pending) = self.pending.front() else { return Box::default() };
+        self.pending_commands.first(pending.shown_length).into()
+    }
+
+    /// The memory of the commands that wait, and of the keys that are watched or gathered.
+    pub fn buffered_bytes(&self) -> usize {
+        let queued = self.state.transaction.as_ref().map_or(0, |transaction| transaction.bytes);
+        let watched = self.state.watched.iter();
+        let watched: usize = watched.map(|guard| size_of_val(guard) + guard.key.name.len()).sum();
+        let gathered = match self.pending.back().map(|pending| &pending.continuation) {
+            Some(Continuation::Then(bytes, _)) => *bytes,
+            _ => 0,
+        };
+        let held = self.held.as_ref().map_or(0, Input::memory_bytes);
+        held + queued + watched + gathered + self.pending_commands.size_bytes()
+    }
+
+    /// Whether the session keeps no more memory for pending replies than an idle one may.
+    #[cfg(test)]
+    pub fn has_idle_capacity(&self) -> bool {
+        self.pending.capacity() <= MAX_IDLE_CAPACITY
+    }
+}
+
+impl PendingReply {
+    /// Whether the reply is the one answer as it is.
+    fn is_plain_value(&self) -> bool {
+        matches!(self.continuation, Continuation::Write(Format::Bulk))
+    }
+}
+
+/// Plans a permitted command, or queues it in the session's transaction.
+#[inline]
+fn plan_or_queue(call: &mut Invocation<'_>) -> PlanResult {
+    if call.state.is_in_transaction() && !call.spec.has(Flags::IMMEDIATE) {
+        return transaction::queue(call);
+    }
+    call.state.calls = Calls::One(&call.spec.facts.declaration);
+    let plan = call.plan();
+    // A command that needs no request counts as taking no time.
+    if matches!(plan, Ok(Plan::Reply(_)) | Err(_))
+        && call.node.latency_settings().is_slow(Duration::ZERO)
+    {
+        call.node.note_slow_command(&PendingCommands::shown(call.spec, call.words));
+    }
+    plan
+}

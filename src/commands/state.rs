@@ -1,0 +1,193 @@
+//! The state of a connection.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use rand::{SeedableRng, rngs::SmallRng};
+
+use super::before_lua::texts::LoadedTexts;
+use super::context::node_context::{ClientDescription, NodeContext};
+use super::reply::format::Format;
+use super::reply::writer::Dialect;
+use crate::acl::Calls;
+use crate::request::call::pubsub::Topic;
+use crate::request::tracking::Mode;
+use crate::request::{Answer, Command, Consistency, Declaration, Guard, Reply};
+use crate::types::Words;
+pub use crate::types::hidden::scripts::REDIS_VERSION;
+
+/// Which replies the client wants, as CLIENT REPLY sets it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// All replies.
+    On,
+    /// No replies.
+    Off,
+    /// All replies except that to the current command.
+    SkipThis,
+    /// All replies except those to the current command and to the next one.
+    SkipNext,
+}
+
+/// A command in a transaction.
+pub enum Queued {
+    /// The name of the command, and the format of its reply.
+    Planned(&'static str, Format),
+    /// A command about the node, and the number of answers that it uses. It runs after the others.
+    AtExec(Words, usize),
+}
+
+/// The commands since MULTI.
+#[derive(Default)]
+pub struct Transaction {
+    pub commands: Vec<Command>,
+    pub queued: Vec<Queued>,
+    /// The queued commands, each with its number of `commands`.
+    pub calls: Vec<(&'static Declaration, u32)>,
+    /// The memory that the transaction takes, in bytes.
+    pub bytes: usize,
+    /// Number of commands that take long while the reply to EXEC is written.
+    pub slow_commands: usize,
+    /// Whether a command was refused, so that EXEC fails.
+    pub failed: bool,
+    /// The settings before MULTI. They return if EXEC fails.
+    pub previous_settings: ConnectionSettings,
+}
+
+/// A transaction that is being executed.
+pub struct Exec {
+    pub queued: Vec<Queued>,
+    /// The connection's new settings, if the transaction changes them.
+    pub settings: Option<ConnectionSettings>,
+    /// The answers of the state machine, kept while the node's status is requested.
+    pub answers: Vec<Answer>,
+    /// The error, if the cluster's settings could not be changed as its commands ask.
+    pub configure_error: Option<Reply>,
+}
+
+impl Exec {
+    /// Whether a command needs the node's status.
+    pub fn needs_status(&self) -> bool {
+        self.queued.iter().any(|queued| matches!(queued, Queued::AtExec(..)))
+    }
+}
+
+/// Settings that a client chooses for its connection. If they change in a transaction, its later
+/// commands use the new ones already.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ConnectionSettings {
+    pub db: u8,
+    pub name: Bytes,
+    pub consistency: Consistency,
+}
+
+/// The state of CLIENT TRACKING while it is on.
+#[derive(Default)]
+pub struct Tracking {
+    pub mode: Mode,
+    pub opts_in: bool,
+    pub opts_out: bool,
+    /// Whether CLIENT CACHING applies to the next command or transaction.
+    pub has_opted: bool,
+    /// The keys that the queued commands will read.
+    pub keys: Vec<Bytes>,
+}
+
+/// The state of a connection.
+pub struct State {
+    /// The number of the connection.
+    pub id: u64,
+    /// Whether the client has come to the port for Redis Cluster.
+    pub knows_slots: bool,
+    /// The encoding of the replies, which HELLO changes.
+    pub dialect: Dialect,
+    pub settings: ConnectionSettings,
+    pub reply_mode: ReplyMode,
+    pub transaction: Option<Transaction>,
+    /// The keys that WATCH has read, with their versions.
+    pub watched: Vec<Guard>,
+    pub tracking: Option<Box<Tracking>>,
+    /// The number of reads that were announced for tracking.
+    pub tracked_reads: u64,
+    pub subscriptions: BTreeSet<Topic>,
+    /// The number of subscriptions of each kind.
+    pub subscription_counts: [usize; 3],
+    /// The scripts that the client has loaded, in addition to those that every connection knows.
+    pub scripts: LoadedTexts,
+    /// Whether the connection closes after the current reply, because of QUIT or CLIENT KILL.
+    pub is_closing: bool,
+    /// Name and version of the client's library, from CLIENT SETINFO.
+    pub library: [String; 2],
+    /// The commands of the last request.
+    pub calls: Calls,
+    pub rng: SmallRng,
+}
+
+impl State {
+    pub fn new(id: u64, seed: u64) -> Self {
+        Self {
+            id,
+            knows_slots: false,
+            dialect: Dialect::Resp2,
+            settings: ConnectionSettings::default(),
+            reply_mode: ReplyMode::On,
+            transaction: None,
+            watched: Vec::new(),
+            tracking: None,
+            tracked_reads: 0,
+            subscriptions: BTreeSet::new(),
+            subscription_counts: [0; 3],
+            scripts: LoadedTexts::default(),
+            is_closing: false,
+            library: Default::default(),
+            calls: Calls::Implied,
+            rng: SmallRng::seed_from_u64(seed),
+        }
+    }
+
+    pub fn is_in_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
+    /// Whether the client expects only messages, as a subscriber does in RESP2.
+    pub fn only_listens(&self) -> bool {
+        !self.subscriptions.is_empty() && self.dialect == Dialect::Resp2
+    }
+
+    /// Whether the client wants the reply to the current command. Has to be called exactly once per
+    /// command, because CLIENT REPLY SKIP counts them.
+    pub fn wants_reply(&mut self) -> bool {
+        let reply_mode = self.reply_mode;
+        self.reply_mode = match reply_mode {
+            ReplyMode::SkipNext => ReplyMode::SkipThis,
+            ReplyMode::SkipThis => ReplyMode::On,
+            ReplyMode::On | ReplyMode::Off => reply_mode,
+        };
+        reply_mode == ReplyMode::On
+    }
+
+    /// Tells the node what CLIENT LIST shows of this connection.
+    pub fn publish_description(&self, node: &mut dyn NodeContext) {
+        let [library, library_version] = self.library.clone();
+        node.set_description(ClientDescription {
+            name: String::from_utf8_lossy(&self.settings.name).into_owned(),
+            library,
+            library_version,
+            db: self.settings.db,
+            resp: if self.dialect.has_resp3_shapes() { 3 } else { 2 },
+            queued: self.transaction.as_ref().map(|transaction| transaction.queued.len()),
+            queued_bytes: self.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
+            watched: self.watched.len(),
+            redirect: self.tracking.as_ref().map(|it| it.mode.redirect.unwrap_or(0)),
+            subscriptions: self.subscription_counts,
+        });
+    }
+
+    /// Ends the transaction and the watch without executing anything.
+    pub fn discard(&mut self) {
+        if let Some(transaction) = self.transaction.take() {
+            self.settings = transaction.previous_settings;
+        }
+        self.watched.clear();
+    }
+}

@@ -1,0 +1,345 @@
+//! Commands on strings.
+
+use bytes::Bytes;
+
+use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
+use super::reply::format::{Format, value};
+use super::reply::lcs::Lcs;
+use super::reply::writer::Writer;
+use crate::encoding::{digest, parse_i64};
+use crate::request::Condition::{Always, IfAbsent, IfPresent};
+use crate::request::decimal::Decimal;
+use crate::request::syntax::{CommandError, SYNTAX, TimeUnit, failed, wrong_arity};
+use crate::request::{Access, Answer, Command, Condition, Expiry, Failure, Key, Test, Verb};
+use crate::types::{Route, commands};
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "string"
+    /// Appends to a string.
+    "APPEND key value"
+    "append" 3 [GROWS] [Write String Fast] [EXTEND.at(1)] =>
+        |call| execute(Command::Append { key: call.key(1), value: call.bytes(2) }, Format::Integer);
+    /// Subtracts 1 from an integer.
+    "DECR key"
+    "decr" 2 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| increment(call, -1);
+    /// Subtracts a number from an integer.
+    "DECRBY key decrement"
+    "decrby" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| {
+        increment(call, call.integer(2)?.checked_neg().ok_or("ERR decrement would overflow")?)
+    };
+    /// Deletes a key if its value matches a condition.
+    "DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"
+    "delex" -2 [] [Write String Fast] [DELETE_IF.at(1).without(COMPARISONS, Access::DELETE)] =>
+        delex;
+    /// Deletes a key if its value equals the given one.
+    "DELIFEQ key value"
+    "delifeq" 3 [] [Write String Fast] [DELETE_IF.at(1)] => |call| {
+        // DELIFEQ is Valkey's form of `DELEX key IFEQ value`.
+        delete_if(call, Condition::IfValue(call.bytes(2)))
+    };
+    /// Returns a digest of a value, for comparisons.
+    "DIGEST key"
+    "digest" 2 [] [Read String Fast] [READ.at(1)] => |call| {
+        get(call, 1, Format::of_value(|value, out| out.bulk(format!("{:016x}", digest(value)))))
+    };
+    /// Returns a value.
+    "GET key"
+    "get" 2 [] [Read String Fast] [READ.at(1)] => |call| get(call, 1, Format::Bulk);
+    /// Returns a value and deletes the key.
+    "GETDEL key"
+    "getdel" 2 [] [Write String Fast] [TAKE.at(1)] => |call| {
+        execute(Command::exchange(call.key(1), Command::Delete(call.key(1))), Format::OldValue)
+    };
+    /// Returns a value and changes the key's TTL.
+    "GETEX key [EX seconds | PX milliseconds | EXAT unix-time-seconds \
+     | PXAT unix-time-milliseconds | PERSIST]"
+    "getex" -2 [] [Write String Fast] [MODIFY.at(1)] => |call| {
+        let options = Options::of(call, 2, false)?;
+        let expiry = match options.parse_expiry(call) {
+            Ok(None) => return get(call, 1, Format::Bulk),
+            Ok(Some(expiry)) => expiry,
+            // Redis checks the time only if the key exists.
+            Err(error) => return get(call, 1, Format::of_value(move |_, out| out.error(&error.0))),
+        };
+        let expire = Command::Expire { key: call.key(1), expiry };
+        execute(Command::exchange(call.key(1), expire), Format::OldValueIfPresent)
+    };
+    /// Returns a part of a string.
+    "GETRANGE key start end"
+    "getrange" 4 [] [Read String] [READ.at(1)] => getrange;
+    /// Sets a value and returns the old one.
+    "GETSET key value"
+    "getset" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| {
+        let set = Command::set(call.key(1), call.bytes(2));
+        execute(Command::exchange(call.key(1), set), Format::OldValue)
+    };
+    /// Adds 1 to an integer.
+    "INCR key"
+    "incr" 2 [GROWS] [Write String Fast] [MODIFY.at(1)] => |call| increment(call, 1);
+    /// Adds a number to an integer.
+    "INCRBY key increment"
+    "incrby" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] =>
+        |call| increment(call, call.integer(2)?);
+    /// Adds a decimal number to a number.
+    "INCRBYFLOAT key increment"
+    "incrbyfloat" 3 [GROWS] [Write String Fast] [MODIFY.at(1)] => increment_float;
+    /// Finds the longest common subsequence of two strings.
+    "LCS key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]"
+    "lcs" -3 [] [Read String] [READ.several(1, 2)] => lcs;
+    /// Returns several values.
+    "MGET key [key ...]"
+    "mget" -2 [] [Read String Fast] [READ.rest(1, 1)], route: Route::Split =>
+        |call| call.for_each_key(), verb: Some(Verb::Get);
+    /// Sets several keys at once.
+    "MSET key value [key value ...]"
+    "mset" -3 [GROWS] [Write String] [REPLACE.rest(1, 2)], route: Route::Split =>
+        |call| check_pairs(call).and_then(|()| call.for_each_key()), verb: Some(Verb::Set);
+    /// Sets several keys at once, with the same TTL.
+    "MSETEX numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds \
+     | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]"
+    "msetex" -4 [GROWS] [Write String] [REPLACE.counted(1, 2)] => msetex;
+    /// Sets several keys at once if none of them exists.
+    "MSETNX key value [key value ...]"
+    "msetnx" -3 [GROWS] [Write String] [CREATE.rest(1, 2)] => |call| {
+        check_pairs(call)?;
+        let pairs = (1..call.len()).step_by(2);
+        let then = pairs.clone().map(|i| Command::set(call.key(i), call.bytes(i + 1))).collect();
+        let tests = pairs.map(|i| Test { key: call.key(i), condition: IfAbsent }).collect();
+        execute(Command::When { tests, then }, Format::Integer)
+    };
+    /// Sets a value with a TTL in milliseconds.
+    "PSETEX key milliseconds value"
+    "psetex" 4 [GROWS] [Write String] [REPLACE.at(1)] => |call| setex(call, 1);
+    /// Sets a value.
+    "SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] \
+     [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds \
+     | KEEPTTL]"
+    "set" -3 [GROWS] [Write String] [MODIFY.at(1).without(&["GET"], Access::REPLACE)] => set;
+    /// Sets a value with a TTL in seconds.
+    "SETEX key seconds value"
+    "setex" 4 [GROWS] [Write String] [REPLACE.at(1)] => |call| setex(call, 1000);
+    /// Sets a value if the key doesn't exist.
+    "SETNX key value"
+    "setnx" 3 [GROWS] [Write String Fast] [CREATE.at(1)] => |call| {
+        let set = conditional_set(call.key(1), call.bytes(2), Expiry::Never, IfAbsent);
+        execute(set, Format::Integer)
+    };
+    /// Overwrites a part of a string.
+    "SETRANGE key offset value"
+    "setrange" 4 [GROWS] [Write String] [UPDATE.at(1)] => setrange;
+    /// Returns the length of a string.
+    "STRLEN key"
+    "strlen" 2 [] [Read String Fast] [INSPECT.at(1)] => strlen;
+    /// Returns a part of a string.
+    "SUBSTR key start end"
+    "substr" 4 [] [Read String] [READ.at(1)] => getrange;
+}
+
+/// The options with which DELEX looks at the value.
+const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
+
+/// Reads the key in word `i`. The format makes the reply of its value.
+pub fn get(call: &Invocation<'_>, i: usize, format: Format) -> PlanResult {
+    execute(Command::Get(call.key(i)), format)
+}
+
+fn getrange(call: &mut Invocation<'_>) -> PlanResult {
+    let (from, to) = (call.integer(2)?, call.integer(3)?);
+    get(call, 1, Format::Range(from, to))
+}
+
+fn strlen(call: &mut Invocation<'_>) -> PlanResult {
+    get(call, 1, Format::of_string(|answer, out| out.integer(value(answer).len() as i64)))
+}
+
+fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {
+    Command::Set { key, value, expiry, condition }
+}
+
+/// The options of SET, MSETEX and GETEX.
+#[derive(Default)]
+struct Options {
+    expiry: Option<Expiry>,
+    /// The unit of the TTL or deadline, and the word that has the number.
+    time: Option<(TimeUnit, usize)>,
+    condition: Option<Condition>,
+    get: bool,
+}
+
+impl Options {
+    /// Parses the options from word `from` on. An option may be repeated, but two that contradict
+    /// each other are a syntax error.
+    fn of(call: &Invocation<'_>, from: usize, is_set: bool) -> Result<Self, CommandError> {
+        let (mut options, mut words) = (Self::default(), from..call.len());
+        let Self { expiry, time, condition, get } = &mut options;
+        while let Some(i) = words.next() {
+            if let Some(unit) = TimeUnit::of(&call[i]) {
+                let fits = expiry.is_none() && time.is_none_or(|(earlier, _)| earlier == unit);
+                *time = Some((unit, words.next().filter(|_| fits).ok_or(SYNTAX)?));
+            } else if time.is_none() && call.is(i, if is_set { "KEEPTTL" } else { "PERSIST" }) {
+                *expiry = Some(if is_set { Expiry::Keep } else { Expiry::Never });
+            } else if is_set && call.is(i, "NX") && matches!(condition, None | Some(IfAbsent)) {
+                *condition = Some(IfAbsent);
+            } else if is_set && call.is(i, "XX") && matches!(condition, None | Some(IfPresent)) {
+                *condition = Some(IfPresent);
+            } else if is_set && call.is(i, "GET") {
+                *get = true;
+            } else if is_set && condition.is_none() && words.next().is_some() {
+                *condition = Some(compare(call, i)?.ok_or(SYNTAX)?);
+            } else {
+                return Err(SYNTAX);
+            }
+        }
+        Ok(options)
+    }
+
+    /// Returns the new expiry, or `None` if the options contain none.
+    fn parse_expiry(&self, call: &Invocation<'_>) -> Result<Option<Expiry>, CommandError> {
+        match self.time {
+            Some((unit, i)) => unit.positive(&call[i], call.spec.name).map(Some),
+            None => Ok(self.expiry),
+        }
+    }
+}
+
+/// Parses word `i` and the next one as a comparison, such as `IFEQ value` in Redis 8.4. Returns
+/// `None` if word `i` is another option.
+fn compare(call: &Invocation<'_>, i: usize) -> Result<Option<Condition>, CommandError> {
+    let digest = || {
+        let text = std::str::from_utf8(&call[i + 1]).ok();
+        let text = text.filter(|text| text.len() == 16 && !text.starts_with('+'));
+        text.and_then(|text| u64::from_str_radix(text, 16).ok())
+            .ok_or(CommandError::from("ERR digest must be exactly 16 hexadecimal characters"))
+    };
+    Ok(Some(match &call[i].to_ascii_uppercase()[..] {
+        b"IFEQ" => Condition::IfValue(call.bytes(i + 1)),
+        b"IFNE" => Condition::UnlessValue(call.bytes(i + 1)),
+        b"IFDEQ" => Condition::IfDigest(digest()?),
+        b"IFDNE" => Condition::UnlessDigest(digest()?),
+        _ => return Ok(None),
+    }))
+}
+
+/// Deletes a key if the condition holds.
+fn delete_if(call: &Invocation<'_>, condition: Condition) -> PlanResult {
+    let key = call.key(1);
+    let tests = vec![Test { key: key.clone(), condition }];
+    execute(Command::When { tests, then: vec![Command::Delete(key)] }, Format::Integer)
+}
+
+fn delex(call: &mut Invocation<'_>) -> PlanResult {
+    match call.len() {
+        2 => execute(Command::Delete(call.key(1)), Format::Integer),
+        4 => match compare(call, 2)? {
+            Some(condition) => delete_if(call, condition),
+            None => Err("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE".into()),
+        },
+        _ => Err(wrong_arity("delex")),
+    }
+}
+
+/// MSETEX sets all keys or none, with the same TTL.
+fn msetex(call: &mut Invocation<'_>) -> PlanResult {
+    let count = parse_i64(&call[1]).and_then(|count| usize::try_from(count).ok());
+    let count = count.filter(|&count| count > 0).ok_or("ERR invalid numkeys value")?;
+    if count > (call.len() - 2) / 2 {
+        return Err(wrong_arity("msetex"));
+    }
+    let from = 2 + 2 * count;
+    let options = Options::of(call, from, true)?;
+    let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
+    if options.get || !matches!(options.condition, None | Some(IfAbsent | IfPresent)) {
+        return Err(SYNTAX);
+    }
+    let keys = (2..from).step_by(2);
+    let test = |i| Some(Test { key: call.key(i), condition: options.condition.clone()? });
+    let tests = keys.clone().filter_map(test).collect();
+    let set = |i| conditional_set(call.key(i), call.bytes(i + 1), expiry, Always);
+    execute(Command::When { tests, then: keys.map(set).collect() }, Format::Integer)
+}
+
+fn set(call: &mut Invocation<'_>) -> PlanResult {
+    let (key, value) = (call.key(1), call.bytes(2));
+    if call.len() == 3 {
+        return execute(Command::set(key, value), Format::Ok);
+    }
+    let options = Options::of(call, 3, true)?;
+    let expiry = options.parse_expiry(call)?.unwrap_or(Expiry::Never);
+    let condition = options.condition.unwrap_or(Always);
+    let set = conditional_set(key.clone(), value, expiry, condition);
+    if options.get {
+        return execute(Command::exchange(key, set), Format::OldValue);
+    }
+    execute(set, Format::Ok)
+}
+
+/// SETEX and PSETEX, whose TTL is in units of this many milliseconds.
+fn setex(call: &mut Invocation<'_>, unit_ms: i64) -> PlanResult {
+    let expiry = TimeUnit { unit_ms, absolute: false }.positive(&call[2], call.spec.name)?;
+    execute(conditional_set(call.key(1), call.bytes(3), expiry, Always), Format::Ok)
+}
+
+/// Checks that each key is followed by a value.
+fn check_pairs(call: &Invocation<'_>) -> Result<(), CommandError> {
+    if call.len().is_multiple_of(2) { Err(wrong_arity(call.spec.name)) } else { Ok(()) }
+}
+
+fn setrange(call: &mut Invocation<'_>) -> PlanResult {
+    let offset = u64::try_from(call.integer(2)?).map_err(|_| "ERR offset is out of range")?;
+    let value = call.bytes(3);
+    if value.is_empty() {
+        return strlen(call);
+    }
+    match u32::try_from(offset) {
+        Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
+            execute(Command::SetRange { key: call.key(1), offset, value }, Format::Integer)
+        }
+        _ => Err(failed(call.spec.name, Failure::TooLong)),
+    }
+}
+
+fn increment(call: &Invocation<'_>, by: i64) -> PlanResult {
+    execute(Command::Increment { key: call.key(1), by }, Format::Integer)
+}
+
+fn lcs(call: &mut Invocation<'_>) -> PlanResult {
+    let (mut lcs, mut words) = (Lcs::default(), 3..call.len());
+    while let Some(i) = words.next() {
+        if call.is(i, "LEN") {
+            lcs.length_only = true;
+        } else if call.is(i, "IDX") {
+            lcs.positions = true;
+        } else if call.is(i, "WITHMATCHLEN") {
+            lcs.with_lengths = true;
+        } else if call.is(i, "MINMATCHLEN") {
+            lcs.min_match_length = call.integer(words.next().ok_or(SYNTAX)?)?.max(0);
+        } else {
+            return Err(SYNTAX);
+        }
+    }
+    if lcs.length_only && lcs.positions {
+        return Err("ERR If you want both the length and indexes, please just use IDX.".into());
+    }
+    let commands = vec![Command::Get(call.key(1)), Command::Get(call.key(2))];
+    Ok(Plan::Execute(commands, Format::Lcs(lcs)))
+}
+
+fn increment_float(call: &mut Invocation<'_>) -> PlanResult {
+    let infinities = ["inf", "+inf", "-inf", "infinity", "+infinity", "-infinity"];
+    if !infinities.iter().any(|word| call.is(2, word)) {
+        return execute(
+            Command::IncrementFloat { key: call.key(1), by: call.bytes(2) },
+            Format::Bulk,
+        );
+    }
+    // The command fails in any case, but as in Redis, a value that is no number is the first reason.
+    let write = |answer: &Answer, out: &mut Writer<'_>| match answer {
+        Answer::Item(Some(item)) if Decimal::parse(&item.value).is_none() => {
+            out.error("ERR value is not a valid float")
+        }
+        _ => out.error("ERR increment would produce NaN or Infinity"),
+    };
+    get(call, 1, Format::of_string(write))
+}

@@ -1,0 +1,80 @@
+//! Tests of the table. Those of single commands speak RESP, and are in `protocol/resp/tests.rs`.
+
+use super::plan::Spec;
+use super::*;
+use crate::format::Format;
+use crate::protocol::Limits;
+use crate::protocol::node_context::NoNode;
+use crate::request::Call;
+use crate::types::{self, Flags, Words};
+
+/// Returns the name of a command, with `1` for each argument that it needs.
+fn shortest_call(command: &Declaration) -> Vec<&'static str> {
+    let mut words = Vec::from_iter(command.name.split('|'));
+    words.resize(command.arity.unsigned_abs() as usize, "1");
+    words
+}
+
+#[test]
+fn every_command_is_found_by_its_name() {
+    for spec in table::each() {
+        let found = table::find(spec.name.to_uppercase().as_bytes()).unwrap();
+        assert!(std::ptr::eq(found, spec), "{}", spec.name);
+        assert_eq!(spec.name, spec.name.to_lowercase());
+        assert!(spec.name.len() <= 32);
+    }
+    assert!(table::find(&[b'x'; 100]).is_none());
+}
+
+/// A node of 0.3 would fail on a call that it doesn't know, at every start.
+#[test]
+fn format_3_has_only_the_calls_that_were_released_with_it() {
+    let of_format_3 = types::all().filter(|call| call.since <= Format::V3);
+    assert_eq!(of_format_3.count(), 188, "the row of a new call needs `since: Format::NEWEST`");
+}
+
+#[test]
+fn clients_can_call_no_internal_command() {
+    for call in types::all() {
+        let is_internal = call.name.starts_with('_');
+        assert_eq!(call.has(Flags::INTERNAL), is_internal, "{}", call.name);
+        assert_eq!(table::find(call.name.as_bytes()).is_none(), is_internal, "{}", call.name);
+        let words = shortest_call(call);
+        assert_eq!(Call::parse(0, &words).is_err(), is_internal, "{}", call.name);
+    }
+}
+
+#[test]
+fn a_planned_command_is_no_call() {
+    let planned = |spec: &&Spec| spec.call.is_none() && spec.subcommands.is_empty();
+    for spec in table::each().filter(planned) {
+        let words = shortest_call(spec);
+        assert!(Call::parse(0, &words).is_err(), "{}", spec.name);
+    }
+}
+
+#[test]
+fn a_command_is_split_among_shards_exactly_if_all_its_words_are_keys_or_values() {
+    for spec in table::each() {
+        assert_eq!(spec.route == types::Route::Split, spec.verb.is_some(), "{}", spec.name);
+    }
+}
+
+/// The group refuses a request by its format, so that has to be the one in the command's row.
+#[test]
+fn a_request_needs_the_format_in_the_row_of_its_command() {
+    let mut count = 0;
+    for spec in table::each() {
+        let words = Words::of(shortest_call(spec).into_iter().map(str::as_bytes));
+        let mut session = Session::new(Limits::default(), 1, 1);
+        let action = session.begin(Input { words, packed: None }, &mut NoNode::default());
+        // Subscriptions to the channels of Sentinel stay in the router, and work in every format.
+        if let Some(Action::Request(request)) = action
+            && !spec.has(Flags::SUBSCRIBES)
+        {
+            assert_eq!(request.format(), spec.since, "{}", spec.name);
+            count += 1;
+        }
+    }
+    assert!(count > 200, "only {count} commands have made a request");
+}

@@ -1,0 +1,219 @@
+//! MULTI, WATCH and EXEC, and the queue of a transaction. `exec.rs` writes the replies.
+
+use bytes::Bytes;
+
+use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
+use super::reply::format::Format;
+use super::state::{Exec, Queued, State, Transaction};
+use crate::acl::Calls;
+use crate::request::syntax::CommandError;
+use crate::request::{Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, Request};
+use crate::types::hidden::import;
+use crate::types::{Flags, Words, commands};
+
+commands! {
+    static COMMANDS: [Spec];
+
+    group "transactions"
+    /// Cancels a transaction.
+    "DISCARD"
+    "discard" 1 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Fast Transaction] => |call| {
+        if !call.state.is_in_transaction() {
+            return Err("ERR DISCARD without MULTI".into());
+        }
+        call.state.discard();
+        call.ok()
+    };
+    /// Executes a transaction atomically.
+    "EXEC"
+    "exec" 1 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Transaction] => exec;
+    /// Begins a transaction.
+    "MULTI"
+    "multi" 1 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Fast Transaction] => multi;
+    /// Forgets the watched keys.
+    "UNWATCH"
+    "unwatch" 1 [LOCAL NO_SCRIPT NEEDS_RESP] [Fast Transaction] => |call| {
+        // In a transaction, UNWATCH would run after EXEC has checked the watched keys.
+        if !call.state.is_in_transaction() {
+            call.state.watched.clear();
+        }
+        call.ok()
+    };
+    /// Makes EXEC fail if one of these keys changes.
+    "WATCH key [key ...]"
+    "watch" -2 [LOCAL IMMEDIATE NO_SCRIPT NEEDS_RESP] [Fast Transaction] [INSPECT.rest(1, 1)] =>
+        watch;
+}
+
+/// The maximum number of keys that a connection can watch.
+const MAX_WATCHED_KEYS: usize = 1000;
+
+/// The words of a queued command are copied up to this size. Otherwise a short command would keep
+/// the whole input buffer in memory until EXEC.
+const MAX_COPIED_BYTES: usize = 64 << 10;
+
+/// The maximum number of commands in a transaction that take long while the reply to EXEC is
+/// written. An LCS takes about a millisecond, and a CLIENT KILL that compares thousands of clients
+/// takes longer. The node does nothing else meanwhile.
+const MAX_SLOW_COMMANDS: usize = 32;
+
+fn multi(call: &mut Invocation<'_>) -> PlanResult {
+    if call.state.is_in_transaction() {
+        return Err("ERR MULTI calls can not be nested".into());
+    }
+    let previous_settings = call.state.settings.clone();
+    call.state.transaction = Some(Transaction { previous_settings, ..Transaction::default() });
+    call.ok()
+}
+
+fn watch(call: &mut Invocation<'_>) -> PlanResult {
+    if call.state.is_in_transaction() {
+        return Err("ERR WATCH inside MULTI is not allowed".into());
+    }
+    let too_many = || Err(format!("ERR more than {MAX_WATCHED_KEYS} keys are watched").into());
+    // Checked first, because each key is compared with all keys before it.
+    if call.len() > 1 + MAX_WATCHED_KEYS {
+        return too_many();
+    }
+    let mut keys = Vec::new();
+    for i in 1..call.len() {
+        // A copy, because a slice would keep the whole input buffer in memory.
+        let (db, name) = (call.state.settings.db, Bytes::copy_from_slice(&call[i]));
+        let key = Key { db, name };
+        let is_watched = |guard: &Guard| guard.key == key;
+        if !keys.contains(&key) && !call.state.watched.iter().any(is_watched) {
+            keys.push(key);
+        }
+        // The keys of earlier WATCH commands count as well.
+        if keys.len() + call.state.watched.len() > MAX_WATCHED_KEYS {
+            return too_many();
+        }
+    }
+    let reads = keys.iter().cloned().map(Command::Get).collect();
+    let request = batch_request(reads, call.state.settings.consistency);
+    Ok(Plan::Request((request, Continuation::Watch(keys))))
+}
+
+fn exec(call: &mut Invocation<'_>) -> PlanResult {
+    // After READONLY, a lagging node would judge an administrator's commands by old rights.
+    let administers = |it: &Transaction| {
+        it.previous_settings.consistency == Consistency::Stale
+            && it.calls.iter().any(|(command, _)| command.is_in(Category::Admin))
+    };
+    if call.state.transaction.as_ref().is_some_and(administers) && call.node.catch_up().is_pending()
+    {
+        return Ok(Plan::Pending);
+    }
+    let transaction = call.state.transaction.take().ok_or("ERR EXEC without MULTI")?;
+    let guards = std::mem::take(&mut call.state.watched);
+    let after = std::mem::replace(&mut call.state.settings, transaction.previous_settings);
+    let settings = (after != call.state.settings).then_some(after);
+    if transaction.failed {
+        return Err("EXECABORT Transaction discarded because of previous errors.".into());
+    }
+    // The group checks the rights to MULTI and EXEC too.
+    let own = COMMANDS.iter().filter(|spec| matches!(spec.name, "multi" | "exec"));
+    let calls = own.map(|spec| (&spec.declaration, 0)).chain(transaction.calls);
+    call.state.calls = Calls::Many(calls.collect::<Vec<_>>().into());
+    let batch = Batch { guards, commands: transaction.commands };
+    let consistency = call.state.settings.consistency;
+    let request = Request::Run { batch, consistency, session: None };
+    let exec =
+        Exec { queued: transaction.queued, settings, answers: Vec::new(), configure_error: None };
+    Ok(Plan::Request((request, Continuation::Exec(Box::new(exec)))))
+}
+
+/// Whether a command is MULTI.
+pub fn is_multi(spec: &Spec) -> bool {
+    spec.name == "multi"
+}
+
+/// Queues a command. If its arguments are invalid, the error becomes its reply in EXEC, as in
+/// Redis, which checks arguments only when it executes a command.
+pub fn queue(call: &mut Invocation<'_>) -> PlanResult {
+    if call.memory_bytes() > MAX_COPIED_BYTES {
+        return queue_without_copy(call);
+    }
+    let words = &call.compact();
+    queue_without_copy(&mut Invocation { words, state: call.state, node: call.node, ..*call })
+}
+
+fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
+    let spec = call.spec;
+    if spec.has(Flags::NO_MULTI) {
+        let error = "ERR Command not allowed inside a transaction".into();
+        return Err(reject(call.state, call.words, error));
+    }
+    let known = |reply| (Vec::new(), Queued::Planned(spec.name, Format::Encoded(reply)));
+    let (commands, queued) = if spec.has(Flags::AT_EXEC) {
+        let commands = (spec.at_exec)(call);
+        let queued = Queued::AtExec(call.compact(), commands.len());
+        (commands, queued)
+    } else {
+        match call.plan() {
+            Ok(Plan::Execute(commands, format)) => (commands, Queued::Planned(spec.name, format)),
+            Ok(Plan::Reply(reply)) => known(reply),
+            Ok(Plan::Pending) => return Ok(Plan::Pending),
+            Ok(_) => unreachable!("commands with such a plan are not queued"),
+            // An import has to learn of every error, also if the reply to its EXEC is lost.
+            Err(error) if is_import(call.state) => {
+                return Err(reject(call.state, call.words, error));
+            }
+            Err(error) => known(call.state.dialect.encode(|out| out.error(&error.0))),
+        }
+    };
+    let (bytes, is_slow) = match &queued {
+        Queued::AtExec(words, _) => (words.memory_bytes(), true),
+        Queued::Planned(_, Format::Encoded(bytes)) => (bytes.len(), false),
+        Queued::Planned(_, format) => (0, matches!(format, Format::Lcs(_))),
+    };
+    let transaction = call.state.transaction.as_mut().expect("MULTI has begun a transaction");
+    transaction.slow_commands += usize::from(is_slow);
+    if transaction.slow_commands > MAX_SLOW_COMMANDS {
+        let most = format!("at most {MAX_SLOW_COMMANDS} LCS and commands about the node");
+        return Err(reject(
+            call.state,
+            call.words,
+            format!("ERR a transaction can have {most}").into(),
+        ));
+    }
+    let batch = Batch::all(commands);
+    transaction.bytes += batch.size_bytes() + bytes + size_of::<Queued>();
+    let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
+    let request_bytes = call.limits.request_bytes;
+    if transaction.bytes > request_bytes || count > 2 * MAX_PARTS {
+        // EXEC will fail, so the queued commands needn't stay in memory.
+        (transaction.commands, transaction.queued, transaction.calls) = Default::default();
+        let limit = format!("{request_bytes} bytes or {MAX_PARTS} commands");
+        return Err(reject(
+            call.state,
+            call.words,
+            format!("ERR a transaction exceeds the limit of {limit}").into(),
+        ));
+    }
+    if !spec.has(Flags::NO_LOGIN) {
+        transaction.calls.push((&spec.declaration, batch.commands.len() as u32));
+    }
+    transaction.commands.extend(batch.commands);
+    transaction.queued.push(queued);
+    call.state.publish_description(call.node);
+    Ok(Plan::Reply(call.state.dialect.status("+QUEUED\r\n")))
+}
+
+fn is_import(state: &State) -> bool {
+    let first = state.transaction.as_ref().and_then(|it| it.calls.first());
+    first.is_some_and(|(command, _)| import::is_step(command))
+}
+
+/// Makes EXEC fail, because a command was refused. If that is EXEC, the transaction ends here.
+pub fn reject(state: &mut State, words: &Words, error: CommandError) -> CommandError {
+    if words.is(0, "exec") {
+        state.discard();
+        let reason = error.0.trim_start_matches("ERR ");
+        return format!("EXECABORT Transaction discarded because of: {reason}").into();
+    }
+    if let Some(transaction) = &mut state.transaction {
+        transaction.failed = true;
+    }
+    error
+}

@@ -1,0 +1,216 @@
+//! The commands that a script calls. They are planned like those of a client, and run on the preview.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use parking_lot::MutexGuard;
+
+use super::Engine;
+use super::host::{Host, Mode, Oom, Stop};
+use super::stack::Run;
+use crate::acl::Denial;
+use crate::commands::before_lua::eval::{READ_ONLY, known_by_digest};
+use crate::commands::context::limits::Limits;
+use crate::commands::context::node_context::{NoNode, NodeContext};
+use crate::commands::context::slow_log::SlowLog;
+use crate::commands::plan::{
+    Continuation, Invocation, Plan, PlanResult, Planner, Spec, batch_request,
+};
+use crate::commands::reply::format::write_error;
+use crate::commands::reply::writer::{Dialect, Writer, value_of};
+use crate::commands::state::State;
+use crate::commands::{rights, table};
+use crate::format::Format;
+use crate::request::syntax::{CommandError, OUT_OF_MEMORY};
+use crate::request::{Answer, Batch, Call, Category, Command, Consistency, Reply, Request, Value};
+use crate::types::hidden::scripts::NO_SCRIPT;
+use crate::types::{Flags, Script, Words};
+
+/// Runs a call that needs Lua, with the table of all commands.
+pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Stop> {
+    let mut state = State::new(0, run.setting.unix_ms);
+    state.settings.db = call.db();
+    state.dialect = Dialect::Tokens;
+    let caller =
+        Rc::new(Caller { run: run.clone(), state: state.into(), has_written: false.into() });
+    let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
+    // A client may have got the digest of a known script before the cluster stored texts.
+    if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
+        && call.definition().script() == Some(Script::EvalSha)
+        && let Ok(spec) = look_up(call.words())
+    {
+        return caller.execute(spec, caller.plan(spec, known_by_digest, call.words()));
+    }
+    Ok(value)
+}
+
+/// The connection that a script seems to have.
+struct Caller {
+    run: Rc<Run>,
+    state: RefCell<State>,
+    has_written: Cell<bool>,
+}
+
+/// The node, as far as the commands of a script ask for it.
+#[derive(Default)]
+struct Leader(NoNode);
+
+impl NodeContext for Leader {
+    fn format(&self) -> Format {
+        Format::V3
+    }
+
+    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
+        self.0.slow_log()
+    }
+}
+
+fn error(error: impl Into<CommandError>) -> Result<Value, Stop> {
+    Ok(Value::Error(error.into().0.into_owned()))
+}
+
+fn denied(denial: &Denial) -> Value {
+    Value::Error(format!("ERR ACL failure in script: {denial}"))
+}
+
+fn look_up(words: &Words) -> Result<&'static Spec, &'static str> {
+    match table::resolve(&words[0], words.get(1)) {
+        Ok(spec) if spec.fits(words.len()) => Ok(spec),
+        Ok(_) => Err("ERR Wrong number of args calling Redis command from script"),
+        Err(_) => Err("ERR Unknown Redis command called from script"),
+    }
+}
+
+impl Caller {
+    /// Checks the rights of the script's client to a command.
+    fn check_rights(&self, spec: &Spec, words: &Words) -> Result<(), Denial> {
+        let users = &self.run.setting.users;
+        if users.is_initial() {
+            return Ok(());
+        }
+        rights::check(users.user_of(self.run.setting.login)?, spec, words, None)
+    }
+
+    fn plan(&self, spec: &'static Spec, planner: Planner, words: &Words) -> PlanResult {
+        let state = &mut *self.state.borrow_mut();
+        let (node, limits) = (&mut Leader::default(), &Limits::default());
+        planner(&mut Invocation { spec, words, packed: None, state, node, limits })
+    }
+
+    /// Runs a batch on the preview. The rights to it are checked as the group does for a client.
+    fn submit(&self, spec: &'static Spec, batch: Batch) -> Result<Result<Reply, Value>, Stop> {
+        match self.run.check(&spec.facts.declaration, &batch) {
+            Ok(()) if batch.commands.is_empty() => Ok(Ok(Reply::Answers(Vec::new()))),
+            Ok(()) => self.run.execute(batch).map(Ok),
+            Err(denial) => Ok(Err(denied(&denial))),
+        }
+    }
+
+    /// Takes all steps of a plan.
+    fn execute(&self, spec: &'static Spec, plan: PlanResult) -> Result<Value, Stop> {
+        let mut step = match plan {
+            Err(text) => return error(text),
+            Ok(Plan::Reply(tokens)) => return Ok(value_of(tokens)),
+            Ok(Plan::Execute(commands, format)) => {
+                Some((batch_request(commands, Consistency::Stale), Continuation::Write(format)))
+            }
+            Ok(Plan::Request(step)) => Some(step),
+            Ok(Plan::DelayedReply(..) | Plan::Pending) => None,
+        };
+        let mut tokens = BytesMut::new();
+        let out = &mut Writer { bytes: &mut tokens, dialect: Dialect::Tokens };
+        while let Some((Request::Run { batch, .. }, continuation)) = step.take() {
+            match (self.submit(spec, batch)?, continuation) {
+                (Err(denial), _) => return Ok(denial),
+                (Ok(Reply::Answers(answers)), Continuation::Write(format)) => {
+                    format.write(spec.name, &mut answers.iter(), out);
+                }
+                (Ok(Reply::Answers(answers)), Continuation::Then(_, resume)) => {
+                    step = resume(&answers, out);
+                }
+                (Ok(reply), _) => write_error(&reply, out),
+            }
+        }
+        Ok(value_of(tokens.freeze()))
+    }
+
+    /// Whether a command is refused, because it needs memory and there is none.
+    fn lacks_memory(&self, spec: &Spec, mode: Mode) -> bool {
+        // A command such as LMOVE helps to empty a full cache.
+        let uses_reserve = spec.call.is_some_and(|call| call.uses_reserve);
+        let needs_memory = spec.has(Flags::GROWS) && !uses_reserve;
+        needs_memory && self.is_full() && mode.oom == Oom::Refuse && !self.has_written.get()
+    }
+}
+
+/// Takes the value out of the reply to one call.
+fn only_value(reply: Reply) -> Value {
+    if let Reply::Answers(mut answers) = reply
+        && let Some(Answer::Value(value)) = answers.pop()
+    {
+        return value;
+    }
+    Value::Error("ERR the reply is too large".to_owned())
+}
+
+impl Host for Caller {
+    fn call(&self, words: Words, mode: Mode) -> Result<Value, Stop> {
+        let spec = match look_up(&words) {
+            Ok(spec) => spec,
+            Err(text) => return error(text),
+        };
+        if spec.has(Flags::NO_SCRIPT) {
+            return error("ERR This Redis command is not allowed from script");
+        }
+        let writes = spec.is_in(Category::Write);
+        if !mode.may_write && (writes || spec.has(Flags::PUBLISHES)) {
+            return error(READ_ONLY);
+        }
+        if self.lacks_memory(spec, mode) {
+            return error(OUT_OF_MEMORY);
+        }
+        if let Err(denial) = self.check_rights(spec, &words) {
+            return Ok(denied(&denial));
+        }
+        self.has_written.update(|has_written| has_written || writes);
+        if let Some(reply) = spec.in_script {
+            return Ok(reply(self.run.setting.unix_ms));
+        }
+        let Some(definition) = spec.call else {
+            return self.execute(spec, self.plan(spec, spec.planner, &words));
+        };
+        let db = self.state.borrow().settings.db;
+        match Call::of(definition, db, mode.resp3, words) {
+            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).map(only_value),
+            Err(text) => error(text),
+        }
+    }
+
+    fn own(&self, words: Words) -> Result<Value, Stop> {
+        match Call::new(0, true, words) {
+            Ok(call) => self.run.execute(Batch::of(Command::Call(call))).map(only_value),
+            Err(text) => error(text),
+        }
+    }
+
+    fn may_run(&self, words: Words) -> Result<Value, Stop> {
+        let Ok(spec) = look_up(&words) else {
+            return error("ERR Invalid command passed to redis.acl_check_cmd()");
+        };
+        Ok(Value::Integer(self.check_rights(spec, &words).is_ok().into()))
+    }
+
+    fn is_full(&self) -> bool {
+        self.run.setting.is_full
+    }
+
+    fn clock(&self) -> Duration {
+        self.run.clock()
+    }
+
+    fn tick(&self) -> Result<(), Stop> {
+        self.run.tick()
+    }
+}

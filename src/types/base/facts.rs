@@ -1,0 +1,155 @@
+//! The facts that the row of every command has, and the macro that declares rows.
+//!
+//! Code that treats some commands differently asks for one of these facts. Only the file that
+//! declares a command may compare its name, which `tests/repository/tidy.rs` checks.
+
+use std::ops::Deref;
+
+use super::declaration::Declaration;
+use super::words::Words;
+use crate::format::Format;
+
+/// Declares the commands of a file. The rows are of the type `Definition` for calls, and `Spec` for
+/// the commands that are planned in `commands`.
+///
+/// ```text
+/// /// summary
+/// "SYNTAX"
+/// "name" arity [flags] [categories] [keys], fact: value, … => function, field: value, …;
+/// ```
+///
+/// The pairs before the arrow set further [`Facts`], and those after the function set further fields
+/// of the row's type. `commands/syntax.rs` has the notation of the syntax.
+macro_rules! commands {
+    (
+        static COMMANDS: [$row:ident];
+        $(group $group:literal $(
+            #[doc = $summary:literal]
+            $syntax:literal
+            $name:literal $arity:literal [$($flag:ident)*] [$($category:ident)*]
+            $([$($access:ident $(.$method:ident $arguments:tt)+),+])?
+            $(, $fact:ident: $fact_value:expr)*
+            => $function:expr $(, $field:ident: $value:expr)*;
+        )+)+
+    ) => {
+        pub static COMMANDS: &[$row] = &[$($({
+            use $crate::types::base::{declaration, facts};
+            let declaration = declaration::Declaration {
+                name: $name,
+                arity: $arity,
+                categories: &[$(declaration::Category::$category),*],
+                keys: const { &[$($(declaration::Access::$access$(.$method$arguments)+),+)?] },
+                summary: $summary.trim_ascii_start(),
+            };
+            let facts = facts::Facts {
+                $($fact: $fact_value,)*
+                flags: facts::Flags::empty()$(.union(facts::Flags::$flag))*,
+                ..facts::Facts::new(declaration, $syntax, $group, $row::FIRST_FORMAT)
+            };
+            $row { $($field: $value,)* ..$row::new(facts, $function) }
+        },)+)+];
+    };
+}
+pub(crate) use commands;
+
+bitflags::bitflags! {
+    /// The ways in which a command differs from a plain one on keys. COMMAND shows those that Redis
+    /// has a name for.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Flags: u16 {
+        /// It adds about as much memory as its words have, and is refused when memory is full.
+        const GROWS = 1;
+        /// It stores a result that may be as large as the keys that it reads.
+        const STORES = 1 << 1;
+        /// The client's node answers it, so the group may never see it.
+        const LOCAL = 1 << 2;
+        /// A script may not call it.
+        const NO_SCRIPT = 1 << 3;
+        /// It is refused in a transaction.
+        const NO_MULTI = 1 << 4;
+        /// In a transaction, it runs after the commands on keys, when the reply to EXEC is written.
+        const AT_EXEC = 1 << 5;
+        /// In a transaction, it runs at once instead of being queued.
+        const IMMEDIATE = 1 << 6;
+        /// Every client may run it, without a login and whatever its rights are.
+        const NO_LOGIN = 1 << 7;
+        /// It changes its connection, so HTTP and the binary protocol don't offer it.
+        const NEEDS_RESP = 1 << 8;
+        /// Only nodes call it, so it needs no right. Its name begins with `_`.
+        const INTERNAL = 1 << 9;
+        /// It sends a message, which counts as a write although no key changes.
+        const PUBLISHES = 1 << 10;
+        /// It changes the subscriptions of its connection.
+        const SUBSCRIBES = 1 << 11;
+        /// A subscriber may send it in RESP2, because its reply can't be taken for a message.
+        const FOR_SUBSCRIBERS = 1 << 12;
+        /// It runs a script or a function, which may call any command.
+        const RUNS_SCRIPT = 1 << 13;
+        /// Its script may not write.
+        const READ_ONLY = 1 << 14;
+    }
+}
+
+/// The way of a command in a cluster with shards.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// It goes to the shard of its keys, which have to be in one slot. If it works on a whole
+    /// database it goes to all shards, and without any key to the first.
+    ByKeys,
+    /// If its keys are in several slots, each shard gets its part.
+    Split,
+    /// It counts the keys of all shards, whereas the counts of INFO are those of one.
+    Count,
+    /// It stays in the shard of the client's node.
+    OwnShard,
+    /// It changes the functions of the first shard, which are then copied to all others.
+    EveryShard,
+    /// It removes the stored scripts of all shards.
+    FlushScripts,
+    /// It compares the positions that an import has in all shards.
+    ImportState,
+}
+
+/// All that is known about a command apart from its code. [`Declaration`] is a part of the Rust
+/// API and can't gain a field, so new facts belong here.
+#[derive(Debug, Clone, Copy)]
+pub struct Facts {
+    pub declaration: Declaration,
+    /// The name and the arguments in one line, such as `SREM key member [member ...]`.
+    pub syntax: &'static str,
+    /// The command's group in the documentation of Redis.
+    pub group: &'static str,
+    pub flags: Flags,
+    /// The first cluster format that has the command. A cluster in an earlier one refuses it.
+    pub since: Format,
+    pub route: Route,
+    /// The number of words that SLOWLOG and MONITOR may show, if the others can be passwords.
+    pub shown_words: Option<fn(&Words) -> usize>,
+}
+
+impl Facts {
+    /// Returns the facts of a command without flags.
+    pub const fn new(
+        declaration: Declaration,
+        syntax: &'static str,
+        group: &'static str,
+        since: Format,
+    ) -> Self {
+        let (flags, route) = (Flags::empty(), Route::ByKeys);
+        Self { declaration, syntax, group, flags, since, route, shown_words: None }
+    }
+
+    /// Whether the command has any of these flags.
+    #[inline]
+    pub const fn has(&self, flags: Flags) -> bool {
+        self.flags.intersects(flags)
+    }
+}
+
+impl Deref for Facts {
+    type Target = Declaration;
+
+    fn deref(&self) -> &Declaration {
+        &self.declaration
+    }
+}
