@@ -5,7 +5,8 @@
 //! *query* of each queue counts the waiters that the key can serve, and the oldest ones make another
 //! attempt. A waiter that loses against another node keeps its place.
 //!
-//! An attempt under way may take an element, so even a timeout waits for its outcome.
+//! An attempt under way may take an element, so even a timeout waits for its outcome. It also waits
+//! until a busy leader has executed one attempt, because an error ends some workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,7 +16,6 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use crate::acl::Claim;
-use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{NO_LEADER, PendingRequest};
 use crate::group::{Group, Input, Ticket};
 use crate::mutants::{self, Mutant};
@@ -87,12 +87,16 @@ impl Waiter {
         Request::Run { batch, consistency: self.consistency, session: None }
     }
 
+    /// Whether it goes on beyond its deadline, because a busy leader has refused all its attempts.
+    fn outwaits_leader(&self) -> bool {
+        self.was_busy && self.queries.is_empty() && self.deadline != Time::ZERO
+    }
+
     /// The reply if it gets no element. Nil would be a guess if no attempt was executed.
     fn last_reply(&self) -> Reply {
         let is_guess = self.queries.is_empty() && self.deadline != Time::ZERO;
         let value = match self.ending {
             Unblock::Error => Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
-            Unblock::Timeout if is_guess && self.was_busy => return leader_busy(),
             ending if ending == Unblock::Close || is_guess => {
                 return Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
             }
@@ -242,8 +246,10 @@ impl Waiters {
             waiter.set_timer(&mut self.timers, Some(self.now));
             return None;
         }
+        waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
+        let ends_at = if waiter.outwaits_leader() { Time::MAX } else { waiter.deadline };
         // If an empty read has timed out, the earlier requests may still be under way.
-        let starts_again = waiter.starts_in > 0 && self.now < waiter.deadline;
+        let starts_again = waiter.starts_in > 0 && self.now < ends_at;
         waiter.starts_in = if starts_again { DELAYED_START } else { 0 };
         let is_queued = !waiter.queries.is_empty();
         if let Reply::Answers(answers) = &mut reply
@@ -255,7 +261,6 @@ impl Waiters {
         }
         let is_nil = |it: &Answer| matches!(it, Answer::Value(Value::Null | Value::NullList));
         let is_nil = matches!(&reply, Reply::Answers(answers) if answers.iter().all(is_nil));
-        waiter.was_busy = matches!(reply, Reply::Error(ErrorKind::Busy, _));
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
             Reply::Error(ErrorKind::Busy, ref why) if why != ELSEWHERE => self.now + RETRY_AFTER,
@@ -282,7 +287,7 @@ impl Waiters {
             }
             (waiter.queries, self.bytes, self.queued) = (queries, bytes, self.queued + 1);
         }
-        waiter.set_timer(&mut self.timers, Some(retry_at.min(waiter.deadline)));
+        waiter.set_timer(&mut self.timers, Some(retry_at.min(ends_at)));
         if is_nil {
             // This node may have applied a later push already, or may not have the last pop yet.
             self.to_check.extend(waiter.queries.iter().map(|it| (seen, key_of(it).clone())));
@@ -371,7 +376,7 @@ impl Waiters {
             } else {
                 needs_attempt
             };
-            if waiter.deadline <= self.now && !needs_attempt {
+            if waiter.deadline <= self.now && !needs_attempt && !waiter.outwaits_leader() {
                 replies.push((waiter.ticket, waiter.last_reply()));
                 self.remove(connection, EntryId::ZERO);
             } else {

@@ -259,17 +259,16 @@ fn the_time_without_a_leader_does_not_count_against_a_write() {
 }
 
 #[test]
-fn a_blocked_client_outwaits_a_busy_leader_but_never_guesses_nil() {
-    for (line, outcomes) in [("BLPOP jobs 1", ["busy"; 3]), ("BLPOP jobs 0", ["jobs x"; 3])] {
+fn a_blocked_client_outwaits_a_busy_leader_and_never_guesses_nil() {
+    let cases = [("BLPOP jobs 1", "jobs x"), ("BLPOP jobs 0", "jobs x"), ("BLPOP none 1", "nil")];
+    for (line, outcome) in cases {
         let (mut cluster, [leader, ..]) = three(Format::NEWEST);
         cluster.call(leader, 1, call("RPUSH jobs x x x"));
         let pops = behind_script(&mut cluster, |it, node| send_blocking(it, node, line));
         cluster.run_ms(2 * TIMEOUT_MS);
+        assert!(pops.iter().all(|&pop| cluster.reply(pop).is_none()), "{line}");
         cluster.stuck_workers = false;
-        assert_eq!(pops.map(|pop| told(&mut cluster, pop)), outcomes);
-        let left = outcomes.iter().filter(|outcome| **outcome == "busy").count();
-        let length = cluster.send(leader, 1, call("LLEN jobs"));
-        assert_eq!(told(&mut cluster, length), left.to_string());
+        assert_eq!(pops.map(|pop| told(&mut cluster, pop)), [outcome; 3], "{line}");
     }
 }
 
