@@ -46,7 +46,7 @@
 //! | [`address`] | completes addresses whose host or port is left open | – |
 //! | [`command_line`] | the rules by which both programs read their arguments and variables | `address` |
 //! | [`tls`] | certificates, their checks, and the encryption of a connection | – |
-//! | [`frontend`] | client connections and metrics | `protocol` `group` `request` `address` `tls` |
+//! | [`frontend`] | client connections and metrics | `protocol` `commands` `group` `request` `address` `tls` |
 //! | [`server`] | the event loop, links between nodes, disk threads, flags | all |
 //! | [`client`] | an async client for the binary protocol | `request` `protocol` `tls` |
 //! | [`mutants`] | rules that tests break on purpose; not part of a normal build | – |

@@ -137,6 +137,11 @@ native_commands! {
 const SYNONYMS: [(&Declaration, &Declaration); 3] =
     [(EXPIRE, PEXPIRE), (TTL, PTTL), (INCRBY, INCR)];
 
+/// The Redis command with the same effect.
+pub(crate) fn command_like(command: &Command) -> &'static Declaration {
+    meaning_of(command).0
+}
+
 /// The Redis command with the same effect, and its access to the first key.
 fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
     match command {

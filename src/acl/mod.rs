@@ -23,6 +23,8 @@ mod tests;
 mod user;
 mod users;
 
+#[cfg(feature = "server")]
+pub(crate) use claim::command_like;
 pub use claim::{Calls, Claim, NATIVE_COMMANDS};
 pub use user::{Denial, User};
 pub use users::{Login, Users};

@@ -2,14 +2,16 @@
 
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
+use super::context::statistics::CommandEvent;
 use super::node::config;
-use super::plan::{Confirmation, Continuation, Invocation, Plan, Step};
+use super::plan::{Confirmation, Continuation, Invocation, Plan, Spec, Step};
 use super::reply::format::write_error;
 use super::reply::writer::Writer;
 use super::state::{Exec, Queued, State};
 use super::table;
 use crate::request::call::pubsub::Changes;
 use crate::request::{Answer, SettingsChange, Status};
+use crate::types::Words;
 
 /// The largest encoded reply. Besides the answers, a transaction may have replies that were made
 /// when their commands were queued.
@@ -27,7 +29,7 @@ pub fn cluster_change(
     let mut all = SettingsChange::default();
     for queued in &exec.queued {
         if let Queued::AtExec(words, _) = queued
-            && let Ok(spec) = table::look_up(words)
+            && let spec = spec_of(words)
             && let Some(it) = config::cluster_change(&Invocation {
                 spec,
                 words,
@@ -43,6 +45,10 @@ pub fn cluster_change(
     (all != SettingsChange::default()).then_some(all)
 }
 
+fn spec_of(words: &Words) -> &'static Spec {
+    table::look_up(words).expect("only known commands are queued")
+}
+
 /// Writes the replies of all commands, or returns them in a step that changes subscriptions.
 pub fn write_exec(
     exec: Exec,
@@ -56,13 +62,19 @@ pub fn write_exec(
     let (mut answers, start, mut changes) = (answers.iter(), out.bytes.len(), Changes::new());
     out.array(exec.queued.len());
     for queued in &exec.queued {
+        let own_start = out.bytes.len();
+        let name = match queued {
+            Queued::Planned(name, _) => name,
+            Queued::AtExec(words, _) => spec_of(words).name,
+        };
+        node.count_command(name, CommandEvent::Called);
         match queued {
             // The reply is too large already and will be replaced by an error.
-            _ if out.bytes.len() - start > max_encoded_bytes(limits) => break,
+            _ if own_start - start > max_encoded_bytes(limits) => {}
             Queued::Planned(name, format) => format.write(name, &mut answers, out),
             Queued::AtExec(words, count) => {
                 let status = status.expect("such a command has made EXEC request the status");
-                let spec = table::look_up(words).expect("only known commands are queued");
+                let spec = spec_of(words);
                 let counts: Vec<Answer> = answers.by_ref().take(*count).cloned().collect();
                 let mut call = Invocation { spec, words, packed: None, state, node, limits };
                 match call.plan() {
@@ -88,6 +100,9 @@ pub fn write_exec(
                     _ => unreachable!("the command is about the node"),
                 }
             }
+        }
+        if let Some(error) = out.dialect.error_in(&out.bytes[own_start..]) {
+            node.count_command(name, CommandEvent::Failed(error));
         }
     }
     apply_settings(exec, state, node);

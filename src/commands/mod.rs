@@ -29,6 +29,7 @@
 //! | `effect` | what a command may do, for clients that want to send it again |
 //! | `exec`, `continuation` | the reply to `EXEC`; what follows the reply to a request |
 //! | `session` | all of this for one client |
+//! | `native` | the requests of the other protocols under the names of commands, for statistics |
 
 pub mod before_lua;
 mod connection;
@@ -38,6 +39,8 @@ mod describe;
 pub mod effect;
 mod exec;
 mod keys;
+#[cfg(feature = "server")]
+pub mod native;
 mod node;
 mod pending_commands;
 pub mod plan;

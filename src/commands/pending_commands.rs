@@ -54,6 +54,13 @@ impl PendingCommands {
         single.bytes.into()
     }
 
+    /// Returns these words in the form that [`shown_words`] reads.
+    pub fn of_words(words: &[&str]) -> Box<[u8]> {
+        let mut single = Self::default();
+        words.iter().for_each(|word| single.push_word(word.as_bytes()));
+        single.bytes.into()
+    }
+
     #[inline(always)]
     fn push_word(&mut self, word: &[u8]) {
         let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));

@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use super::connection::{subscriptions, tracking};
 use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
+use super::context::statistics::CommandEvent;
 use super::node::slow;
 use super::pending_commands::{Length, PendingCommands};
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request};
@@ -21,7 +22,7 @@ use super::{continuation, exec, rights, table, transaction};
 use crate::acl::{Calls, User};
 use crate::request::syntax::CommandError;
 use crate::request::tracking::Note;
-use crate::request::{Answer, Many, Reply, Request};
+use crate::request::{Answer, ErrorKind, Many, Reply, Request, Value};
 use crate::types::{Flags, Words};
 
 /// An idle session keeps the memory for at most this many pending replies.
@@ -129,24 +130,32 @@ impl Session {
             self.awaits_reply = true;
             return None;
         }
-        let is_monitored = node.note_command(found.as_ref().map_or("", |spec| spec.name));
         let spec = match found {
             Ok(spec) => spec,
-            Err(error) => return Some(self.refuse(words, error)),
+            Err(error) => {
+                // A command with the wrong number of words still counts under its name.
+                let name = table::resolve(&words[0], words.get(1)).map_or("", |spec| spec.name);
+                node.note_command(name);
+                return Some(self.refuse(name, words, error, node));
+            }
         };
+        let is_monitored = node.note_command(spec.name);
         let (state, limits, packed) = (&mut self.state, &self.limits, input.packed.as_deref());
         let mut call = Invocation { spec, words, packed, state, node, limits };
         match rights::authorize(&mut call) {
             Poll::Pending => return None,
-            Poll::Ready(Err(denial)) => return Some(self.refuse(words, denial.into())),
+            Poll::Ready(Err(denial)) => {
+                return Some(self.refuse(spec.name, words, denial.into(), node));
+            }
             Poll::Ready(Ok(())) => {}
         }
         if call.state.only_listens()
             && let Err(error) = subscriptions::check_allowed(spec)
         {
-            return Some(self.refuse(words, error));
+            return Some(self.refuse(spec.name, words, error, node));
         }
-        let plan = plan_or_queue(&mut call);
+        let is_queued = call.state.is_in_transaction() && !spec.has(Flags::IMMEDIATE);
+        let plan = if is_queued { queue(&mut call) } else { plan(&mut call) };
         let mut read = None;
         if call.state.tracking.is_some() {
             read = tracking::announce(&plan, &mut call);
@@ -202,8 +211,15 @@ impl Session {
 
     /// Ends a command that may not run. That also fails its transaction.
     #[cold]
-    fn refuse(&mut self, words: &Words, error: CommandError) -> Action {
+    fn refuse(
+        &mut self,
+        name: &'static str,
+        words: &Words,
+        error: CommandError,
+        node: &mut dyn NodeContext,
+    ) -> Action {
         let error = transaction::reject(&mut self.state, words, error);
+        count_rejected(name, &error, node);
         self.fail(&error)
     }
 
@@ -272,6 +288,9 @@ impl Session {
             output.truncate(start);
             Writer { bytes: output, dialect }.error(continuation::REPLY_TOO_LARGE);
         }
+        if let Some(error) = dialect.error_in(&output[start..]) {
+            node.count_command(spec.name, error_event(reply, error));
+        }
         if !wants_reply {
             output.truncate(start);
         }
@@ -289,10 +308,14 @@ impl Session {
     }
 
     /// Ends the oldest command without writing its reply, if that is a finished value already.
-    pub fn skip_value(&mut self, reply: &Reply) -> bool {
-        let is_value = matches!(reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)]));
-        let skipped = self.pending.pop_front_if(|pending| is_value && pending.is_plain_value());
+    pub fn skip_value(&mut self, reply: &Reply, node: &mut dyn NodeContext) -> bool {
+        let Reply::Answers(answers) = reply else { return false };
+        let [Answer::Value(value)] = &answers[..] else { return false };
+        let skipped = self.pending.pop_front_if(|pending| pending.is_plain_value());
         let Some(pending) = skipped else { return false };
+        if let Value::Error(error) = value {
+            node.count_command(pending.spec.name, CommandEvent::Failed(error.as_bytes()));
+        }
         self.forget(pending.shown_length);
         true
     }
@@ -364,19 +387,46 @@ impl PendingReply {
     }
 }
 
-/// Plans a permitted command, or queues it in the session's transaction.
+/// Plans a permitted command, and counts it.
 #[inline]
-fn plan_or_queue(call: &mut Invocation<'_>) -> PlanResult {
-    if call.state.is_in_transaction() && !call.spec.has(Flags::IMMEDIATE) {
-        return transaction::queue(call);
-    }
+fn plan(call: &mut Invocation<'_>) -> PlanResult {
+    let name = call.spec.name;
     call.state.calls = Calls::One(&call.spec.facts.declaration);
     let plan = call.plan();
-    // A command that needs no request counts as taking no time.
-    if matches!(plan, Ok(Plan::Reply(_)) | Err(_))
-        && call.node.latency_settings().is_slow(Duration::ZERO)
-    {
+    let error = match &plan {
+        Ok(Plan::Pending) => return plan,
+        Ok(Plan::Execute(..) | Plan::Request(_) | Plan::DelayedReply(..)) => {
+            call.node.count_command(name, CommandEvent::Called);
+            return plan;
+        }
+        Ok(Plan::Reply(reply)) => call.state.dialect.error_in(reply),
+        Err(error) => Some(error.0.as_bytes()),
+    };
+    call.node.count_command(name, CommandEvent::Answered);
+    if let Some(error) = error {
+        call.node.count_command(name, CommandEvent::Failed(error));
+    }
+    // For the slow log, a command that needs no request takes no time.
+    if call.node.latency_settings().is_slow(Duration::ZERO) {
         call.node.note_slow_command(&PendingCommands::shown(call.spec, call.words));
     }
     plan
+}
+
+/// Queues a permitted command in the session's transaction.
+fn queue(call: &mut Invocation<'_>) -> PlanResult {
+    transaction::queue(call).inspect_err(|error| count_rejected(call.spec.name, error, call.node))
+}
+
+fn count_rejected(name: &'static str, error: &CommandError, node: &mut dyn NodeContext) {
+    node.count_command(name, CommandEvent::Called);
+    node.count_command(name, CommandEvent::Rejected(error.0.as_bytes()));
+}
+
+/// The event for a command that has got this error, given the reply to its request.
+pub fn error_event<'a>(reply: &Reply, error: &'a [u8]) -> CommandEvent<'a> {
+    match reply {
+        Reply::Error(kind, _) if *kind != ErrorKind::Unknown => CommandEvent::Rejected(error),
+        _ => CommandEvent::Failed(error),
+    }
 }

@@ -1,7 +1,7 @@
 //! The state that all connections of a front end have in common: the budget, the queue of inputs,
 //! the list of clients and the counters.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +13,7 @@ use super::gate::Logins;
 use super::limits::ClientLimits;
 use super::metrics::Metrics;
 use super::pause::ClientPause;
+use super::statistics::Statistics;
 use crate::group::{Counts, Input, SharedPush};
 use crate::protocol::http::HttpSettings;
 use crate::protocol::node_context::ClientCounts;
@@ -63,8 +64,10 @@ pub struct Common {
     pub latency: LatencySettings,
     /// The time and the number of requests from which the next rate is calculated.
     rate_sample: Option<(Instant, u64)>,
-    /// The calls of each command at the last CONFIG RESETSTAT.
-    pub calls_at_reset: BTreeMap<&'static str, u64>,
+    /// The figures about each command, for INFO.
+    pub statistics: Statistics,
+    /// The command of Redis that a session has found in the request that is being decoded.
+    pub decoded_command: Option<&'static str>,
     /// The addresses at which clients speak the dialect of Cashe.
     pub cashe_addresses: Vec<SocketAddr>,
     /// The addresses at which they speak Redis Cluster.

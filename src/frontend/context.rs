@@ -1,12 +1,12 @@
 //! The view that a connection and its codec have of their front end, and of the whole node.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
+use log::LevelFilter;
 use parking_lot::MutexGuard;
 
 use super::client::Client;
@@ -15,14 +15,17 @@ use super::gate::Judge;
 use super::host::Host;
 use super::limits::ClientLimits;
 use super::metrics::{Metrics, NodeState};
+use super::replies::Label;
 use super::shared::{Shared, now_ms, now_s};
+use super::statistics::{ErrorCounts, Statistics};
 use crate::acl::{Denial, Login, Users};
+use crate::commands::native;
 use crate::format::Format;
 use crate::group::Counts;
 use crate::protocol::denial_log::LoggedDenial;
 use crate::protocol::node_context::{
-    Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, Judgement, LoginScope,
-    NodeContext, NodeInfo, Pause, Verdict,
+    Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, CommandEvent,
+    CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, Verdict,
 };
 use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
@@ -111,22 +114,37 @@ impl Context<'_> {
         self.common.budget = self.common.budget.saturating_sub(work);
     }
 
-    /// Counts a decoded request.
-    pub fn count_request(&mut self, protocol: Protocol, decoded: &Decoded) {
-        let command = match (protocol, decoded, self.client().command) {
-            // The RESP codec has noted the name of a known command.
-            (Protocol::Resp, _, "") => "unknown",
-            (Protocol::Resp, _, name) => name,
+    /// Counts a decoded request, and returns its label.
+    pub fn count_request(&mut self, protocol: Protocol, decoded: &Decoded) -> Label {
+        let command = self.common.decoded_command.take();
+        let metric = match (protocol, decoded, command) {
+            (Protocol::Resp, _, None | Some("")) => "unknown",
+            (Protocol::Resp, _, Some(name)) => name,
             (_, Decoded::Request(request), _) => request.name(),
             _ => "other",
         };
         self.common.info.requests += 1;
-        self.common.metrics.count_request(protocol, command);
+        self.common.metrics.count_request(protocol, metric);
+        // A session counts its commands itself.
+        if let Some(name) = command {
+            return Label { name, is_native: false };
+        }
+        let name =
+            if let Decoded::Request(request) = decoded { native::name_of(request) } else { "" };
+        self.count_command(name, CommandEvent::Called);
+        Label { name, is_native: true }
     }
 
     /// Records how long a request took. `request` is given only if it was slow.
-    pub fn note_reply(&mut self, protocol: Protocol, took: Duration, request: Option<Box<[u8]>>) {
+    pub fn note_reply(
+        &mut self,
+        protocol: Protocol,
+        label: Label,
+        took: Duration,
+        request: Option<Box<[u8]>>,
+    ) {
         self.common.metrics.note_reply(protocol, took);
+        self.common.statistics.of(label.name).note_time(took);
         if self.common.latency.is_event(took) {
             self.shared.note_event("command", took);
         }
@@ -231,15 +249,46 @@ impl NodeContext for Context<'_> {
         Some(now_s())
     }
 
-    fn command_counts(&mut self) -> Vec<(&'static str, u64)> {
-        let mut calls = BTreeMap::new();
-        self.visit_all(|common| {
-            for (name, count) in common.metrics.calls() {
-                let before = common.calls_at_reset.get(name).unwrap_or(&0);
-                *calls.entry(name).or_default() += count - before;
+    fn command_statistics(&mut self) -> Vec<CommandStatistics> {
+        let mut all = Statistics::default();
+        self.visit_all(|common| all.add_commands(&mut common.statistics));
+        all.summaries()
+    }
+
+    fn error_counts(&mut self) -> Vec<(String, u64)> {
+        let mut all = ErrorCounts::default();
+        self.visit_all(|common| all.add(&common.statistics.errors));
+        all.iter().map(|(code, count)| (code.to_owned(), count)).collect()
+    }
+
+    #[inline]
+    fn count_command(&mut self, name: &'static str, event: CommandEvent<'_>) {
+        if let CommandEvent::Failed(error) | CommandEvent::Rejected(error) = event {
+            self.common.statistics.errors.count(error);
+            self.common.metrics.errors.count(error);
+        }
+        if name.is_empty() {
+            return;
+        }
+        match event {
+            CommandEvent::Called => self.common.statistics.of(name).calls += 1,
+            CommandEvent::Answered => {
+                let took = self.read_clock() - self.client().last_active_at;
+                let command = self.common.statistics.of(name);
+                command.calls += 1;
+                command.note_time(took);
             }
-        });
-        calls.into_iter().filter(|&(_, count)| count > 0).collect()
+            CommandEvent::Failed(_) => self.common.statistics.of(name).failed_calls += 1,
+            CommandEvent::Rejected(_) => self.common.statistics.of(name).rejected_calls += 1,
+        }
+    }
+
+    fn log_level(&self) -> LevelFilter {
+        log::max_level()
+    }
+
+    fn set_log_level(&mut self, level: LevelFilter) {
+        log::set_max_level(level);
     }
 
     fn users(&self) -> Arc<Users> {
@@ -386,6 +435,7 @@ impl NodeContext for Context<'_> {
 
     fn note_command(&mut self, name: &'static str) -> bool {
         self.client().command = name;
+        self.common.decoded_command = Some(name);
         self.shared.monitors.are_any()
     }
 
@@ -435,6 +485,7 @@ impl NodeContext for Context<'_> {
             counts: self.host.counts(),
             security: self.security(),
             health: self.health(),
+            disk: self.shared.disk_space.get().and_then(|disk_space| disk_space()),
         };
         metrics.text(status, &node, is_open_metrics)
     }
@@ -442,7 +493,10 @@ impl NodeContext for Context<'_> {
     fn reset_counts(&mut self) {
         let counts = self.host.counts();
         self.visit_all(|common| {
-            (common.counts_at_reset, common.calls_at_reset) = (counts, common.metrics.calls());
+            common.counts_at_reset = counts;
+            common.statistics = Statistics::default();
+            common.metrics.earlier_hits += common.info.hits;
+            common.metrics.earlier_misses += common.info.misses;
             common.info = ClientCounts::default();
         });
     }

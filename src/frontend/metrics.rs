@@ -5,7 +5,6 @@
 //! own. The ordering thread and the disk thread record their durations in histograms with a lock.
 //! Names, help texts and the state of the node are added when the metrics are read.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,6 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use super::statistics::ErrorCounts;
 use crate::format::{Format, VERSION};
 use crate::group::Counts;
 use crate::protocol::Protocol;
@@ -41,6 +41,17 @@ pub struct NodeState {
     pub counts: Counts,
     pub security: Security,
     pub health: Health,
+    pub disk: Option<DiskSpace>,
+}
+
+/// The room on the file system of the data directory.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct DiskSpace {
+    /// The bytes that this process may still use.
+    pub free_bytes: u64,
+    /// The size of the file system.
+    pub size_bytes: u64,
 }
 
 /// The counts and durations of the requests of a front end, since the start of the process.
@@ -50,6 +61,10 @@ pub struct Metrics {
     /// next request is of the same kind, which saves a lookup.
     streak: ((Protocol, &'static str), u64),
     refused: Counters<ErrorKind>,
+    pub errors: ErrorCounts,
+    /// The hits and misses before the last CONFIG RESETSTAT. Later ones are in the counts of INFO.
+    pub earlier_hits: u64,
+    pub earlier_misses: u64,
     request_durations: RequestDurations,
 }
 
@@ -106,6 +121,9 @@ impl Default for Metrics {
             requests: Counters::default(),
             streak: ((Protocol::Text, ""), 0),
             refused: Counters::default(),
+            errors: ErrorCounts::default(),
+            earlier_hits: 0,
+            earlier_misses: 0,
             request_durations: RequestDurations::default(),
         }
     }
@@ -153,25 +171,20 @@ impl Metrics {
         for (&kind, count) in &other.refused {
             *self.refused.entry(kind).or_default() += count;
         }
+        self.errors.add(&other.errors);
+        self.earlier_hits += other.earlier_hits;
+        self.earlier_misses += other.earlier_misses;
         for (own, other) in self.request_durations.0.iter_mut().zip(&other.request_durations.0) {
             own.0 += other.0;
             own.1.iter_mut().zip(other.1).for_each(|(sum, count)| *sum += count);
         }
     }
 
-    /// How often each command was called, in any protocol.
-    pub fn calls(&self) -> BTreeMap<&'static str, u64> {
-        let mut calls = BTreeMap::new();
-        for ((_, command), count) in self.requests.clone().into_iter().chain([self.streak]) {
-            *calls.entry(command).or_default() += count;
-        }
-        calls
-    }
-
     /// Returns all metrics, including the state of the node.
     pub(super) fn text(&self, status: &Status, node: &NodeState, is_open_metrics: bool) -> String {
         let mut registry = Registry::with_prefix("raftcache");
         self.register_requests(&mut registry, &node.durations);
+        self.register_results(&mut registry, &node.clients);
         register_node(&mut registry, status, node);
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
@@ -180,6 +193,20 @@ impl Metrics {
         // Writing into a string can't fail.
         let _ = encode(&mut text, &registry);
         if is_open_metrics { text } else { to_prometheus_format(&text) }
+    }
+
+    fn register_results(&self, registry: &mut Registry, clients: &ClientCounts) {
+        let hits = ConstCounter::new(self.earlier_hits + clients.hits);
+        registry.register("keyspace_hits", "Reads of a string that found its key", hits);
+        let misses = ConstCounter::new(self.earlier_misses + clients.misses);
+        registry.register("keyspace_misses", "Reads of a string that found no key", misses);
+        let errors = Family::<_, Counter>::default();
+        // With this series, a query finds a rate of 0 before the first error, and not nothing.
+        for (code, count) in self.errors.iter().chain([("ERR", 0)]) {
+            errors.get_or_create(&[("code", code.to_owned())]).inc_by(count);
+        }
+        let help = "Error replies in all protocols, by the first word that they have in RESP";
+        registry.register("errors", help, errors);
     }
 
     fn register_requests(&self, registry: &mut Registry, of_node: &Durations) {
@@ -299,6 +326,11 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         ),
     ] {
         gauge(registry, name, help, value);
+    }
+    if let Some(disk) = node.disk {
+        let help = "Space that the node may still use on the file system of its data directory";
+        gauge(registry, "disk_free_bytes", help, disk.free_bytes);
+        gauge(registry, "disk_size_bytes", "Size of that file system", disk.size_bytes);
     }
     let help = "Log lines that were dropped, because the log was read or written too slowly";
     registry.register(

@@ -31,6 +31,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `limits` | lists what one client, and all of them together, may demand |
+//! | `statistics` | counts the calls, times and errors of each command |
 //! | `metrics` | counts requests and writes `/metrics` |
 //! | `pause` | implements CLIENT PAUSE |
 //! | `worker` | runs slow jobs of connections on another thread |
@@ -77,6 +78,7 @@ mod revocation;
 mod rounds;
 mod shared;
 mod sockets;
+mod statistics;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -92,7 +94,7 @@ use siphasher::sip128::SipHasher13;
 pub use host::Host;
 pub use limits::ClientLimits;
 pub use listener::ACCEPT_RETRY_DELAY;
-pub use metrics::Durations;
+pub use metrics::{DiskSpace, Durations};
 pub use shared::Shared;
 pub use sockets::{LISTENERS, NumberedSocket, Readiness, Socket, Sockets, TcpSockets, Wake};
 pub use worker::{Job, Worker};

@@ -19,9 +19,10 @@ use super::context::{BYTES_PER_COMMAND, Context};
 use super::gate::Wait;
 use super::limits::ClientLimits;
 use super::output::{OutputQueue, large_value};
-use super::replies::{ReplyQueue, SlotReply};
+use super::replies::{Label, ReplyQueue, SlotReply};
 use crate::acl::{Calls, Claim};
 use crate::address;
+use crate::commands::native;
 use crate::group::requests::pending::reads_of;
 use crate::group::{ReadPermit, SharedPush, Ticket};
 use crate::protocol::node_context::NodeContext;
@@ -73,6 +74,8 @@ pub struct Pipeline {
     blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
     held: Option<Box<Request>>,
+    /// The label of the last decoded request.
+    label: Label,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
@@ -137,6 +140,8 @@ impl Pipeline {
         let mut decoded = match self.held.take() {
             Some(request) => Decoded::Request(*request),
             None => {
+                // The command of another client may have had to wait for its verdict.
+                cx.common.decoded_command = None;
                 let decoded = codec.decode_with(&mut self.input, cx).unwrap_or_else(|error| {
                     log::info!("closing the connection of {cx}: {error}");
                     self.has_invalid_resp =
@@ -145,7 +150,7 @@ impl Pipeline {
                     None
                 })?;
                 cx.spend(1, before - self.input.len());
-                cx.count_request(*protocol, &decoded);
+                self.label = cx.count_request(*protocol, &decoded);
                 decoded
             }
         };
@@ -169,7 +174,7 @@ impl Pipeline {
 
     fn handle(&mut self, decoded: Decoded, permit: &mut ReadPermit, cx: &mut Context) {
         let reply = match decoded {
-            Decoded::Request(request) => return self.submit(request, permit, cx),
+            Decoded::Request(request) => return self.submit(request, self.label, permit, cx),
             Decoded::NoReply => return,
             Decoded::Reply(reply) => SlotReply::Reply(reply),
             Decoded::EncodedReply(bytes) => {
@@ -178,18 +183,25 @@ impl Pipeline {
                 SlotReply::Encoded(bytes)
             }
             Decoded::DelayedReply(after, bytes) => {
-                self.replies.add_slot(None, None);
+                self.replies.add_slot(None, self.label, None);
                 self.delayed = Some(Delayed::Reply(bytes, cx.read_clock() + after));
                 cx.common.blocked.insert(cx.id);
                 return;
             }
         };
-        let ticket = Ticket { connection: cx.id, number: self.replies.add_slot(None, None) };
+        let ticket =
+            Ticket { connection: cx.id, number: self.replies.add_slot(None, self.label, None) };
         self.set_reply(ticket, reply, &mut cx.common);
     }
 
     /// Queues a request for the ordering thread, unless it is paused or can be answered at once.
-    fn submit(&mut self, mut request: Request, permit: &mut ReadPermit, cx: &mut Context) {
+    fn submit(
+        &mut self,
+        mut request: Request,
+        label: Label,
+        permit: &mut ReadPermit,
+        cx: &mut Context,
+    ) {
         match &mut request {
             Request::Run { batch, .. } => cx.spend(batch.work(), 0),
             // A node that asks to join may not know under which address others reach it, but this
@@ -213,7 +225,7 @@ impl Pipeline {
         let requested_at = is_timed.then_some(client.last_active_at);
         let calls = self.codec.as_ref().map_or(Calls::Implied, |(_, codec)| codec.calls());
         let claim = Claim { login: client.gate.login, calls };
-        let number = self.replies.add_slot(Some(&request), requested_at);
+        let number = self.replies.add_slot(Some(&request), label, requested_at);
         let follows_read = matches!(permit, ReadPermit::Granted(_));
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
@@ -320,17 +332,25 @@ impl Pipeline {
                     may_be_slow |= !is_single || slot.bytes > BYTES_PER_COMMAND;
                     let took = slot.requested_at.map(|at| begun - at);
                     let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
-                    let request = is_slow.then(|| codec.oldest_request());
+                    let label = slot.label;
+                    let request = is_slow.then(|| match label.is_native {
+                        true => native::shown(label.name, *protocol),
+                        false => codec.oldest_request(),
+                    });
                     let buffer = &mut self.output.buffer;
                     if let Some(value) = large_value(&reply)
                         && let Some(at) = codec.encode_around(value.len(), buffer)
                     {
                         self.output.share(at, value.clone());
                     } else {
-                        follow_up = codec.encode_with(&reply, buffer, cx);
+                        let next = codec.encode_with(&reply, buffer, cx);
+                        follow_up = next.map(|request| (request, label));
+                    }
+                    if follow_up.is_none() && label.is_native {
+                        native::count_error(label.name, &reply, cx);
                     }
                     if let (None, Some(took)) = (&follow_up, took) {
-                        cx.note_reply(*protocol, took, request);
+                        cx.note_reply(*protocol, label, took, request);
                     }
                     // A transaction executes local commands only now, and one may end this
                     // connection, such as CLIENT KILL. A held request has to be answered first.
@@ -345,12 +365,12 @@ impl Pipeline {
         cx.spend(took_us, self.output.remaining() - before);
         match follow_up {
             // The wait could take forever, and the connection has to end.
-            Some(Request::AwaitDurable { .. }) if self.is_closing => {}
+            Some((Request::AwaitDurable { .. }, _)) if self.is_closing => {}
             // Each step waits in the queue again. KEYS may need thousands, and other clients
             // and nodes would have to wait for all of them.
-            Some(request) => {
+            Some((request, label)) => {
                 self.replies.postpone_pushed();
-                self.submit(request, &mut ReadPermit::Denied, cx);
+                self.submit(request, label, &mut ReadPermit::Denied, cx);
             }
             None if self.replies.count() > 0 || self.replies.is_ready() => {}
             None => {

@@ -34,6 +34,15 @@ pub enum SlotReply {
     Encoded(Bytes),
 }
 
+/// The name under which a request counts in the statistics and in the slow log.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Label {
+    /// The name is empty for a request that couldn't be decoded.
+    pub name: &'static str,
+    /// Whether the request is one of its own protocol, and no session knows it.
+    pub is_native: bool,
+}
+
 /// The place of a request's reply in the order of replies.
 pub struct Slot {
     /// The reply, as soon as it is known.
@@ -45,6 +54,7 @@ pub struct Slot {
     /// When the request arrived. `None` if its duration doesn't count, because the codec answered
     /// it, or because it waits on purpose, for replicas or for the end of a pause.
     pub requested_at: Option<Instant>,
+    pub label: Label,
 }
 
 /// One slot for each request whose reply isn't encoded yet, the oldest first.
@@ -100,7 +110,12 @@ impl ReplyQueue {
     }
 
     /// Adds a slot and returns its number. `request` is `None` if the codec makes the reply.
-    pub fn add_slot(&mut self, request: Option<&Request>, requested_at: Option<Instant>) -> u64 {
+    pub fn add_slot(
+        &mut self,
+        request: Option<&Request>,
+        label: Label,
+        requested_at: Option<Instant>,
+    ) -> u64 {
         let (mut values, mut has_names) = (0, false);
         if let Some(Request::Run { batch, .. }) = request {
             for command in batch.commands.iter().flat_map(Command::steps) {
@@ -120,7 +135,7 @@ impl ReplyQueue {
         let bytes = bytes.min(self.max_reply_bytes);
         self.expected_bytes += bytes;
         self.unanswered += 1;
-        self.slots.push_back(Slot { reply: None, values, bytes, requested_at });
+        self.slots.push_back(Slot { reply: None, values, bytes, requested_at, label });
         self.last_number()
     }
 
@@ -173,7 +188,13 @@ impl ReplyQueue {
                 self.pushed.shrink_to(KEPT_SLOTS);
             }
             let reply = Some(SlotReply::Encoded(message));
-            return Some(Slot { reply, values: 0, bytes: 0, requested_at: None });
+            return Some(Slot {
+                reply,
+                values: 0,
+                bytes: 0,
+                requested_at: None,
+                label: Label::default(),
+            });
         }
         let slot = self.slots.pop_front_if(|slot| slot.reply.is_some())?;
         self.first_number += 1;

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use parking_lot::Mutex;
 
 use super::common::Common;
-use super::metrics::Durations;
+use super::metrics::{DiskSpace, Durations};
 use super::monitors::Monitors;
 use super::sockets::Wake;
 use crate::protocol::denial_log::DenialLog;
@@ -51,6 +52,8 @@ pub struct Shared {
     pub(super) monitors: Monitors,
     /// The durations that `/metrics` shows.
     pub durations: Durations,
+    /// Asks the system for the room on the disk.
+    pub(crate) disk_space: OnceLock<Box<dyn Fn() -> Option<DiskSpace> + Send + Sync>>,
     pub(super) slow_log: Mutex<SlowLog>,
     pub(super) denials: Mutex<DenialLog>,
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
@@ -71,6 +74,7 @@ impl Shared {
             started_at: Instant::now(),
             monitors: Monitors::default(),
             durations: Durations::default(),
+            disk_space: OnceLock::new(),
             slow_log: Mutex::default(),
             denials: Mutex::default(),
             ignored_settings: Mutex::default(),

@@ -262,6 +262,10 @@ impl Codec for BinaryCodec {
         self.caller.awaits_reply()
     }
 
+    fn oldest_request(&self) -> Box<[u8]> {
+        self.caller.oldest_command()
+    }
+
     fn buffered_bytes(&self) -> usize {
         self.caller.buffered_bytes()
     }

@@ -142,7 +142,7 @@ impl Caller {
         reply: &'a Reply,
         node: &mut dyn NodeContext,
     ) -> Result<Cow<'a, Reply>, Request> {
-        if self.session().skip_value(reply) {
+        if self.session().skip_value(reply, node) {
             return Ok(Cow::Borrowed(reply));
         }
         let mut tokens = BytesMut::new();
@@ -159,6 +159,11 @@ impl Caller {
     /// The last command.
     pub fn calls(&self) -> Calls {
         self.session.as_deref().map_or(Calls::Implied, |it| it.lock().calls())
+    }
+
+    /// The oldest command without a reply, encoded for the slow log.
+    pub fn oldest_command(&self) -> Box<[u8]> {
+        self.session.as_deref().map(|it| it.lock().oldest_command()).unwrap_or_default()
     }
 
     pub fn awaits_reply(&self) -> bool {

@@ -297,6 +297,10 @@ impl Codec for HttpCodec {
             || self.caller.awaits_reply()
     }
 
+    fn oldest_request(&self) -> Box<[u8]> {
+        self.caller.oldest_command()
+    }
+
     fn buffered_bytes(&self) -> usize {
         match self.reply_formats.back() {
             Some((ReplyFormat::WriteIf(_, write), _)) => write.size_bytes(),

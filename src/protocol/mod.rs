@@ -192,8 +192,8 @@ pub trait Codec {
         true
     }
 
-    /// The oldest request without a reply, encoded for the slow log. Empty if this codec doesn't
-    /// keep its requests.
+    /// The oldest command of Redis without a reply, encoded for the slow log. Empty if there is
+    /// none.
     fn oldest_request(&self) -> Box<[u8]> {
         Box::default()
     }

@@ -69,7 +69,7 @@ const LAYERS: [(&str, &str); 19] = [
     ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
     ("storage", "encoding format types request raft fsm wal group"),
-    ("frontend", "address format types request acl group protocol tls"),
+    ("frontend", "address format types request acl commands group protocol tls"),
 ];
 
 /// The files of a folder, from the bottom up. A file may import only those before it, and not the
@@ -109,18 +109,19 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "frontend",
-        "limits metrics pause worker listener sockets output refusal replies gate host client common \
+        "limits statistics metrics pause worker listener sockets output refusal replies gate host client common \
          monitors shared context revocation codecs pipeline encryption excess connection rounds",
     ),
     (
         "commands",
-        "context/limits context/protocol context/slow_log context/node_context context/denial_log \
+        "context/limits context/protocol context/slow_log context/statistics \
+         context/node_context context/denial_log \
          reply/writer reply/lcs reply/format pending_commands unknown syntax \
          before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
          strings keys transaction rights \
          connection/clients connection/subscriptions connection/tracking connection/settings \
          node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
-         node/acl describe table effect exec continuation session",
+         node/acl describe table effect exec continuation session native",
     ),
     ("lua/libraries", "stack call pattern strings bit structs message_pack json"),
 ];

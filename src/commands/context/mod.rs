@@ -5,3 +5,4 @@ pub mod limits;
 pub mod node_context;
 pub mod protocol;
 pub mod slow_log;
+pub mod statistics;

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use log::LevelFilter;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
+pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
 use crate::request::event::SubscriberCounts;
@@ -288,8 +290,29 @@ pub trait NodeContext {
 
     /// How often each command was called since the start or the last reset, ordered by name.
     fn command_counts(&mut self) -> Vec<(&'static str, u64)> {
+        self.command_statistics().iter().map(|command| (command.name, command.calls)).collect()
+    }
+
+    /// The figures about each command that was called since then, ordered by name.
+    fn command_statistics(&mut self) -> Vec<CommandStatistics> {
         Vec::new()
     }
+
+    /// The number of error replies since then for each code word, ordered by that word.
+    fn error_counts(&mut self) -> Vec<(String, u64)> {
+        Vec::new()
+    }
+
+    /// Counts an event of a command of this client. The name of an unknown command is empty.
+    fn count_command(&mut self, _name: &'static str, _event: CommandEvent<'_>) {}
+
+    /// The least important messages that the node logs.
+    fn log_level(&self) -> LevelFilter {
+        LevelFilter::Info
+    }
+
+    /// Changes which messages the node logs.
+    fn set_log_level(&mut self, _level: LevelFilter) {}
 
     /// The users of the cluster, as far as the node knows.
     fn users(&self) -> Arc<Users> {

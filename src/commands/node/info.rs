@@ -3,6 +3,7 @@
 use std::fmt::{self, Display, Write as _};
 
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
+use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::format::integer;
 use crate::commands::reply::writer::Writer;
@@ -32,7 +33,9 @@ struct Facts<'a> {
     availability: Availability,
     health: &'a Health,
     counts: ClientCounts,
-    command_counts: &'a [(&'static str, u64)],
+    /// The figures about each command, if a section needs them.
+    commands: &'a [CommandStatistics],
+    errors: &'a [(String, u64)],
     status: &'a Status,
     /// The answers to [`count_keys`].
     key_counts: &'a [Answer],
@@ -41,7 +44,7 @@ struct Facts<'a> {
 /// The title of each section, and the function that appends its fields.
 type Section = (&'static str, fn(&Facts<'_>, &mut String));
 
-const SECTIONS: [Section; 12] = [
+const SECTIONS: [Section; 14] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
@@ -51,10 +54,15 @@ const SECTIONS: [Section; 12] = [
     ("CPU", cpu),
     ("Modules", |_, _| ()),
     ("Commandstats", command_stats),
+    ("Errorstats", error_stats),
+    ("Latencystats", latency_stats),
     ("Cluster", |it, text| put(text, &[("cluster_enabled", &u8::from(it.knows_slots))])),
     ("Raftcache", raftcache),
     ("Keyspace", keyspace),
 ];
+
+/// The sections with a line for each command. INFO has them only on request.
+const ABOUT_COMMANDS: [&str; 2] = ["Commandstats", "Latencystats"];
 
 fn info(call: &mut Invocation<'_>) -> PlanResult {
     if call.len() > MAX_SECTIONS {
@@ -63,22 +71,24 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let is_named = |name| (1..call.len()).any(|i| call.is(i, name));
     let is_default = call.len() == 1 || is_named("default");
     let is_wanted = |(title, _): &Section| {
-        let is_usual = *title != "Commandstats";
+        let is_usual = !ABOUT_COMMANDS.contains(title);
         is_named(title) || is_named("all") || is_named("everything") || (is_default && is_usual)
     };
     let sections: Vec<Section> = SECTIONS.into_iter().filter(is_wanted).collect();
     let (node, availability) = (call.node.node_info(), call.node.availability());
-    let (health, command_counts) = (call.node.health(), call.node.command_counts());
+    let (health, errors) = (call.node.health(), call.node.error_counts());
+    let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
+    let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
     let (counts, knows_slots) = (call.node.client_counts(), call.state.knows_slots);
     let write = move |status: &Status, key_counts: &[Answer], out: &mut Writer<'_>| {
-        let (node, health, command_counts) = (&node, &health, &command_counts[..]);
         let facts = Facts {
-            node,
+            node: &node,
             knows_slots,
             counts,
             availability,
-            health,
-            command_counts,
+            health: &health,
+            commands: &commands,
+            errors: &errors,
             status,
             key_counts,
         };
@@ -194,7 +204,7 @@ fn persistence(Facts { availability, status, .. }: &Facts<'_>, text: &mut String
     put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
 }
 
-fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
+fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("total_connections_received", &counts.connections),
         ("total_commands_processed", &counts.requests),
@@ -202,6 +212,7 @@ fn stats(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
         ("total_net_input_bytes", &counts.received_bytes),
         ("total_net_output_bytes", &counts.sent_bytes),
         ("rejected_connections", &counts.refused_connections),
+        ("total_error_replies", &errors.iter().map(|(_, count)| count).sum::<u64>()),
         ("keyspace_hits", &counts.hits),
         ("keyspace_misses", &counts.misses),
         ("expired_keys", &node.expired),
@@ -237,10 +248,33 @@ fn cpu(Facts { node, .. }: &Facts<'_>, text: &mut String) {
     put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
 }
 
-/// The time of each command isn't measured, but tools read a line only if it has these fields.
 fn command_stats(facts: &Facts<'_>, text: &mut String) {
-    for (name, calls) in facts.command_counts {
-        let _ = write!(text, "cmdstat_{name}:calls={calls},usec=0,usec_per_call=0.00\r\n");
+    for CommandStatistics { name, calls, time, rejected_calls, failed_calls, .. } in facts.commands
+    {
+        let micros = time.as_micros();
+        let per_call = if *calls == 0 { 0.0 } else { time.as_secs_f64() * 1e6 / *calls as f64 };
+        let _ = write!(
+            text,
+            "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={per_call:.2},\
+             rejected_calls={rejected_calls},failed_calls={failed_calls}\r\n"
+        );
+    }
+}
+
+fn error_stats(facts: &Facts<'_>, text: &mut String) {
+    for (code, count) in facts.errors {
+        let _ = write!(text, "errorstat_{code}:count={count}\r\n");
+    }
+}
+
+fn latency_stats(facts: &Facts<'_>, text: &mut String) {
+    for command in facts.commands {
+        let Some(times) = command.percentiles else { continue };
+        let fields = PERCENTILES.iter().zip(times);
+        let fields =
+            fields.map(|(share, time)| format!("p{share}={:.3}", time.as_secs_f64() * 1e6));
+        let fields = Vec::from_iter(fields).join(",");
+        let _ = write!(text, "latency_percentiles_usec_{}:{fields}\r\n", command.name);
     }
 }
 

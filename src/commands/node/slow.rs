@@ -44,9 +44,9 @@ commands! {
     /// Explains the recorded latency events.
     "LATENCY DOCTOR"
     "latency|doctor" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => latency_doctor;
-    /// Returns nothing, because times aren't kept for each command.
+    /// Returns the distribution of the times of some commands, or of all.
     "LATENCY HISTOGRAM [command ...]"
-    "latency|histogram" -2 [LOCAL NO_SCRIPT] [Admin] => |call| call.reply(|out| out.map(0));
+    "latency|histogram" -2 [LOCAL NO_SCRIPT] [Admin] => latency_histogram;
     /// Returns the recorded times of an event.
     "LATENCY HISTORY event"
     "latency|history" 3 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => latency_history;
@@ -160,6 +160,33 @@ fn latency_history(call: &mut Invocation<'_>) -> PlanResult {
             out.array(2);
             out.integer(at_s.cast_signed());
             out.integer(ms.cast_signed());
+        }
+    })
+}
+
+fn latency_histogram(call: &mut Invocation<'_>) -> PlanResult {
+    call.check_word_limit()?;
+    let mut commands = call.node.command_statistics();
+    // The name of a command also stands for its subcommands.
+    let is_named = |name: &str| {
+        let parent = name.split('|').next().unwrap_or(name);
+        call.len() == 2 || (2..call.len()).any(|i| call.is(i, name) || call.is(i, parent))
+    };
+    commands.retain(|command| !command.histogram.is_empty() && is_named(command.name));
+    call.reply(|out| {
+        out.map(commands.len());
+        for command in &commands {
+            let timed_calls = command.histogram.last().map_or(0, |&(_, count)| count);
+            out.bulk(command.name);
+            out.map(2);
+            out.bulk("calls");
+            out.integer(timed_calls.cast_signed());
+            out.bulk("histogram_usec");
+            out.map(command.histogram.len());
+            for (bound, count) in &command.histogram {
+                out.integer(bound.cast_signed());
+                out.integer(count.cast_signed());
+            }
         }
     })
 }

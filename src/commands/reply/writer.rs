@@ -40,6 +40,16 @@ impl Dialect {
         }
     }
 
+    /// Returns the text of a reply in this dialect, if the reply is an error.
+    #[inline]
+    pub fn error_in(self, mut reply: &[u8]) -> Option<&[u8]> {
+        if self != Self::Tokens {
+            return reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end);
+        }
+        let Some(Token::Error(text)) = Token::take(&mut reply) else { return None };
+        Some(text.as_bytes())
+    }
+
     /// Returns the reply `OK`.
     pub fn ok(self) -> Bytes {
         self.status("+OK\r\n")

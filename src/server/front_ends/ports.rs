@@ -49,6 +49,8 @@ impl ClientPorts {
         let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
         let port = address::port_of(&config.advertise);
         let mut frontends = Frontend::for_each(sockets, limits, port);
+        let dir = config.data_dir.clone();
+        frontends[0].shared().disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
         // With one thread for passwords, more front ends don't make guessing faster.
         let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
         let shared = Arc::clone(frontends[0].shared());

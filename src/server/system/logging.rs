@@ -53,7 +53,10 @@ pub fn start(level: LevelFilter, path: Option<PathBuf>) -> io::Result<()> {
     let output = open(path.as_deref())?;
     std::thread::Builder::new().name("log".to_owned()).spawn(|| write_lines(output, path))?;
     let target = Target::Pipe(Box::new(ToQueue { since: Instant::now(), waited: Duration::ZERO }));
-    env_logger::Builder::new().filter_level(level).format_target(false).target(target).init();
+    // The logger takes every message, so that CONFIG SET has to change only the level of `log`.
+    let mut logger = env_logger::Builder::new();
+    logger.filter_level(LevelFilter::Trace).format_target(false).target(target).init();
+    log::set_max_level(level);
     Ok(())
 }
 

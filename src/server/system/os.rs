@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -11,6 +12,7 @@ use rand::TryRng;
 use rand::rngs::SysRng;
 use socket2::SockRef;
 
+use crate::frontend::DiskSpace;
 use crate::group::Now;
 use crate::raft::Time;
 use crate::server::disk::discard::discard;
@@ -88,6 +90,20 @@ pub fn resident_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
     let size = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+/// The room on the file system of a directory. `None` if the system doesn't tell.
+#[cfg(target_os = "linux")]
+pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
+    let system = rustix::fs::statvfs(dir).ok()?;
+    let bytes = |blocks: u64| blocks.saturating_mul(system.f_frsize);
+    Some(DiskSpace { free_bytes: bytes(system.f_bavail), size_bytes: bytes(system.f_blocks) })
+}
+
+/// Other systems aren't asked.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn disk_space(_: &Path) -> Option<DiskSpace> {
+    None
 }
 
 /// The processor time of this process in its own code, and in the kernel.

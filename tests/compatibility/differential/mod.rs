@@ -11,6 +11,7 @@ mod acl;
 mod declared;
 mod notifications;
 mod scripts;
+mod statistics;
 mod stream;
 pub mod values;
 

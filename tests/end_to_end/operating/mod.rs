@@ -3,3 +3,4 @@
 mod logs;
 mod operators;
 pub mod start;
+mod statistics;

@@ -14,7 +14,7 @@ fn wire(node: &Node) -> RespClient {
 }
 
 /// Sends a command whose arguments contain no spaces, and returns the reply as text.
-fn ask(wire: &mut RespClient, words: &str) -> String {
+pub fn ask(wire: &mut RespClient, words: &str) -> String {
     wire.ask(&words.split(' ').collect::<Vec<_>>()).text().replace("\\'", "'")
 }
 

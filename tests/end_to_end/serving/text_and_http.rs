@@ -15,7 +15,7 @@ pub fn assert_reply(wire: &mut Wire, line: &str, reply: &str) {
 pub struct Response {
     pub status: u16,
     head: String,
-    body: String,
+    pub body: String,
 }
 
 impl Response {
