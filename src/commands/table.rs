@@ -12,7 +12,7 @@ use super::connection::{clients, settings, subscriptions, tracking};
 use super::node::{acl, cluster, config, info, sentinel, server, slow};
 use super::plan::{Invocation, PlanResult, Spec, execute};
 use super::reply::format::Format;
-use super::unknown::unknown_command;
+use super::unknown::{unknown_command, unknown_subcommand};
 use super::{describe, keys, strings, transaction};
 use crate::format;
 use crate::request::operation;
@@ -186,10 +186,7 @@ pub fn look_up(words: &Words) -> Result<&'static Spec, CommandError> {
         Ok(spec) if spec.fits(words.len()) => Ok(spec),
         Ok(spec) => Err(wrong_arity(spec.name)),
         Err(Unknown::Command) => Err(unknown_command(words)),
-        Err(Unknown::Subcommand(command)) => {
-            let (word, command) = (words.shown(1), command.name.to_uppercase());
-            Err(format!("ERR unknown subcommand '{word}'. Try {command} HELP.").into())
-        }
+        Err(Unknown::Subcommand(command)) => Err(unknown_subcommand(command.name, words)),
     }
 }
 

@@ -1,21 +1,73 @@
-//! The error for a command that this node doesn't have.
+//! The errors for the commands that this node doesn't have, with what to use in their place.
 
 use crate::request::syntax::CommandError;
 use crate::types::Words;
 
-/// The commands and subcommands that only Redis has, without those of modules.
-const MISSING_COMMANDS: &str = "\
-    asking cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|count-failure-reports \
-    cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget \
-    cluster|links cluster|meet cluster|myshardid cluster|replicas cluster|replicate cluster|reset \
-    cluster|saveconfig cluster|set-config-epoch cluster|setslot cluster|slaves failover \
-    latency|graph migrate module|load module|loadex module|unload psync replconf replicaof \
-    restore-asking script|debug shutdown slaveof swapdb sync pfdebug pfselftest xackdel xdelex";
+/// The commands and subcommands that only Redis has, without those of modules, and the advice for
+/// a client that sends one.
+const MISSING_COMMANDS: [(&str, &str); 14] = [
+    (
+        "sync psync replconf",
+        "raftcache has no replicas of Redis: `cachecli export` writes an RDB file, and `cachecli \
+         backup` a backup",
+    ),
+    (
+        "replicaof slaveof",
+        "start a node with --join to add it, or copy and follow a Redis with `cachecli import`",
+    ),
+    ("failover cluster|failover", "`cachecli transfer` hands leadership to another node"),
+    ("shutdown", "send the process SIGTERM; `cachecli can-stop` tells whether that is safe"),
+    ("migrate restore-asking", "use DUMP and RESTORE, or `cachecli import` and `cachecli export`"),
+    ("swapdb", "use RENAME or MOVE in a transaction"),
+    (
+        "asking cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|delslots \
+         cluster|delslotsrange cluster|flushslots cluster|saveconfig cluster|set-config-epoch \
+         cluster|setslot",
+        "slots move by themselves when `cachecli shards` adds or removes a shard",
+    ),
+    (
+        "cluster|forget cluster|meet cluster|replicate cluster|reset",
+        "use `cachecli join` and `cachecli leave` for nodes, and `cachecli shards` for shards",
+    ),
+    (
+        "cluster|count-failure-reports cluster|links cluster|myshardid cluster|replicas \
+         cluster|slaves",
+        "use `cachecli status`, or CLUSTER SHARDS at the port of --listen-cluster",
+    ),
+    ("module|load module|loadex module|unload", NO_MODULES),
+    ("latency|graph", "use LATENCY HISTORY"),
+    ("script|debug", "use redis.log in the script, with CONFIG SET loglevel debug"),
+    ("pfdebug pfselftest", "it tests the internals of Redis; use PFCOUNT to see a count"),
+    ("xackdel xdelex", "use XACK and XDEL in a transaction"),
+];
+
+const NO_MODULES: &str = "raftcache has no modules: use its own types, or FUNCTION LOAD for Lua";
+
+/// Returns the advice for a command that only Redis has. A subcommand is named like `script|debug`.
+fn advice_for(name: &str) -> Option<&'static str> {
+    let has_name = |names: &str| names.split(' ').any(|known| known == name);
+    MISSING_COMMANDS.iter().find(|(names, _)| has_name(names)).map(|(_, advice)| *advice)
+}
 
 /// Whether only Redis has this command, or the command that this subcommand belongs to.
 pub fn is_only_in_redis(name: &str) -> bool {
     let parent = name.split('|').next().unwrap_or_default();
-    MISSING_COMMANDS.split(' ').any(|known| known == name || known == parent)
+    advice_for(name).is_some() || advice_for(parent).is_some()
+}
+
+/// Returns the error of Redis for an unknown subcommand of this command.
+pub fn unknown_subcommand(command: &str, words: &Words) -> CommandError {
+    let word = words.shown(1);
+    let error = format!("ERR unknown subcommand '{word}'. Try {} HELP.", command.to_uppercase());
+    with_advice(error, advice_for(&format!("{command}|{}", word.to_ascii_lowercase())))
+}
+
+/// The words of Redis come first, because clients look for them.
+fn with_advice(error: String, advice: Option<&str>) -> CommandError {
+    match advice {
+        Some(advice) => format!("{} ({advice})", error.trim_end()).into(),
+        None => error.into(),
+    }
 }
 
 /// Returns the error of Redis for an unknown command, which shows the first arguments.
@@ -32,5 +84,10 @@ pub fn unknown_command(words: &Words) -> CommandError {
         arguments += &format!("'{}' ", shown(&words[i], room));
     }
     let name = shown(&words[0], SHOWN_BYTES);
-    format!("ERR unknown command '{name}', with args beginning with: {arguments}").into()
+    let error = format!("ERR unknown command '{name}', with args beginning with: {arguments}");
+    // Modules name their commands like JSON.SET.
+    let is_of_module = name.split_once('.').is_some_and(|(module, command)| {
+        [module, command].iter().all(|part| part.starts_with(char::is_alphabetic))
+    });
+    with_advice(error, if is_of_module { Some(NO_MODULES) } else { advice_for(&words.name()) })
 }

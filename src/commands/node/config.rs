@@ -5,9 +5,11 @@
 
 use std::time::Duration;
 
+use log::LevelFilter;
+
 use super::redis_settings as settings;
 use crate::acl::Calls;
-use crate::commands::context::node_context::{ClientSettings, NodeContext};
+use crate::commands::context::node_context::{ClientSettings, NodeContext, PERCENTILES};
 use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use crate::encoding::parse_i64;
@@ -63,6 +65,8 @@ fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
         ("election-timeout-ms", node_info.election_timeout.as_millis().to_string()),
         ("io-threads", node_info.io_threads.to_string()),
         ("latency-monitor-threshold", latency.latency_threshold.as_millis().to_string()),
+        ("latency-tracking-info-percentiles", PERCENTILES.map(|it| it.to_string()).join(" ")),
+        ("loglevel", name_of_level(call.node.log_level()).to_owned()),
         ("maxclients", node_info.clients_limit.to_string()),
         ("maxmemory", node_info.memory.bytes.to_string()),
         ("maxmemory-policy", node_info.memory.eviction.name().to_owned()),
@@ -154,6 +158,7 @@ fn check_changes(
         cluster: SettingsChange::default(),
         notified: None,
         tracked_keys: None,
+        log_level: None,
         latency,
         clients,
     };
@@ -166,7 +171,9 @@ fn check_changes(
         }
         let Some((name, old)) = settings.iter().find(|(name, _)| call.is(i, name)) else {
             let what = "Unknown option or number of arguments for CONFIG SET";
-            return Err(format!("ERR {what} - '{word}'").into());
+            let advice = settings::advice_for(&word.to_lowercase());
+            let advice = advice.map(|advice| format!(" ({advice})")).unwrap_or_default();
+            return Err(format!("ERR {what} - '{word}'{advice}").into());
         };
         if *name == SETTING && call.node.node_info().format >= Format::V3 {
             let wrong = || failed("Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.");
@@ -182,8 +189,8 @@ fn check_changes(
         } else if !change(name, &value, &mut changed).map_err(|why| failed(&why))?
             && !call.is(i + 1, old)
         {
-            let way = if *name == "requirepass" { "ACL SETUSER" } else { "the flags of cached" };
-            return Err(set_failed(&word, &format!("can't set immutable config: use {way}")));
+            let advice = settings::advice_for(name).unwrap_or("it is fixed");
+            return Err(set_failed(&word, &format!("can't set immutable config: {advice}")));
         }
     }
     Ok((changed, move |node: &mut dyn NodeContext| {
@@ -193,6 +200,9 @@ fn check_changes(
         if let Some(keys) = changed.tracked_keys {
             node.track(Note::Limit(keys));
         }
+        if let Some(level) = changed.log_level {
+            node.set_log_level(level);
+        }
         if changed.clients != clients {
             node.set_client_settings(changed.clients);
         }
@@ -200,6 +210,21 @@ fn check_changes(
             node.set_latency_settings(changed.latency);
         }
     }))
+}
+
+/// The levels of Redis, which has none for `--log-level error`. `redis.log` has the same.
+const LOG_LEVELS: [(&str, LevelFilter); 6] = [
+    ("debug", LevelFilter::Trace),
+    ("verbose", LevelFilter::Debug),
+    ("notice", LevelFilter::Info),
+    ("warning", LevelFilter::Warn),
+    ("error", LevelFilter::Error),
+    ("nothing", LevelFilter::Off),
+];
+
+fn name_of_level(level: LevelFilter) -> &'static str {
+    let (name, _) = LOG_LEVELS.iter().find(|(_, it)| *it == level).expect("all levels are listed");
+    name
 }
 
 /// The longest value of a setting without effect, and the longest pattern of CONFIG GET.
@@ -214,6 +239,7 @@ struct Changeable {
     cluster: SettingsChange,
     notified: Option<Classes>,
     tracked_keys: Option<usize>,
+    log_level: Option<LevelFilter>,
     latency: LatencySettings,
     clients: ClientSettings,
 }
@@ -255,6 +281,13 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
             latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
         }
         "tracking-table-max-keys" => settings.tracked_keys = Some(number(0, i64::MAX)? as usize),
+        "loglevel" => {
+            let is_named = |(name, _): &&(&str, _)| name.eq_ignore_ascii_case(value);
+            let names = || LOG_LEVELS.map(|(name, _)| name).join(", ");
+            let wrong = || format!("argument(s) must be one of the following: {}", names());
+            let (_, level) = LOG_LEVELS.iter().find(is_named).ok_or_else(wrong)?;
+            settings.log_level = Some(*level);
+        }
         "timeout" => clients.idle_timeout_s = number(0, i32::MAX.into())? as u32,
         "client-output-buffer-limit" => set_output_limit(value, clients)?,
         _ => return Ok(false),

@@ -1,5 +1,6 @@
 //! What an operator types and reads: the start of a node, its log, and `cachecli`.
 
+mod advice;
 mod logs;
 mod operators;
 pub mod start;
