@@ -28,6 +28,10 @@ PROTOBUF   = $(shell ls "$$(dirname "$$(command -v protoc)")/../include/google/p
 # The tests that need speed share one build. Unless a mutant is chosen, no rule is broken.
 OPTIMIZED = $(CARGO) test --locked --profile sim --features mutants
 SIM       = $(OPTIMIZED) --test sim
+# Tests use the allocator of the system. In `cached`, mimalloc would hide faults from valgrind.
+VALGRIND  = valgrind --quiet --error-exitcode=1 --exit-on-first-error=yes --leak-check=full \
+            --show-leak-kinds=definite --errors-for-leak-kinds=definite
+MEMCHECK  = $(CARGO) test --locked --config "target.'cfg(all())'.runner = '$(VALGRIND)'"
 # The commit of the release that this version has to run beside, and where its build is kept.
 RELEASE   = f89a6c44
 RELEASED  = $(abspath $(TARGET))/released/$(RELEASE)
@@ -38,7 +42,7 @@ ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($
 
 .PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
         clean clean-data check lint fix bench bench-build instructions sim mutants soak clients upgrades \
-        verify
+        memcheck verify
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -96,6 +100,18 @@ sim: ## simulate SEEDS clusters with faults, and SHARD_SEEDS with shards; SEED=7
 mutants: ## break every rule on purpose, one at a time, and check that a test notices
 	$(SIM) every_mutant -- --nocapture --test-threads=1
 
+# The unit tests run Lua on the stack of their thread. In the three replica tests, scripts pause on
+# a stack of their own, wait for commands, and are dropped with their leader.
+memcheck: ## run the tests of Lua under valgrind, which finds invalid accesses and leaks
+ifeq ($(shell command -v valgrind),)
+	@echo 'The memory check did not run, because valgrind is not installed. On Debian: apt install valgrind'
+	@test "$$CI" != true
+else
+	$(MEMCHECK) --lib -- --test-threads=1 lua::
+	$(MEMCHECK) --test replicas -- --test-threads=1 scripts::no_write_comes_between \
+		scripts::a_script_waits scripts::a_forwarded_script
+endif
+
 # The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
 soak: PROFILE = release
 soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1
@@ -117,6 +133,7 @@ check: lint test ## check format, lints, documentation and tests; changes no fil
 verify: ## run the long checks that .ci/run leaves out
 	$(MAKE) sim SEEDS=2000 SHARD_SEEDS=5000
 	$(MAKE) mutants
+	$(MAKE) memcheck
 	$(MAKE) soak MINUTES=5 SHARDS=1
 	FUZZ_SECONDS=60 $(CARGO) test --locked --lib types::rdb
 	$(OPTIMIZED) --test end_to_end the_longest_commands_cause_no_election -- --ignored
