@@ -33,6 +33,7 @@ pub fn one_line(text: &[u8]) -> String {
 /// The string at an index, which has to stay there while the result is used.
 pub unsafe fn string_at<'a>(state: *mut lua_State, index: c_int) -> &'a [u8] {
     let mut length = 0;
+    // SAFETY: Lua returns null, or a string of this length, which the caller keeps on the stack.
     unsafe {
         let start = ffi::lua_tolstring(state, index, &mut length);
         if start.is_null() { &[] } else { std::slice::from_raw_parts(start.cast(), length) }
@@ -40,11 +41,13 @@ pub unsafe fn string_at<'a>(state: *mut lua_State, index: c_int) -> &'a [u8] {
 }
 
 pub unsafe fn push_string(state: *mut lua_State, bytes: &[u8]) {
+    // SAFETY: The caller follows the rules of this module, and Lua copies the bytes.
     unsafe { ffi::lua_pushlstring(state, bytes.as_ptr().cast(), bytes.len()) };
 }
 
 /// Pushes a field of the table on top, if it has this type. No metamethod runs.
 pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> bool {
+    // SAFETY: The caller follows the rules of this module, and has a table on top of the stack.
     unsafe {
         push_string(state, name.to_bytes());
         let is_found = ffi::lua_rawget(state, -2) == kind;
@@ -55,6 +58,8 @@ pub unsafe fn push_field(state: *mut lua_State, name: &CStr, kind: c_int) -> boo
 
 /// Pushes a list of words.
 pub unsafe fn push_words(state: *mut lua_State, words: &Words, positions: Range<usize>) {
+    // SAFETY: The caller follows the rules of this module. An error passes no value with a
+    // destructor.
     unsafe {
         ffi::lua_createtable(state, positions.len() as c_int, 0);
         for (i, index) in positions.zip(1..) {
@@ -70,6 +75,8 @@ pub unsafe fn push_words(state: *mut lua_State, words: &Words, positions: Range<
 /// Returns the arguments of the running function as a command. This raises no error.
 pub unsafe fn to_words(state: *mut lua_State) -> Result<Words, &'static str> {
     let mut words = SmallVec::<[Cow<[u8]>; 8]>::new();
+    // SAFETY: The arguments stay on the stack, and nothing here raises an error while `words`
+    // lives.
     unsafe {
         for i in 1..=ffi::lua_gettop(state) {
             words.push(match ffi::lua_type(state, i) {
@@ -91,6 +98,8 @@ pub unsafe fn to_words(state: *mut lua_State) -> Result<Words, &'static str> {
 
 /// Pushes the reply of a command, which is packed if it has elements.
 pub unsafe fn push_reply(state: *mut lua_State, reply: &Value) {
+    // SAFETY: The caller follows the rules of this module. The first call makes room for the
+    // deepest value.
     unsafe {
         ffi::luaL_checkstack(state, SLOTS, std::ptr::null());
         match reply {
@@ -101,11 +110,13 @@ pub unsafe fn push_reply(state: *mut lua_State, reply: &Value) {
 }
 
 unsafe fn push_packed(state: *mut lua_State, rest: &mut &[u8]) {
+    // SAFETY: `push_reply` has made room on the stack.
     unsafe { push_token(state, Token::take(rest).unwrap_or(Token::Null), rest) }
 }
 
 /// Pushes a value whose elements, if it has any, are at the front of `rest`.
 unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
+    // SAFETY: `push_reply` has made room on the stack, and a token has no destructor.
     unsafe {
         let guard = Guard::of(state);
         let resp3 = guard.mode.get().resp3;
@@ -155,6 +166,7 @@ unsafe fn push_token(state: *mut lua_State, token: Token, rest: &mut &[u8]) {
 
 /// Pops the result of a script, and appends its encoding as a value of this level.
 pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
+    // SAFETY: The caller follows the rules of this module. A string is copied before it is popped.
     unsafe {
         let (guard, top) = (Guard::of(state), ffi::lua_gettop(state));
         match ffi::lua_type(state, -1) {
@@ -181,6 +193,8 @@ pub unsafe fn pop_reply(state: *mut lua_State, out: &mut Vec<u8>, level: usize) 
 }
 
 unsafe fn encode_table(state: *mut lua_State, out: &mut Vec<u8>, level: usize) {
+    // SAFETY: `pop_reply` has a table on top of the stack, and the first call makes room. No text
+    // that this function owns is alive during a call that can raise an error.
     unsafe {
         ffi::luaL_checkstack(state, 4, std::ptr::null());
         Guard::of(state).tick();

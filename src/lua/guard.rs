@@ -133,6 +133,7 @@ impl Guard {
     /// The state is a thread of a [`Guarded`], which outlives the result.
     pub unsafe fn of<'a>(state: *mut lua_State) -> &'a Self {
         let mut guard = null_mut();
+        // SAFETY: The argument of a guarded state's allocator is its guard.
         unsafe {
             ffi::lua_getallocf(state, &mut guard);
             &*guard.cast()
@@ -176,11 +177,13 @@ impl Guard {
 
 /// Sets the number of instructions between two hooks. A new coroutine inherits it.
 pub unsafe fn set_interval(state: *mut lua_State, instructions: c_int) {
+    // SAFETY: The caller passes a thread of a guarded state, which is what the hook needs.
     unsafe { ffi::lua_sethook(state, Some(hook), ffi::LUA_MASKCOUNT, instructions) };
 }
 
 /// Leaves the running function after the script was stopped.
 pub unsafe fn unwind(state: *mut lua_State) -> ! {
+    // SAFETY: The caller is in a protected call, and owns no value with a destructor.
     unsafe {
         ffi::lua_pushnil(state);
         ffi::lua_error(state)
@@ -188,6 +191,7 @@ pub unsafe fn unwind(state: *mut lua_State) -> ! {
 }
 
 unsafe extern "C-unwind" fn hook(state: *mut lua_State, _: *mut ffi::lua_Debug) {
+    // SAFETY: Only guarded states get this hook, and it owns no value with a destructor.
     unsafe {
         let guard = Guard::of(state);
         if !guard.tick() {
@@ -206,6 +210,8 @@ unsafe extern "C" fn allocate(
     old: usize,
     new: usize,
 ) -> *mut c_void {
+    // SAFETY: `Guarded::new` has set the guard as the argument, and `drop` removes the allocator
+    // first.
     let guard: &Guard = unsafe { &*guard.cast() };
     guard.step();
     let used = (guard.used_bytes.get() - old).saturating_add(new);
@@ -219,6 +225,8 @@ unsafe extern "C" fn allocate(
         return null_mut();
     }
     guard.used_bytes.set(used);
+    // SAFETY: A hook may be set at any time. The inner allocator gets its own argument, and the
+    // block and the sizes from Lua.
     unsafe {
         if old.max(new) >= LARGE_BYTES {
             let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
@@ -238,6 +246,8 @@ unsafe extern "C-unwind" fn read(
     rest: *mut c_void,
     length: *mut usize,
 ) -> *const c_char {
+    // SAFETY: `compile` passes a pointer to its slice, which outlives `lua_load`. Lua passes a
+    // valid place for the length.
     unsafe {
         let rest: &mut &[u8] = &mut *rest.cast();
         *length = if Guard::of(state).tick() { rest.len().min(64) } else { 0 };

@@ -83,6 +83,8 @@ unsafe fn command(
     raises: bool,
     run: fn(&dyn Host, Words, Mode) -> std::result::Result<Value, Stop>,
 ) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state. The guard owns the reply while an error can
+    // be raised, and nothing replaces it during `push_reply`.
     unsafe {
         let guard = Guard::of(state);
         guard.tick();
@@ -99,15 +101,18 @@ unsafe fn command(
 }
 
 unsafe extern "C-unwind" fn call<const RAISES: bool>(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
     unsafe { command(state, RAISES, |host, words, mode| host.call(words, mode)) }
 }
 
 unsafe extern "C-unwind" fn may_run(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state, and the closure owns nothing.
     unsafe { command(state, true, |host, words, _| host.may_run(words)) }
 }
 
 /// Calls an upvalue with all arguments.
 unsafe extern "C-unwind" fn forward<const UPVALUE: c_int>(state: *mut lua_State) -> c_int {
+    // SAFETY: A C function has room on the stack for one more value, and this one owns nothing.
     unsafe {
         ffi::lua_pushvalue(state, lua_upvalueindex(UPVALUE));
         ffi::lua_insert(state, 1);
@@ -118,6 +123,7 @@ unsafe extern "C-unwind" fn forward<const UPVALUE: c_int>(state: *mut lua_State)
 
 /// `framed(f)` is `f` as a C function, so a tail call keeps the caller's line for an error.
 unsafe extern "C-unwind" fn framed(state: *mut lua_State) -> c_int {
+    // SAFETY: Only `sandbox.lua` calls this, with the one value that becomes the upvalue.
     unsafe { ffi::lua_pushcclosure(state, forward::<1>, 1) };
     1
 }
@@ -126,6 +132,8 @@ unsafe extern "C-unwind" fn framed(state: *mut lua_State) -> c_int {
 /// But if its first argument is in the set, it is the special function.
 unsafe extern "C-unwind" fn diverted(state: *mut lua_State) -> c_int {
     unsafe extern "C-unwind" fn choose(state: *mut lua_State) -> c_int {
+        // SAFETY: The third upvalue is a table. The stock function uses at most the first one, so
+        // it can run in this frame.
         unsafe {
             ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
             ffi::lua_pushvalue(state, 1);
@@ -135,24 +143,29 @@ unsafe extern "C-unwind" fn diverted(state: *mut lua_State) -> c_int {
             stock.filter(|_| is_plain).unwrap_or(forward::<4>)(state)
         }
     }
+    // SAFETY: Only `sandbox.lua` calls this, with the four values that become the upvalues.
     unsafe { ffi::lua_pushcclosure(state, choose, 4) };
     1
 }
 
 /// Makes the hook run at every instruction for the rest of the script.
 unsafe extern "C-unwind" fn watch(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state.
     unsafe { set_interval(state, 1) };
     0
 }
 
 /// Stops the script for lack of memory.
 unsafe extern "C-unwind" fn exhaust(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state.
     unsafe { Guard::of(state) }.halt(NO_MEMORY);
     0
 }
 
 /// The handler for uncaught errors. It notes the innermost line of the script's own text.
 pub unsafe extern "C-unwind" fn note_line(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua passes a thread of a guarded state. Zeros are a valid `lua_Debug`, and `source`
+    // is read only after `lua_getinfo` has set it.
     unsafe {
         let mut frame: ffi::lua_Debug = std::mem::zeroed();
         let is_found = (1..16).any(|level| {

@@ -108,6 +108,7 @@ impl Sandbox {
             set_globals();
             ffi::lua_settop(state, 0);
         };
+        // SAFETY: The closure leaves the stack empty, and an error in it skips no destructor.
         unsafe { self.state.lua.exec_raw::<()>((), run) }?;
         match (failure, self.guard().error_line.take(), Token::take(&mut &reply[..])) {
             (Some(text), Some(line), _) => {
@@ -129,6 +130,8 @@ fn or_error<T>(result: Either<T, LuaString>, context: &str) -> Result<T> {
 
 /// Makes the text for the uncaught error on top of the stack.
 unsafe fn describe_error(state: *mut ffi::lua_State) -> String {
+    // SAFETY: The caller is in a protected call of a guarded state. The error stays on the stack
+    // while its text is used.
     unsafe {
         let text: &[u8] = match ffi::lua_type(state, -1) {
             ffi::LUA_TTABLE if push_field(state, c"err", LUA_TSTRING) => {

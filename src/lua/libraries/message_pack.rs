@@ -121,14 +121,17 @@ unsafe fn unpack(state: *mut lua_State, limit: i64, offset: i64) -> c_int {
 }
 
 unsafe extern "C-unwind" fn unpack_all(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this as a C function, and it owns no value with a destructor.
     unsafe { unpack(state, 0, 0) }
 }
 
 unsafe extern "C-unwind" fn unpack_one(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this as a C function, and it owns no value with a destructor.
     unsafe { unpack(state, 1, luaL_optnumber(state, 2, 0.0) as i64) }
 }
 
 unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this as a C function, and it owns no value with a destructor.
     unsafe {
         unpack(state, luaL_checknumber(state, 2) as i64, luaL_optnumber(state, 3, 0.0) as i64)
     }
