@@ -34,7 +34,7 @@ pub enum Queued {
     /// The name of the command, and the format of its reply.
     Planned(&'static str, Format),
     /// A command about the node, and the number of answers that it uses. It runs after the others.
-    AtExec(Words, usize),
+    AtExec(Box<Words>, usize),
 }
 
 /// The commands since MULTI.

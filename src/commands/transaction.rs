@@ -147,7 +147,7 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
     let known = |reply| (Vec::new(), Queued::Planned(spec.name, Format::Encoded(reply)));
     let (commands, queued) = if spec.has(Flags::AT_EXEC) {
         let commands = (spec.at_exec)(call);
-        let queued = Queued::AtExec(call.compact(), commands.len());
+        let queued = Queued::AtExec(Box::new(call.compact()), commands.len());
         (commands, queued)
     } else {
         match call.plan() {
@@ -178,7 +178,9 @@ fn queue_without_copy(call: &mut Invocation<'_>) -> PlanResult {
         ));
     }
     let batch = Batch::all(commands);
-    transaction.bytes += batch.size_bytes() + bytes + size_of::<Queued>();
+    // A key or a value shares its memory with all words, also with an option that is overridden.
+    let shared_bytes = if batch.commands.is_empty() { 0 } else { call.words.size_bytes() };
+    transaction.bytes += batch.size_bytes().max(shared_bytes) + bytes + size_of::<Queued>();
     let count = transaction.queued.len() + transaction.commands.len() + batch.commands.len();
     let request_bytes = call.limits.request_bytes;
     if transaction.bytes > request_bytes || count > 2 * MAX_PARTS {

@@ -31,7 +31,7 @@ use crate::protocol::slow_log::{LatencySettings, SlowLog, SlowRequest};
 use crate::protocol::{Decoded, Protocol};
 use crate::request::sentinel::Directory;
 use crate::request::tracking::Note;
-use crate::request::{Availability, Health, Security, Status};
+use crate::request::{Availability, Health, Request, Security, Status};
 use crate::types::Unblock;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -133,6 +133,16 @@ impl Context<'_> {
             if let Decoded::Request(request) = decoded { native::name_of(request) } else { "" };
         self.count_command(name, CommandEvent::Called);
         Label { name, is_native: true }
+    }
+
+    /// Returns the label of a request that continues an earlier one. A conditional write over HTTP
+    /// may begin with a read, and the write then counts under its own name.
+    pub fn label_of_next(&mut self, earlier: Label, request: &Request) -> Label {
+        let name = if earlier.is_native { native::name_of(request) } else { earlier.name };
+        if name != earlier.name {
+            self.count_command(name, CommandEvent::Called);
+        }
+        Label { name, ..earlier }
     }
 
     /// Records how long a request took. `request` is given only if it was slow.

@@ -205,7 +205,7 @@ impl Metrics {
         for (code, count) in self.errors.iter().chain([("ERR", 0)]) {
             errors.get_or_create(&[("code", code.to_owned())]).inc_by(count);
         }
-        let help = "Error replies in all protocols, by the first word that they have in RESP";
+        let help = "Failed commands and logins in all protocols, by the first word of RESP's error";
         registry.register("errors", help, errors);
     }
 

@@ -344,7 +344,8 @@ impl Pipeline {
                         self.output.share(at, value.clone());
                     } else {
                         let next = codec.encode_with(&reply, buffer, cx);
-                        follow_up = next.map(|request| (request, label));
+                        follow_up =
+                            next.map(|request| (cx.label_of_next(label, &request), request));
                     }
                     if follow_up.is_none() && label.is_native {
                         native::count_error(label.name, &reply, cx);
@@ -365,10 +366,10 @@ impl Pipeline {
         cx.spend(took_us, self.output.remaining() - before);
         match follow_up {
             // The wait could take forever, and the connection has to end.
-            Some((Request::AwaitDurable { .. }, _)) if self.is_closing => {}
+            Some((_, Request::AwaitDurable { .. })) if self.is_closing => {}
             // Each step waits in the queue again. KEYS may need thousands, and other clients
             // and nodes would have to wait for all of them.
-            Some((request, label)) => {
+            Some((label, request)) => {
                 self.replies.postpone_pushed();
                 self.submit(request, label, &mut ReadPermit::Denied, cx);
             }

@@ -19,6 +19,11 @@ const LONGEST_MICROS: u64 = 3_600_000_000;
 const MAX_CODES: usize = 128;
 const MAX_CODE_BYTES: usize = 32;
 
+/// The code words of the node's own errors. They are exempt from the limit, so that scripts can't
+/// hide them from an alert.
+const OWN_CODES: &str = "BUSY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MISCONF MOVED NOAUTH NOPERM \
+    NOSCRIPT OOM TRYAGAIN UNKNOWN WRONGPASS WRONGTYPE";
+
 /// The code under which errors count once there are too many different ones.
 const OTHER_CODE: &str = "OTHER";
 
@@ -48,7 +53,8 @@ impl ErrorCounts {
             *known += count;
             return;
         }
-        let code = if self.0.len() < MAX_CODES { code } else { OTHER_CODE };
+        let has_room = self.0.len() < MAX_CODES || OWN_CODES.split(' ').any(|own| own == code);
+        let code = if has_room { code } else { OTHER_CODE };
         *self.0.entry(code.to_owned()).or_default() += count;
     }
 
@@ -219,5 +225,7 @@ mod tests {
         (0..1000).for_each(|number| errors.count(format!("E{number} text").as_bytes()));
         assert_eq!(errors.iter().count(), MAX_CODES + 1);
         assert_eq!(errors.iter().map(|(_, count)| count).sum::<u64>(), 1006);
+        errors.count(b"BUSY retry later");
+        assert!(errors.iter().any(|counted| counted == ("BUSY", 1)));
     }
 }

@@ -111,7 +111,7 @@ impl Caller {
     /// Takes all steps of a plan.
     fn execute(&self, spec: &'static Spec, plan: PlanResult) -> Result<Value, Stop> {
         let mut step = match plan {
-            Err(text) => return error(text),
+            Err(error) => return Ok(value_of(Dialect::Tokens.encode(|out| out.error(&error.0)))),
             Ok(Plan::Reply(tokens)) => return Ok(value_of(tokens)),
             Ok(Plan::Execute(commands, format)) => {
                 Some((batch_request(commands, Consistency::Stale), Continuation::Write(format)))

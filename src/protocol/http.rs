@@ -41,7 +41,7 @@ pub use access::HttpSettings;
 pub use json::result as result_json;
 
 use super::calls::Caller;
-use super::node_context::NodeContext;
+use super::node_context::{CommandEvent, NodeContext};
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
 use crate::acl::Calls;
 use crate::request::{Reply, Request};
@@ -174,6 +174,8 @@ impl HttpCodec {
             let route = match (!self.is_public).then(|| access::log_in(&head, node)) {
                 Some(Poll::Pending) => return Ok(None),
                 Some(Poll::Ready(Err(why))) => {
+                    let error = why.kind().with_word(&why.to_string());
+                    node.count_command("", CommandEvent::Rejected(error.as_bytes()));
                     Err(access::refusal(&head, why.kind(), &why.to_string()))
                 }
                 _ => Route::find(&head, &self.limits),

@@ -163,6 +163,9 @@ fn check_name(name: &[u8], what: &str) -> Result<(), CommandError> {
 
 /// The number of words of HELLO before any that may be a password.
 fn words_before_login(words: &Words) -> usize {
+    if words.get(1).and_then(parse_i64).is_none() {
+        return 1;
+    }
     2 + usize::from(words.is(2, "AUTH"))
 }
 

@@ -607,6 +607,16 @@ fn the_size_of_a_transaction_is_limited() {
     assert!(reply_of(&mut codec, &["EXEC"]).starts_with("-EXECABORT"));
 }
 
+#[test]
+fn a_transaction_counts_the_words_that_its_keys_keep_in_memory() {
+    let limits = Limits { request_bytes: 10_000, ..Limits::default() };
+    let mut codec = RespCodec::new(limits, 1, 1);
+    decode_all(&mut codec, &command_bytes(&["MULTI"]));
+    let words = ["SET", "k", "v", "EX", &"0".repeat(1000), "EX", "10"];
+    let refused = (0..20).find(|_| reply_of(&mut codec, &words) != "+QUEUED\r\n");
+    assert!(refused.is_some_and(|count| count < 10), "{refused:?}");
+}
+
 /// The texts are those of Redis 7.0. The one for a long value also names the limit.
 #[test]
 fn protocol_errors_have_the_texts_of_redis() {

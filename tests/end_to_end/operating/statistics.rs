@@ -68,6 +68,7 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     exchange(node, "POST /v1/commands/strlen/key HTTP/1.0\r\n\r\n");
     exchange(node, "POST /v1/commands/acl/setuser/app/%3esecret HTTP/1.0\r\n\r\n");
     assert_eq!(get(node, "/v1/keys/none").status, 404);
+    ask(operator, "HELLO secret");
 
     let slow = ask(operator, "SLOWLOG GET -1");
     for words in [
@@ -80,6 +81,7 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     ] {
         assert!(slow.contains(&format!("*[{words}]")), "no {words} in {slow}");
     }
+    assert!(!slow.contains("secret"), "{slow}");
     let info = ask(operator, "INFO commandstats errorstats");
     for (name, calls, failed) in [("get", 2, 1), ("hget", 1, 1), ("del", 1, 0), ("strlen", 1, 0)] {
         let line = format!("cmdstat_{name}:calls={calls},");
@@ -97,4 +99,19 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     if cfg!(target_os = "linux") {
         assert!((1.0..metric("disk_size_bytes")).contains(&metric("disk_free_bytes")));
     }
+}
+
+#[test]
+fn http_counts_a_refused_login_and_the_write_behind_a_condition() {
+    let cluster = Cluster::one(&[]);
+    let node = &cluster.nodes[0];
+    let operator = &mut RespClient::to(&node.address);
+    ask(operator, "ACL SETUSER app on >secret");
+    ask(operator, "CONFIG RESETSTAT");
+    exchange(node, "PUT /v1/keys/k HTTP/1.0\r\nIf-None-Match: \"5\"\r\nContent-Length: 1\r\n\r\nv");
+    // The credentials are app:wrong.
+    exchange(node, "GET /v1/keys/k HTTP/1.0\r\nAuthorization: Basic YXBwOndyb25n\r\n\r\n");
+    let info = ask(operator, "INFO commandstats errorstats");
+    assert_eq!(number_after(&info, &["cmdstat_set:calls="]), 1.0);
+    assert_eq!(number_after(&info, &["errorstat_WRONGPASS:count="]), 1.0);
 }
