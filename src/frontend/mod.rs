@@ -47,6 +47,7 @@
 //! | `monitors` | implements MONITOR |
 //! | `shared` | holds what the front ends of a node share |
 //! | `context` | answers what codecs ask about the node, for INFO, CLIENT LIST and SLOWLOG |
+//! | `counting` | records requests in the statistics and the slow log |
 //! | `revocation` | finds the connections that lose their pushes when the users change |
 //! | `codecs` | creates the codec of a connection |
 //! | `pipeline` | turns the bytes of a client into requests, and replies into bytes |
@@ -61,6 +62,7 @@ mod codecs;
 mod common;
 mod connection;
 mod context;
+mod counting;
 mod encryption;
 mod excess;
 mod gate;

@@ -69,7 +69,7 @@ impl Interpreter {
             Script::EvalSha if words[1].len() != size_of::<Digest>() => refuse(NO_SCRIPT),
             Script::EvalSha => self.eval(call, None),
             Script::Fcall => self.fcall(call),
-            Script::LoadScript => {
+            Script::LoadText => {
                 let digest = self.digest(&words[2])?;
                 self.compile_script(&digest, Some(&words[2]))?;
                 self.own(&[b"_putscript", &digest, &words[2], b"load"])?;

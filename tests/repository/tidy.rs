@@ -110,12 +110,12 @@ const FOLDERS: [(&str, &str); 7] = [
     (
         "frontend",
         "limits statistics metrics pause worker listener sockets output refusal replies gate host client common \
-         monitors shared context revocation codecs pipeline encryption excess connection rounds",
+         monitors named_clients shared context counting revocation codecs pipeline encryption excess connection rounds",
     ),
     (
         "commands",
         "context/limits context/protocol context/slow_log context/statistics \
-         context/node_context context/denial_log \
+         context/client_info context/denial_log context/node_context \
          reply/writer reply/lcs reply/format pending_commands unknown syntax \
          before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
          strings keys transaction rights \
@@ -307,7 +307,7 @@ const COMPARISONS: [&str; 10] = [
     "name.starts_with(",
     "name.ends_with(",
     "name.contains(",
-    "name, \"",
+    ".name, \"",
     "command ==",
     "command !=",
     ".is(0,",
@@ -330,7 +330,7 @@ fn compared_names(code: &str) -> Vec<String> {
         let indent = line.len() - line.trim_start().len();
         end_of_match = end_of_match.filter(|&end| indent > end);
         let is_arm = end_of_match == Some(indent.saturating_sub(4));
-        let is_format = line.contains("format!(") || line.contains("bulks(");
+        let is_format = ["format!(", "json!(", "bulks("].iter().any(|it| line.contains(it));
         if is_arm || (!is_format && COMPARISONS.iter().any(|it| line.contains(it))) {
             let pattern = line.split("=>").next().filter(|_| is_arm).unwrap_or(line);
             found.extend(pattern.split('"').skip(1).step_by(2).map(str::to_owned));

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::node_context::ClientInfo;
+use super::client_info::ClientInfo;
 use crate::acl::Denial;
 
 /// The number of entries that are kept, as in Redis.

@@ -1,5 +1,6 @@
 //! What a session is given: its limits, and its view of the node. `protocol` exports all of it.
 
+mod client_info;
 pub mod denial_log;
 pub mod limits;
 pub mod node_context;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use log::LevelFilter;
 use parking_lot::{Mutex, MutexGuard};
 
+pub use super::client_info::{Buffers, ClientDescription, ClientInfo};
 use super::denial_log::LoggedDenial;
 use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
@@ -141,17 +142,6 @@ pub struct ClientSettings {
     pub output_limit_bytes: usize,
 }
 
-/// The memory that a connection takes, in bytes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Buffers {
-    /// Requests that aren't decoded yet.
-    pub input_bytes: usize,
-    /// Replies that aren't sent yet.
-    pub output_bytes: usize,
-    /// Both, and the commands that wait, such as those of a transaction.
-    pub total_bytes: usize,
-}
-
 /// A CLIENT PAUSE: requests of clients wait until it ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Pause {
@@ -159,67 +149,6 @@ pub struct Pause {
     pub length: Duration,
     /// Whether reads are served meanwhile.
     pub writes_only: bool,
-}
-
-/// One client, as CLIENT LIST shows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientInfo {
-    /// The number of its connection.
-    pub id: u64,
-    /// The address of the client.
-    pub address: String,
-    /// The address of the node that it connected to.
-    pub local_address: String,
-    /// The file descriptor of its socket.
-    pub descriptor: i32,
-    /// The memory that its connection takes.
-    pub buffers: Buffers,
-    /// Seconds since it connected.
-    pub age_s: u64,
-    /// Seconds since it last sent something.
-    pub idle_s: u64,
-    /// Whether it waits for the reply to a blocking command.
-    pub is_blocked: bool,
-    /// Name of its last command, empty before the first.
-    pub command: &'static str,
-    /// Whether it has sent MONITOR.
-    pub is_monitor: bool,
-    /// The name of its user.
-    pub user: String,
-    /// Name, library and state of the client.
-    pub description: ClientDescription,
-}
-
-/// What a client tells about itself, and the state of its connection.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ClientDescription {
-    /// The name of the client, empty if it has none.
-    pub name: String,
-    /// The name of its library.
-    pub library: String,
-    /// The version of its library.
-    pub library_version: String,
-    /// The selected database.
-    pub db: u8,
-    /// The version of RESP that it speaks, 0 for other protocols.
-    pub resp: u8,
-    /// Number of commands queued since MULTI. `None` outside of a transaction.
-    pub queued: Option<usize>,
-    /// The memory that these commands take, in bytes.
-    pub queued_bytes: usize,
-    /// Number of keys that it watches.
-    pub watched: usize,
-    /// With CLIENT TRACKING, the connection to which it redirects, or else 0.
-    pub redirect: Option<u64>,
-    /// The numbers of its channels, patterns and shard channels.
-    pub subscriptions: [usize; 3],
-}
-
-impl ClientDescription {
-    /// Whether the client has any subscription.
-    pub fn is_subscriber(&self) -> bool {
-        self.subscriptions != [0; 3]
-    }
 }
 
 /// Whether a request or a login is accepted. If that is pending, the codec keeps the request, and

@@ -287,7 +287,7 @@ fn a_command_is_found_whatever_the_previous_one_was() {
 
 #[test]
 fn an_unknown_command_gets_the_error_of_redis() {
-    for (words, rest) in [(&["NONSENSE", "k"][..], "'k' "), (&["SWAPDB"], "")] {
+    for (words, rest) in [(&["NONSENSE", "k"][..], "'k' "), (&["NONSENSE"], "")] {
         let text = format!("-ERR unknown command '{}', with args beginning with: ", words[0]);
         assert_eq!(reply_of(&mut codec(), words), format!("{text}{rest}\r\n"));
     }

@@ -2,6 +2,7 @@
 
 use crate::request::{Batch, Command};
 use crate::slots::slot_of;
+use crate::types::Route;
 use crate::types::base::key::HIDDEN;
 
 /// The data that a command needs.
@@ -63,8 +64,7 @@ impl Place {
                 }
                 Command::Call(call) if call.reads_other_keys() => see(whole(call.db())),
                 Command::Call(call) => {
-                    let name = call.declaration().name;
-                    if name.starts_with("function|") || name.starts_with("pubsub|") {
+                    if matches!(call.definition().route, Route::First | Route::EveryShard) {
                         see(Self::First);
                     }
                 }

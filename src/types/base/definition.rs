@@ -31,7 +31,7 @@ pub enum Script {
     /// Runs the function whose name is word 1.
     Fcall,
     /// Compiles the text in word 2, and stores it.
-    LoadScript,
+    LoadText,
     /// Runs the text of a library to learn its functions, and stores them.
     LoadLibrary,
     /// Does that for each library in a payload of FUNCTION DUMP.

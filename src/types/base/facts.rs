@@ -100,6 +100,8 @@ pub enum Route {
     Split,
     /// It counts the keys of all shards, whereas the counts of INFO are those of one.
     Count,
+    /// It reads the functions or the subscriptions, which the first shard has.
+    First,
     /// It stays in the shard of the client's node.
     OwnShard,
     /// It changes the functions of the first shard, which are then copied to all others.

@@ -41,17 +41,17 @@ commands! {
         Change(delete), hidden: HIDDEN;
     /// Returns all libraries as a payload for FUNCTION RESTORE.
     "FUNCTION DUMP"
-    "function|dump" 2 [NO_SCRIPT] [Scripting] => Query(dump), hidden: HIDDEN;
+    "function|dump" 2 [NO_SCRIPT] [Scripting], route: Route::First => Query(dump), hidden: HIDDEN;
     /// Removes all libraries.
     "FUNCTION FLUSH [ASYNC | SYNC]"
     "function|flush" -2 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
         Change(flush), hidden: HIDDEN;
     /// Does nothing, because a function ends by itself at its time limit.
     "FUNCTION KILL"
-    "function|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
+    "function|kill" 2 [NO_SCRIPT] [Scripting], route: Route::First => Query(kill);
     /// Describes the libraries and their functions.
     "FUNCTION LIST [LIBRARYNAME library-name-pattern] [WITHCODE]"
-    "function|list" -2 [NO_SCRIPT] [Scripting] => Query(list), hidden: HIDDEN;
+    "function|list" -2 [NO_SCRIPT] [Scripting], route: Route::First => Query(list), hidden: HIDDEN;
     /// Stores a library of Lua functions.
     "FUNCTION LOAD [REPLACE] function-code"
     "function|load" -3 [NO_SCRIPT] [Write Scripting], route: Route::EveryShard =>
@@ -62,7 +62,7 @@ commands! {
         Lua(Script::RestoreLibraries);
     /// Counts the libraries and the functions.
     "FUNCTION STATS"
-    "function|stats" 2 [NO_SCRIPT] [Scripting] => Query(stats), hidden: HIDDEN;
+    "function|stats" 2 [NO_SCRIPT] [Scripting], route: Route::First => Query(stats), hidden: HIDDEN;
     /// Returns the DIGEST or the TEXT of the library that has a function.
     "_GETLIBRARY function <DIGEST | TEXT>"
     "_getlibrary" 3 [INTERNAL] [] => Query(get), hidden: HIDDEN;

@@ -46,7 +46,7 @@ commands! {
     "script|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
     /// Stores a script, and returns its digest.
     "SCRIPT LOAD script"
-    "script|load" 3 [NO_SCRIPT] [Scripting] => Lua(Script::LoadScript);
+    "script|load" 3 [NO_SCRIPT] [Scripting] => Lua(Script::LoadText);
     /// Returns the text of a stored script.
     "SCRIPT SHOW sha1"
     "script|show" 3 [NO_SCRIPT] [Scripting] =>
@@ -111,7 +111,7 @@ impl<'a> NewText<'a> {
     pub fn of(call: &'a Call) -> Option<Self> {
         match call.definition().script()? {
             Script::Eval => Some(Self { text: &call.words()[1], is_loaded: false }),
-            Script::LoadScript => Some(Self { text: &call.words()[2], is_loaded: true }),
+            Script::LoadText => Some(Self { text: &call.words()[2], is_loaded: true }),
             _ => None,
         }
     }

@@ -22,7 +22,7 @@ use crate::types::base::data::{Content, Data, Object, Outcome};
 use crate::types::base::definition::Code::{Change, Query};
 use crate::types::base::definition::{ALL_ROWS, Definition};
 use crate::types::base::event::Event;
-use crate::types::base::facts::commands;
+use crate::types::base::facts::{Route, commands};
 use crate::types::base::glob::Pattern;
 use crate::types::base::key::{HIDDEN, Key};
 use crate::types::base::reply::{count, ok};
@@ -40,23 +40,23 @@ commands! {
         visits: ALL_ROWS;
     /// Lists the channels that have subscribers.
     "PUBSUB CHANNELS [pattern]"
-    "pubsub|channels" -2 [] [PubSub] =>
+    "pubsub|channels" -2 [] [PubSub], route: Route::First =>
         Query(|words, data| channels(words, data, TopicKind::Channel)), hidden: KEYS;
     /// Counts the patterns that have subscribers.
     "PUBSUB NUMPAT"
-    "pubsub|numpat" 2 [] [PubSub] =>
+    "pubsub|numpat" 2 [] [PubSub], route: Route::First =>
         Query(|_, data| Ok(count(data.get(KEY, Kind::Set)?.section(PATTERNS).len()))), hidden: KEYS;
     /// Counts the subscribers of channels.
     "PUBSUB NUMSUB [channel ...]"
-    "pubsub|numsub" -2 [] [PubSub] =>
+    "pubsub|numsub" -2 [] [PubSub], route: Route::First =>
         Query(|words, data| numsub(words, data, TopicKind::Channel)), hidden: KEYS;
     /// Lists the shard channels that have subscribers.
     "PUBSUB SHARDCHANNELS [pattern]"
-    "pubsub|shardchannels" -2 [] [PubSub] =>
+    "pubsub|shardchannels" -2 [] [PubSub], route: Route::First =>
         Query(|words, data| channels(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Counts the subscribers of shard channels.
     "PUBSUB SHARDNUMSUB [shardchannel ...]"
-    "pubsub|shardnumsub" -2 [] [PubSub] =>
+    "pubsub|shardnumsub" -2 [] [PubSub], route: Route::First =>
         Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
     "SPUBLISH shardchannel message"

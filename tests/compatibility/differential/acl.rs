@@ -135,11 +135,7 @@ fn a_client_a_script_and_both_dry_runs_get_the_same_verdict() {
             let dry_run = admin.ask(&[&["ACL", "DRYRUN", "app"], &words[..]].concat());
             let replies = [app.ask(&words), in_script, dry_run];
             let is_denied = replies.each_ref().map(|reply| !missing_right(reply).is_empty());
-            assert_eq!(
-                is_denied,
-                [check.integer() == Some(0); 3],
-                "{rules}: {words:?} {replies:?}"
-            );
+            assert_eq!(is_denied, [check.text() == "$-1"; 3], "{rules}: {words:?} {replies:?}");
             denials += usize::from(is_denied[0]);
         }
     }

@@ -59,6 +59,8 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     let (node, mut user) = (&cluster.nodes[0], cluster.user());
     let operator = &mut RespClient::to(&node.address);
     ask(operator, "LPUSH list a");
+    let misses_before =
+        number_after(&get(node, "/metrics").body, &["\nraftcache_keyspace_misses_total "]);
     ask(operator, "CONFIG SET slowlog-log-slower-than 0");
     ask(operator, "CONFIG RESETSTAT");
     user.set("key", "value").unwrap();
@@ -94,7 +96,10 @@ fn every_protocol_counts_and_is_slow_under_the_names_of_redis() {
     ask(operator, "GET key");
     let metrics = get(node, "/metrics").body;
     let metric = |name: &str| number_after(&metrics, &[&format!("\nraftcache_{name} ")]);
-    assert_eq!(["keyspace_hits_total", "keyspace_misses_total"].map(metric), [2.0, 1.0]);
+    assert_eq!(
+        ["keyspace_hits_total", "keyspace_misses_total"].map(metric),
+        [2.0, misses_before + 1.0]
+    );
     assert_eq!(metric("errors_total{code=\"WRONGTYPE\"}"), 2.0);
     if cfg!(target_os = "linux") {
         assert!((1.0..metric("disk_size_bytes")).contains(&metric("disk_free_bytes")));
