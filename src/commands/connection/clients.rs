@@ -32,7 +32,7 @@ commands! {
     "client|list" -2 [LOCAL NO_SCRIPT] [Admin Connection] => client_list;
     /// Closes connections.
     "CLIENT KILL <ip:port | <ID client-id | TYPE <NORMAL | PUBSUB> | USER username | ADDR ip:port \
-     | LADDR ip:port | SKIPME <YES | NO>> ...>"
+     | LADDR ip:port | SKIPME <YES | NO> | MAXAGE maxage> ...>"
     "client|kill" -3 [LOCAL AT_EXEC NO_SCRIPT] [Admin Connection] => client_kill;
     /// Delays the commands of the node's clients.
     "CLIENT PAUSE timeout [WRITE | ALL]"
@@ -158,6 +158,14 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
                 clients.retain(|client| client.user.as_bytes() == value);
             }
             b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),
+            b"MAXAGE" => {
+                let age_s =
+                    parse_i64(value).ok_or("ERR maxage is not an integer or out of range")?;
+                if age_s <= 0 {
+                    return Err("ERR maxage should be greater than 0".into());
+                }
+                clients.retain(|client| client.age_s >= age_s.cast_unsigned());
+            }
             b"SKIPME" if call.is(i + 1, "yes") => skips_self = true,
             b"SKIPME" if call.is(i + 1, "no") => skips_self = false,
             _ => return Err(SYNTAX),

@@ -40,6 +40,17 @@ fn many(reply: Reply) -> Vec<Reply> {
 }
 
 #[test]
+fn client_kill_with_maxage_spares_younger_clients() {
+    let cluster = Cluster::one(&[]);
+    let [mut operator, mut old] = [(); 2].map(|()| wire(&cluster.nodes[0]));
+    assert_reply(&mut old, "PING", "+PONG");
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    assert_reply(&mut operator, "CLIENT KILL MAXAGE 1000", ":0");
+    assert_reply(&mut operator, "CLIENT KILL MAXAGE 1", ":1");
+    assert!(old.is_closed());
+}
+
+#[test]
 fn client_kill_disconnects_clients() {
     let cluster = Cluster::one(&[]);
     let [mut operator, mut client] = [(); 2].map(|()| wire(&cluster.nodes[0]));
@@ -76,6 +87,8 @@ fn client_kill_disconnects_clients() {
         ("CLIENT KILL ID 0", "-ERR client-id should be greater than 0"),
         ("CLIENT KILL TYPE strange", "-ERR Unknown client type 'strange'"),
         ("CLIENT KILL USER nobody", "-ERR No such user 'nobody'"),
+        ("CLIENT KILL MAXAGE 0", "-ERR maxage should be greater than 0"),
+        ("CLIENT KILL MAXAGE x", "-ERR maxage is not an integer or out of range"),
         ("CLIENT KILL SKIPME maybe", "-ERR syntax error"),
         ("CLIENT KILL ID 1 ADDR", "-ERR syntax error"),
     ] {
