@@ -5,7 +5,7 @@ use crate::types::Words;
 
 /// The commands and subcommands that only Redis has, without those of modules, and the advice for
 /// a client that sends one.
-const MISSING_COMMANDS: [(&str, &str); 14] = [
+const MISSING_COMMANDS: [(&str, &str); 13] = [
     (
         "sync psync replconf",
         "raftcache has no replicas of Redis: `cachecli export` writes an RDB file, and `cachecli \
@@ -38,7 +38,6 @@ const MISSING_COMMANDS: [(&str, &str); 14] = [
     ("latency|graph", "use LATENCY HISTORY"),
     ("script|debug", "use redis.log in the script, with CONFIG SET loglevel debug"),
     ("pfdebug pfselftest", "it tests the internals of Redis; use PFCOUNT to see a count"),
-    ("xackdel xdelex", "use XACK and XDEL in a transaction"),
 ];
 
 const NO_MODULES: &str = "raftcache has no modules: use its own types, or FUNCTION LOAD for Lua";

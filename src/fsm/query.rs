@@ -34,7 +34,7 @@ impl Fsm {
     pub(super) fn view(&self, at_ms: u64) -> View<'_> {
         debug_assert!(!self.is_applying(), "a read must not see a part of an entry");
         let (now_ms, offset_ms) = (self.log_time_ms.max(at_ms), self.wall_offset_ms);
-        View::new(&self.store, now_ms, offset_ms)
+        View { format: self.format, ..View::new(&self.store, now_ms, offset_ms) }
     }
 
     /// Whether a key that the batch reads or counts expires after the current log time, but not

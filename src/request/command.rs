@@ -317,7 +317,7 @@ impl Command {
             | Self::Clear { .. } => Format::V1,
             Self::Operation(operation) => operation.definition().format,
             Self::Many(_) => Format::V2,
-            Self::Call(call) => call.definition().since,
+            Self::Call(call) => call.format(),
             Self::ScanKind { .. } => Format::V3,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()

@@ -7,10 +7,11 @@
 //! ```
 
 mod bits;
+mod combine;
 
 use std::ops::Range;
 
-use super::base::data::{Content, Data, Object, Outcome};
+use super::base::data::{Data, Outcome};
 use super::base::declaration::Access;
 use super::base::definition::Code::{Change, Query};
 use super::base::definition::Definition;
@@ -20,7 +21,6 @@ use super::base::reply::count;
 use super::base::syntax::SYNTAX;
 use super::base::value::Value;
 use super::base::words::{Words, positions};
-use crate::collection::CHUNK_BYTES;
 use crate::encoding::parse_i64;
 use bits::Bits;
 
@@ -40,10 +40,10 @@ commands! {
     /// Reads integers of any width from a string.
     "BITFIELD_RO key [GET encoding offset ...]"
     "bitfield_ro" -2 [] [Read Bitmap Fast] [READ.at(1)] => Query(bitfield_ro);
-    /// Stores the AND, OR or XOR of strings, or the NOT of one.
-    "BITOP <AND | OR | XOR | NOT> destination key [key ...]"
-    "bitop" -4 [GROWS STORES] [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] => Change(bitop),
-        event: Some("set");
+    /// Combines strings bit by bit, and stores the result.
+    "BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destination key [key ...]"
+    "bitop" -4 [GROWS STORES] [Write Bitmap] [REPLACE.at(2), READ.rest(3, 1)] =>
+        Change(combine::bitop), options_since: combine::format, event: Some("set");
     /// Returns the offset of the first 0 or 1.
     "BITPOS key bit [start [end [BYTE | BIT]]]"
     "bitpos" -3 [] [Read Bitmap] [READ.at(1)] => Query(bitpos);
@@ -129,36 +129,6 @@ fn bitpos(words: &Words, data: &Data) -> Outcome {
     }
     let zeros_follow = data.object(&words[1])?.is_none() || (stop.is_none() && !range.is_empty());
     Ok(if zeros_follow && !bit { count(range.end) } else { Value::Integer(-1) })
-}
-
-fn bitop(words: &Words, data: &mut Data) -> Outcome {
-    match &words.keyword(1)[..] {
-        b"and" => combine(words, data, 0xff, |a, b| a & b),
-        b"or" => combine(words, data, 0, |a, b| a | b),
-        b"xor" => combine(words, data, 0, |a, b| a ^ b),
-        b"not" if words.len() == 4 => combine(words, data, 0, |_, b| !b),
-        b"not" => Err("ERR BITOP NOT must be called with a single source key.".into()),
-        _ => Err(SYNTAX),
-    }
-}
-
-/// Folds the sources of BITOP byte by byte. Shorter ones are padded with zeros.
-fn combine(words: &Words, data: &mut Data, first: u8, fold: impl Fn(u8, u8) -> u8) -> Outcome {
-    let sources = words.from(3).map(|key| Bits::open(data, key)).collect::<Outcome<Vec<_>>>()?;
-    let len = sources.iter().map(|source| source.len).max().unwrap_or(0);
-    data.spend_bytes(len.saturating_mul(sources.len() + 1))?;
-    let mut result = vec![first; len];
-    for (number, part) in result.chunks_mut(CHUNK_BYTES).enumerate() {
-        for chunk in sources.iter().map(|source| source.chunk(number)) {
-            part.iter_mut().zip(chunk).for_each(|(byte, &other)| *byte = fold(*byte, other));
-            part.iter_mut().skip(chunk.len()).for_each(|byte| *byte = fold(*byte, 0));
-        }
-    }
-    if len > 0 || data.object(&words[2])?.is_some() {
-        let object = Object { content: Content::String(result.into()), deadline_ms: None };
-        *data.object_mut(&words[2]) = (len > 0).then_some(object);
-    }
-    Ok(count(len))
 }
 
 /// A subcommand of BITFIELD, with the integer that it works on.
@@ -268,8 +238,8 @@ fn bitfield_ro(words: &Words, data: &Data) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::types::tests::Keys;
+    use crate::types::{Content, Object};
 
     #[test]
     fn a_bitmap_becomes_chunks_with_the_same_deadline_and_grows_to_16_mib() {

@@ -16,6 +16,7 @@ use super::base::value::Value;
 use super::base::words::Words;
 use super::find;
 use crate::encoding::{Malformed, Reader, Wire};
+use crate::format::Format;
 
 /// The maximum number of keys of a call. A part of the log's format.
 const MAX_KEYS: usize = 10_000;
@@ -108,6 +109,18 @@ impl Call {
     /// Whether the call needs Lua.
     pub fn is_script(&self) -> bool {
         self.0.definition.script().is_some()
+    }
+
+    /// The first cluster format that has the command and the options in its words.
+    pub(crate) fn format(&self) -> Format {
+        self.0.definition.since.max((self.0.definition.options_since)(self.words()))
+    }
+
+    /// The queries that tell when a blocked call is worth repeating although no key has changed.
+    #[cfg_attr(all(feature = "server", not(test)), expect(dead_code, reason = "for the waiters"))]
+    pub(crate) fn due_queries(&self) -> Vec<Self> {
+        let queries = (self.0.definition.due_queries)(self.words());
+        queries.into_iter().flat_map(|words| Self::new(self.db(), true, words)).collect()
     }
 
     /// Whether the reply has the shape of RESP3.

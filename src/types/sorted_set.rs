@@ -61,18 +61,20 @@ commands! {
     "zincrby" 4 [GROWS] [Write SortedSet Fast] [MODIFY.at(1)] =>
         Change(|words, data| zadd(words, data, true));
     /// Returns the members that all sorted sets have.
-    "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] \
-     [WITHSCORES]"
+    "ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] \
+     [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zinter" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Intersection));
+        Query(|words, data| combine::list(words, data, Intersection)),
+        options_since: |words| combine::format(words, 1);
     /// Counts the members that all sorted sets have.
     "ZINTERCARD numkeys key [key ...] [LIMIT limit]"
     "zintercard" -3 [] [Read SortedSet] [READ.counted(1, 1)] => Query(combine::zintercard);
     /// Stores the members that all sorted sets have.
     "ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
-     | MIN | MAX>]"
+     | MIN | MAX | COUNT>]"
     "zinterstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Intersection));
+        Change(|words, data| combine::store(words, data, Intersection)),
+        options_since: |words| combine::format(words, 2);
     /// Counts the members between two strings.
     "ZLEXCOUNT key min max"
     "zlexcount" 4 [] [Read SortedSet Fast] [READ.at(1)] =>
@@ -154,15 +156,17 @@ commands! {
     "zscore" 3 [] [Read SortedSet Fast] [READ.at(1)] =>
         Query(|words, data| Ok(double(score_of(data.get(&words[1], SortedSet)?, &words[2]))));
     /// Returns the members of all sorted sets.
-    "ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX>] \
-     [WITHSCORES]"
+    "ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] \
+     [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]"
     "zunion" -3 [] [Read SortedSet] [READ.counted(1, 1)] =>
-        Query(|words, data| combine::list(words, data, Union));
+        Query(|words, data| combine::list(words, data, Union)),
+        options_since: |words| combine::format(words, 1);
     /// Stores the members of all sorted sets.
     "ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM \
-     | MIN | MAX>]"
+     | MIN | MAX | COUNT>]"
     "zunionstore" -4 [GROWS STORES] [Write SortedSet] [REPLACE.at(1), READ.counted(2, 1)] =>
-        Change(|words, data| combine::store(words, data, Union));
+        Change(|words, data| combine::store(words, data, Union)),
+        options_since: |words| combine::format(words, 2);
 }
 
 const SCORES: u8 = 1;

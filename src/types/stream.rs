@@ -13,11 +13,13 @@
 //! Rows refer to a group or a consumer by its serial. All times are Unix times. The entries come
 //! last, because a tree that grows at its end has full leaves.
 
+mod claims;
 mod delivery;
 mod groups;
 mod id;
 mod info;
 mod layout;
+mod removal;
 #[cfg(test)]
 mod tests;
 
@@ -35,6 +37,8 @@ use super::base::value::Value;
 use super::base::words::Words;
 use crate::collection::Kind::Stream;
 use crate::collection::Rows;
+use crate::format::Format;
+use removal::{Policy, Removal};
 
 commands! {
     static COMMANDS: [Definition];
@@ -43,23 +47,32 @@ commands! {
     /// Marks pending entries of a group as done.
     "XACK key group id [id ...]"
     "xack" -4 [] [Write Stream Fast] [UPDATE.at(1)] => Change(groups::xack), event: None;
+    /// Marks pending entries of a group as done, and removes them from the stream.
+    "XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
+    "xackdel" -6 [] [Write Stream Fast] [UPDATE_AND_DELETE.at(1)], since: Format::V4 =>
+        Change(removal::xackdel), visits: |words| removal::most_visited(words, 3), event: None;
     /// Adds an entry at the end of a stream.
-    "XADD key [NOMKSTREAM] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> \
-     field value [field value ...]"
-    "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] => Change(xadd);
+    "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
+     [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
+    "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
+        Change(xadd), options_since: Options::format, visits: Options::most_visited;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
-    "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(delivery::xautoclaim),
-        uses_reserve: true, visits: delivery::most_visited_to_claim, event: None,
-        returns: Some(delivery::most_claimed);
+    "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
+        uses_reserve: true, visits: claims::most_visited_to_claim, event: None,
+        returns: Some(claims::most_claimed);
     /// Gives pending entries to a consumer.
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
-    "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(delivery::xclaim),
+    "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
         uses_reserve: true, visits: Words::len, event: None, returns: Some(Words::len);
     /// Removes entries by their ids.
     "XDEL key id [id ...]"
     "xdel" -3 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);
+    /// Removes entries by their ids, with a policy for those that a group still needs.
+    "XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]"
+    "xdelex" -5 [] [Write Stream Fast] [DELETE_IF.at(1)], since: Format::V4 =>
+        Change(removal::xdelex), visits: |words| removal::most_visited(words, 2), event: None;
     /// Adds a consumer group to a stream.
     "XGROUP CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]"
     "xgroup|create" -5 [GROWS] [Write Stream] [EXTEND.at(2)] => Change(groups::create),
@@ -104,11 +117,15 @@ commands! {
     "xread" -4 [] [Read Stream Blocking] [READ.streams(1)] =>
         Query(delivery::xread), blocking: delivery::BLOCKING;
     /// Delivers new entries to a consumer, or its pending ones again.
-    "XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
-     STREAMS key [key ...] id [id ...]"
+    "XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
+     [NOACK] STREAMS key [key ...] id [id ...]"
     "xreadgroup" -7 [] [Write Stream Blocking] [MODIFY.streams(4)] =>
         Change(delivery::xreadgroup), blocking: delivery::BLOCKING, uses_reserve: true,
-        visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered);
+        visits: delivery::most_read, event: None, returns: Some(delivery::most_delivered),
+        options_since: delivery::format_of_read, due_queries: delivery::due_queries;
+    /// Returns the milliseconds until a pending entry of a group has been idle for a given time.
+    "_XDUE key group min-idle-time"
+    "_xdue" 4 [INTERNAL] [Read Stream] [READ.at(1)], since: Format::V4 => Query(delivery::due);
     /// Returns the last id of each stream.
     "_XLAST key [key ...]"
     "_xlast" -2 [INTERNAL] [Read Stream] [READ.rest(1, 1)] => Query(delivery::last_ids);
@@ -122,8 +139,9 @@ commands! {
     "XSETID key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]"
     "xsetid" -3 [GROWS] [Write Stream Fast] [UPDATE.at(1)] => Change(xsetid);
     /// Removes the oldest entries.
-    "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count]"
-    "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] => Change(xtrim);
+    "XTRIM key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]"
+    "xtrim" -4 [] [Write Stream] [DELETE_IF.at(1)] =>
+        Change(xtrim), options_since: Options::format, visits: Options::most_visited;
 }
 
 /// Redis keeps entries in blocks up to this number and size. A trim with `~` removes whole blocks.
@@ -152,15 +170,17 @@ struct Options {
     keep: Option<Keep>,
     is_rough: bool,
     limit: Option<usize>,
+    policy: Option<Policy>,
     needs_stream: bool,
     /// The position of the first word that is no option.
     end: usize,
 }
 
 impl Options {
-    fn parse(words: &Words) -> Outcome<Self> {
+    fn parse(words: &Words, format: Format) -> Outcome<Self> {
         let (mut options, mut i) = (Self::default(), 2);
         loop {
+            let takes_policy = format >= Format::V4 && options.policy.is_none();
             match (&words.keyword(i)[..], i + 1 < words.len()) {
                 (b"maxlen" | b"minid", true) if options.keep.is_some() => {
                     return Err("ERR syntax error, MAXLEN and MINID options at the same time are \
@@ -183,10 +203,25 @@ impl Options {
                         Some(unsigned(words, i, "ERR The LIMIT argument must be >= 0.")?);
                 }
                 (b"nomkstream", _) if words.is(0, "xadd") => options.needs_stream = true,
+                (word, _) if takes_policy && let Some(policy) = Policy::named(word) => {
+                    options.policy = Some(policy);
+                }
                 _ => return Ok(Self { end: i, ..options }),
             }
             i += 1;
         }
+    }
+
+    fn policy_of(words: &Words) -> Option<Policy> {
+        Self::parse(words, Format::NEWEST).ok()?.policy
+    }
+
+    fn format(words: &Words) -> Format {
+        if Self::policy_of(words).is_some() { Format::V4 } else { Format::V3 }
+    }
+
+    fn most_visited(words: &Words) -> usize {
+        Self::policy_of(words).map_or(0, |policy| policy.most_visited(words))
     }
 
     fn check(&self, words: &Words) -> Outcome<()> {
@@ -199,30 +234,43 @@ impl Options {
         Err(format!("{SYNTAX}, {reason}").into())
     }
 
-    /// Counts the entries to trim once the entry `new` is added, and spends for them.
-    fn excess(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<usize> {
-        let Some(keep) = self.keep else { return Ok(0) };
-        let mut entries = Entry::all(stream).peekable();
+    /// Plans the trim that follows once the entry `new` is added, and spends for it.
+    fn trim(&self, data: &Data, stream: &Rows, new: Option<Id>) -> Outcome<Removal> {
+        let Some(keep) = self.keep else { return Ok(Removal::default()) };
+        let entries = Entry::all(stream);
         let len = entries.len() + new.iter().len();
-        let mut excess = match keep {
+        let excess = match keep {
             Keep::Newest(kept) => len.saturating_sub(kept),
             Keep::From(id) if new.is_some_and(|new| new < id) => len,
             Keep::From(id) => entries.len() - Entry::range(stream, id..).len(),
         };
-        if self.is_rough && self.limit != Some(0) {
-            excess = excess.min(self.limit.unwrap_or(100 * BLOCK_ENTRIES));
+        let wanted = if self.is_rough { self.roughly(stream, excess, len) } else { excess };
+        // In place of the entries that ACKED keeps, MAXLEN removes later ones.
+        let candidates = if matches!(keep, Keep::Newest(_)) { len } else { excess };
+        let oldest = entries.chain(new.map(|id| Entry { id, body: &[] })).take(candidates);
+        Removal::of_oldest(data, stream, oldest, wanted, self.policy.unwrap_or_default())
+    }
+
+    /// The number of entries that a trim with `~` removes, if `excess` of `len` are too many.
+    fn roughly(&self, stream: &Rows, excess: usize, len: usize) -> usize {
+        let limit = match self.limit {
+            Some(0) => usize::MAX,
+            limit => limit.unwrap_or(100 * BLOCK_ENTRIES),
+        };
+        let entry_bytes = Entry::all(stream).next().map_or(0, |oldest| oldest.body.len());
+        let block_entries = (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
+        let in_blocks =
+            |count: usize| if count < len { count - count % block_entries } else { len };
+        match self.policy.unwrap_or_default() {
+            Policy::KeepReferences => in_blocks(excess.min(limit)),
+            // With the other policies, Redis also trims within a block that the limit covers.
+            _ => excess.min(in_blocks(limit)),
         }
-        if self.is_rough && excess < len {
-            let entry_bytes = entries.peek().map_or(0, |oldest| oldest.body.len());
-            excess -= excess % (BLOCK_BYTES / (entry_bytes + 1)).clamp(1, BLOCK_ENTRIES);
-        }
-        entries.take(excess).try_for_each(|entry| data.spend_row(entry.body.len()))?;
-        Ok(excess)
     }
 }
 
 fn xadd(words: &Words, data: &mut Data) -> Outcome {
-    let options = Options::parse(words)?;
+    let options = Options::parse(words, data.format)?;
     let wanted = words.get(options.end).filter(|word| word != b"*");
     let wanted = wanted.map(Id::parse_new).transpose()?;
     options.check(words)?;
@@ -246,12 +294,12 @@ fn xadd(words: &Words, data: &mut Data) -> Outcome {
             "ERR The ID specified in XADD is equal or smaller than the target stream top item";
         return Err(error.into());
     }
-    let excess = options.excess(data, stream, Some(id))?;
+    let trim = options.trim(data, stream, Some(id))?;
     let stream = data.edit(&words[1], Stream);
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     Entry::insert(stream, id, fields);
-    Entry::remove_oldest(stream, excess);
-    if excess > 0 {
+    trim.apply(stream);
+    if trim.len() > 0 {
         data.notify(&words[1], "xadd");
         data.notify(&words[1], "xtrim");
     }
@@ -259,13 +307,16 @@ fn xadd(words: &Words, data: &mut Data) -> Outcome {
 }
 
 fn xtrim(words: &Words, data: &mut Data) -> Outcome {
-    let options = Some(Options::parse(words)?).filter(|it| it.end == words.len()).ok_or(SYNTAX)?;
-    options.check(words)?;
-    let excess = options.excess(data, data.get(&words[1], Stream)?, None)?;
-    if excess > 0 {
-        Entry::remove_oldest(data.edit(&words[1], Stream), excess);
+    let options = Options::parse(words, data.format)?;
+    if options.end < words.len() {
+        return Err(SYNTAX);
     }
-    Ok(count(excess))
+    options.check(words)?;
+    let trim = options.trim(data, data.get(&words[1], Stream)?, None)?;
+    if trim.len() > 0 {
+        trim.apply(data.edit(&words[1], Stream));
+    }
+    Ok(count(trim.len()))
 }
 
 fn xdel(words: &Words, data: &mut Data) -> Outcome {

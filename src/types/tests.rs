@@ -2,17 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use rand::seq::IndexedRandom;
+use rand::{SeedableRng, rngs::SmallRng};
+
 use super::base::event::Events;
 use super::base::value::Value;
 use super::*;
 use crate::collection::{DEADLINES, Rows};
 use crate::encoding::{Reader, Wire};
+use crate::format::Format;
+use crate::templates;
 
 /// The keys of one database.
-#[derive(Default)]
+#[derive(Clone)]
 pub struct Keys {
     pub objects: BTreeMap<Vec<u8>, Object>,
     pub context: Context,
+}
+
+impl Default for Keys {
+    fn default() -> Self {
+        let context = Context { format: Format::NEWEST, ..Context::default() };
+        Self { objects: BTreeMap::new(), context }
+    }
 }
 
 impl Keys {
@@ -100,4 +112,29 @@ fn sets_combine_and_refuse_a_count_that_no_reply_could_hold() {
          SPOP c 9999999999 => [10]
          SCARD c => 0",
     );
+}
+
+/// Otherwise, an option that a row forgets to name would reach a node that can't apply it, or an
+/// option that a function forgets to guard would change what an old entry does.
+#[test]
+fn a_call_needs_format_4_exactly_if_it_works_only_there() {
+    let (mut keys, rng) = (Keys::default(), &mut SmallRng::seed_from_u64(1));
+    let mut newer = std::collections::BTreeSet::new();
+    for _ in 0..40_000 {
+        let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.2);
+        let Ok(call) = Call::parse(0, &words) else { continue };
+        let mut old_keys = keys.clone();
+        old_keys.context.format = Format::V3;
+        let (old, new) = (old_keys.call(&call), keys.call(&call));
+        if call.definition().since > Format::V3 {
+            assert_eq!(call.format(), call.definition().since);
+        } else if call.format() > Format::V3 {
+            assert!(matches!(old, Value::Error(_)), "{words:?}: {old:?}");
+            newer.insert(call.declaration().name);
+        } else if !matches!((&old, &new), (Value::Error(_), Value::Error(_))) {
+            assert_eq!(format!("{old:?}"), format!("{new:?}"), "{words:?}");
+        }
+    }
+    let expected = "bitop xadd xreadgroup xtrim zinter zinterstore zunion zunionstore";
+    assert_eq!(Vec::from_iter(newer).join(" "), expected);
 }

@@ -108,7 +108,7 @@ fn every_template_has_the_same_result_in_a_frame_as_in_resp3() {
     let any_type = templates::parse(include_str!("../compatibility/differential/any_type.txt"));
     // The others depend on the clock or on chance, which differ between two databases.
     let is_repeatable = |template: &&templates::Template| {
-        !matches!(&template.mark[..], "shape" | "ours") && template.words[0] != "SPOP"
+        !matches!(&template.mark[..], "shape" | "claims" | "ours") && template.words[0] != "SPOP"
     };
     let all = Vec::from_iter(templates::ALL.iter().chain(&any_type).filter(is_repeatable));
     let mut rng = SmallRng::seed_from_u64(1);

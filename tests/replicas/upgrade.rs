@@ -164,6 +164,45 @@ fn run(commands: Vec<Command>) -> Request {
     Request::Run { batch, consistency, session: None }
 }
 
+/// A node of 0.3 would stop at a new command, and would apply a new option as a syntax error.
+#[test]
+fn calls_and_options_of_format_4_stay_out_of_the_log_until_the_upgrade() {
+    let mut cluster = with_format(Format::V3, 3);
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    let call = |words: &[&str]| Command::Call(raftcache::request::Call::parse(0, words).unwrap());
+    cluster.call(leader, 1, run(vec![call(&["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"])]));
+    let mut requests = Vec::new();
+    for line in [
+        "XDELEX s IDS 1 1",
+        "XACKDEL s g IDS 1 1",
+        "XADD s KEEPREF * a b",
+        "XTRIM s MAXLEN 0 ACKED",
+        "XREADGROUP GROUP g c CLAIM 0 STREAMS s >",
+        "BITOP DIFF d a b",
+        "ZUNION 1 z AGGREGATE COUNT",
+        "ZINTERSTORE y 1 z AGGREGATE COUNT",
+    ] {
+        let words = Vec::from_iter(line.split(' '));
+        let script = "redis.call('SET', 'k', 'v') return redis.pcall(unpack(ARGV))";
+        requests.push(run(vec![call(&words)]));
+        requests.push(run(vec![Command::set(Key::new("k"), "v"), call(&words)]));
+        requests.push(run(vec![call(&[&["EVAL", script, "0"], &words[..]].concat())]));
+    }
+    for request in &requests {
+        for node in [leader, follower] {
+            let reply = format!("{:?}", cluster.call(node, 1, request.clone()));
+            assert!(reply.contains("needs format 4"), "{request:?}: {reply}");
+            assert!(reply.contains("`cachecli upgrade`"), "{request:?}: {reply}");
+        }
+    }
+    assert_eq!(cluster.call(leader, 1, get("k")), Reply::Answers(vec![Answer::Item(None)]));
+    assert!(matches!(cluster.call(leader, 1, UPGRADE), Reply::Upgrade(_)));
+    for request in requests {
+        let reply = format!("{:?}", cluster.call(follower, 1, request));
+        assert!(!reply.contains("Error"), "{reply}");
+    }
+}
+
 /// Version 0.1 would refuse the batch, and couldn't decode the list of keys.
 #[test]
 fn more_than_ten_thousand_keys_need_the_upgrade() {

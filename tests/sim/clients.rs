@@ -189,7 +189,7 @@ impl Client {
                 vec![call(&format!("RPUSH {} {:040}", tagged(COUNTER), self.connection))]
             }
             Act::WritePair(value) if self.has_collections => {
-                write_pair(PAIR, *value, &plan.tag("p"))
+                write_pair(PAIR, *value, &plan.tag("p"), plan.first_format())
             }
             Act::ReadPair if self.has_collections => {
                 PAIR.map(|name| call(&format!("HGETALL {}", tagged(name)))).into()

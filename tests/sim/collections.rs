@@ -2,6 +2,7 @@
 //! a list. So the checkers notice a stale or torn read, and an element that is lost or doubled.
 
 use raftcache::acl::{Calls, Claim};
+use raftcache::format::Format;
 use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::request::{Answer, Batch, Call, Command, Consistency, Item, Request, Value};
@@ -30,8 +31,9 @@ pub fn input_for(ticket: Ticket, batch: Batch) -> Input {
 }
 
 /// Sets the field `value` of both hashes, lets them grow, and runs random commands on other keys.
-/// With a hash tag, it leaves those out, because they are in other slots.
-pub fn write_pair(pair: [&str; 2], value: u64, tag: &str) -> Vec<Command> {
+/// With a hash tag, it leaves those out, because they are in other slots. It also leaves out those
+/// that a cluster in this format would refuse.
+pub fn write_pair(pair: [&str; 2], value: u64, tag: &str, format: Format) -> Vec<Command> {
     let fields = Vec::from_iter((0..20).map(|n| format!("{} {value:040}", (value + n * 7) % 300)));
     let write = |key| call(&format!("HSET {tag}{key} value {value} {}", fields.join(" ")));
     let mut commands = Vec::from(pair.map(write));
@@ -39,7 +41,8 @@ pub fn write_pair(pair: [&str; 2], value: u64, tag: &str) -> Vec<Command> {
     let rng = &mut SmallRng::seed_from_u64(value);
     for _ in (0..3).filter(|_| tag.is_empty()) {
         let words = templates::ALL.choose(rng).unwrap().draw(rng, 0.0);
-        commands.extend(Call::parse(0, &words).map(Command::Call));
+        let command = Call::parse(0, &words).map(Command::Call);
+        commands.extend(command.ok().filter(|command| command.format() <= format));
     }
     commands
 }

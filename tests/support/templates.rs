@@ -7,7 +7,7 @@
 //! | `a\|b`, `$name`, `""` | one of these words; one of a choice; the empty word |
 //! | `[ … ]`, `{ … }` | optional; one to four times |
 //! | `$hash`, `$list`, …, `$key` | a key that mostly has this type; any key |
-//! | `unordered:`, `shape:`, `close:`, `ours:` | first on a line: how replies compare with Redis' |
+//! | `unordered:`, `shape:`, `close:`, `claims:`, `ours:` | first on a line: how replies compare with Redis' |
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;

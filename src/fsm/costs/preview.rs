@@ -184,6 +184,10 @@ impl Preview {
             Action::Tick | Action::OpenSession(_) => {}
             Action::Shard(_) if mutants::on(Mutant::ScriptIgnoresPendingMap) => {}
             Action::Run { batch, .. } if fsm.refuses(batch) => {}
+            // The entry that raises the format may not be applied yet.
+            Action::Run { batch, .. } if batch.format() > fsm.format => {
+                self.unknown_until = self.seen;
+            }
             Action::Run { batch, session } if !steps(batch).any(is_wide) => {
                 let mut is_known =
                     session.is_none() && is_predictable(batch) && self.knows_keys_of(batch);

@@ -29,6 +29,7 @@ impl View<'_> {
             offset_ms: self.offset_ms,
             seed,
             classes: self.store.classes,
+            format: self.format,
         }
     }
 

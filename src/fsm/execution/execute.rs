@@ -74,7 +74,7 @@ pub struct Execution<'a> {
     pub max_work_bytes: usize,
     /// A call that needs more rows than this moves to a worker thread.
     pub short_rows: usize,
-    /// The cluster format, which limits the size of the answers.
+    /// The cluster format, which limits the size of the answers and the options of calls.
     pub format: Format,
     /// In a preview, the store that has all other keys.
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
@@ -133,8 +133,8 @@ impl<'a> Execution<'a> {
     }
 
     pub(super) fn view(&self) -> View<'_> {
-        let Self { now_ms, grace_ms, beneath, .. } = *self;
-        View { now_ms, grace_ms, beneath, ..View::new(self.store, 0, self.offset_ms) }
+        let Self { now_ms, grace_ms, beneath, format, .. } = *self;
+        View { now_ms, grace_ms, beneath, format, ..View::new(self.store, 0, self.offset_ms) }
     }
 
     /// Runs all commands of a batch, or none if a guard fails. Returns `None` if it pauses, as do

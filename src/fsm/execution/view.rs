@@ -43,6 +43,8 @@ pub struct View<'a> {
     pub(in crate::fsm) grace_ms: u64,
     /// The wall clock minus log time. Clients name absolute deadlines by the wall clock.
     pub offset_ms: i64,
+    /// The cluster format, which decides the options that calls know. A new view has the newest.
+    pub(in crate::fsm) format: Format,
     /// The size of the large bitmaps that were read. Other large strings are shared, not copied.
     pub(in crate::fsm) joined_bytes: Cell<usize>,
     /// In a preview, the store that has all other keys.
@@ -57,7 +59,16 @@ impl<'a> View<'a> {
         let joinable_bytes = max_answer_bytes(Format::V3).into();
         let (grace_ms, joined_bytes) = (store.grace_ms.min(now_ms), Cell::new(0));
         let now_ms = now_ms - grace_ms;
-        Self { store, now_ms, grace_ms, offset_ms, joined_bytes, beneath: None, joinable_bytes }
+        Self {
+            store,
+            now_ms,
+            grace_ms,
+            offset_ms,
+            format: Format::NEWEST,
+            joined_bytes,
+            beneath: None,
+            joinable_bytes,
+        }
     }
 
     /// The log time, from which TTLs count.

@@ -12,7 +12,7 @@ use crate::types::tests::show;
 
 pub fn node() -> Node {
     let mut node = Node::new();
-    node.fsm.apply_format(1, Format::V3, Some(Secret(7)));
+    node.fsm.apply_format(1, Format::NEWEST, Some(Secret(7)));
     node
 }
 

@@ -1,5 +1,7 @@
-//! What format 2 changes: the secret, the head of a snapshot, and the replies that sessions keep.
+//! What formats change: the secret, the head of a snapshot, the replies that sessions keep, and the
+//! options of calls.
 
+use super::calls::{call, shown};
 use super::*;
 
 fn node_of(format: Format, secret: Option<u128>) -> Node {
@@ -103,5 +105,33 @@ fn memory_settings_are_in_the_state_hash_and_in_snapshots() {
         hashes.push(fsm.contents_hash());
         fsm = restore(&fsm.begin_snapshot(), Vec::new(), Limits::default()).unwrap();
         assert_eq!(fsm.memory_settings().unwrap().limit(), MemoryLimit { bytes, eviction });
+    }
+}
+
+/// Version 0.3 has put these words into its log, and has given these replies.
+#[test]
+fn options_of_format_4_fail_as_they_did_in_the_entries_before_the_upgrade() {
+    let syntax = "ERR syntax error";
+    let calls = [
+        ("XADD s DELREF 9 a b", "ERR Invalid stream ID specified as stream command argument"),
+        ("XTRIM s MAXLEN 1 KEEPREF", syntax),
+        ("XREADGROUP GROUP g c CLAIM 0 STREAMS s >", syntax),
+        ("BITOP ONE d k", syntax),
+        ("ZUNIONSTORE y 1 z AGGREGATE COUNT", syntax),
+        ("ZINTER 1 z AGGREGATE COUNT", syntax),
+    ];
+    let mut node = node_of(Format::V3, Some(1));
+    for line in ["XADD s 1 a b", "XGROUP CREATE s g 0", "SETBIT k 1 1", "ZADD z 5 a"] {
+        node.run(1, call(line));
+    }
+    let before = node.fsm.store.totals();
+    for (line, error) in calls {
+        assert_eq!(shown(node.run(1, call(line))), error, "{line}");
+        assert_eq!(node.fsm.store.totals(), before, "{line}");
+    }
+    assert_eq!(shown(node.run(1, call("XREAD CLAIM 0 STREAMS s 0"))), syntax);
+    node.fsm.apply_format(node.fsm.applied() + 1, Format::V4, None);
+    for (line, _) in calls {
+        assert!(!shown(node.run(1, call(line))).starts_with("ERR"), "{line}");
     }
 }

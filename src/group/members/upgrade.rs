@@ -110,7 +110,8 @@ pub fn route_by_format(core: &Core, request: &Request) -> Option<Route> {
     }
 }
 
-fn explain_format(core: &Core, needed: Format) -> String {
+/// Tells a client that its command needs a higher format, and how to get that.
+pub fn explain_format(core: &Core, needed: Format) -> String {
     format!(
         "this command needs {needed}, and the cluster has {}: run `cachecli upgrade` once all \
          nodes run {}",

@@ -25,6 +25,7 @@ use crate::fsm::costs::preview::{Delay, Preview};
 use crate::fsm::{Action, Job, Proposal, to_wall_ms};
 use crate::group::capacity::admission::check_log;
 use crate::group::core::Core;
+use crate::group::members::upgrade::explain_format;
 use crate::group::time::log_clock::Now;
 use crate::lua::Stop;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
@@ -335,6 +336,10 @@ fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<()
     }
     if batch.commands.iter().any(|it| matches!(it, Command::Clear { .. })) {
         return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
+    }
+    if batch.format() > core.fsm.format() {
+        let advice = explain_format(core, batch.format());
+        return Err(Stop(format!("ERR {advice}, script not applied")));
     }
     core.fsm.check(batch).map_err(|reason| Stop(format!("ERR {reason}, script not applied")))
 }

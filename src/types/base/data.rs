@@ -16,6 +16,7 @@ use super::syntax::{CommandError, SYNTAX, WRONG_TYPE};
 use super::value::Value;
 use crate::collection::{Kind, Rows, joined};
 use crate::encoding::digest;
+use crate::format::Format;
 
 /// The result of a command, or of a step that can end it.
 pub type Outcome<T = Value> = Result<T, CommandError>;
@@ -93,6 +94,8 @@ pub struct Context {
     pub seed: u64,
     /// The chosen keyspace notifications.
     pub classes: Classes,
+    /// The cluster format.
+    pub format: Format,
 }
 
 /// What the calls of one batch may still use.
@@ -150,13 +153,16 @@ pub struct Data<'a> {
     spent: Cell<usize>,
     /// Whether the reply has the shape of RESP3.
     pub resp3: bool,
+    /// The cluster format in which the call runs. An old entry has to get its old reply and spend
+    /// as much as it did, so an option of a later format is an unknown word.
+    pub format: Format,
 }
 
 impl<'a> Data<'a> {
     pub fn new(
         slots: &'a mut [Slot],
         others: Option<OtherKeys<'a>>,
-        Context { now_ms, grace_ms, offset_ms, seed, classes }: Context,
+        Context { now_ms, grace_ms, offset_ms, seed, classes, format }: Context,
         mut budget: Budget,
         resp3: bool,
         events: &'a mut Events,
@@ -184,6 +190,7 @@ impl<'a> Data<'a> {
             budget,
             spent,
             resp3,
+            format,
         }
     }
 

@@ -221,6 +221,8 @@ impl Access {
     pub const DELETE: Self = Self(&["RM", "delete"]);
     /// Deletes a key, depending on its value.
     pub const DELETE_IF: Self = Self(&["RW", "delete"]);
+    /// Changes a value and deletes parts of it, without revealing it.
+    pub(crate) const UPDATE_AND_DELETE: Self = Self(&["RW", "update", "delete"]);
 
     /// Whether the command reveals the key's content.
     pub fn reads(self) -> bool {

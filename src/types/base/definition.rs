@@ -53,7 +53,14 @@ pub struct Blocking {
 pub struct Definition {
     pub facts: Facts,
     pub code: Code,
+    /// The first format that has the options in these words, if some are newer than the command.
+    /// A cluster in an earlier format refuses the call. Its log may hold such words all the same,
+    /// so the function has to treat them as unknown there; see [`Data::format`].
+    pub options_since: fn(&Words) -> Format,
     pub blocking: Option<Blocking>,
+    /// For a blocked call that time alone can serve: a query on each key. The reply is the number
+    /// of milliseconds after which an attempt is worth repeating, or nil if the key has to change.
+    pub due_queries: fn(&Words) -> Vec<Words>,
     /// The keys of the hidden database on which it works. It then has no other keys.
     pub hidden: &'static [&'static str],
     /// The most that a key can hold afterwards, in bytes, if the words name that size.
@@ -90,7 +97,9 @@ impl Definition {
         Self {
             facts,
             code,
+            options_since: |_| Self::FIRST_FORMAT,
             blocking: None,
+            due_queries: |_| Vec::new(),
             hidden: &[],
             size: |_| 0,
             uses_reserve: false,

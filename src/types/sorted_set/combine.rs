@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Entry, collect, ordered, parse_score, reply, score};
 use crate::collection::{Iter, Kind, MEMBERS, Row, Rows};
+use crate::format::Format;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::reply::count;
 use crate::types::base::syntax::SYNTAX;
@@ -58,6 +59,15 @@ fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
+/// The format that the options of a union or an intersection need. Word `counter` is the number of
+/// its keys.
+pub fn format(words: &Words, counter: usize) -> Format {
+    let keys = words.at_least(counter, 1).unwrap_or(usize::MAX);
+    let mut options = keys.saturating_add(counter + 1)..words.len();
+    let counts = options.any(|i| words.is(i, "aggregate") && words.is(i + 1, "count"));
+    if counts { Format::V4 } else { Format::V3 }
+}
+
 pub fn list(words: &Words, data: &Data, operator: Operator) -> Outcome {
     let (mut entries, with_scores) = combine(words, data, operator, Output::List)?;
     entries.sort_unstable_by_key(|&entry| ordered(entry));
@@ -93,6 +103,7 @@ fn combine<'a>(
 
     let joins_scores = operator != Operator::Difference && output != Output::Count;
     let (mut aggregate, mut limit, mut with_scores): (Aggregate, _, _) = (sum, 0, false);
+    let mut ignores_scores = false;
     let mut options = first + keys..words.len();
     while let Some(i) = options.next() {
         match &words.keyword(i)[..] {
@@ -102,9 +113,11 @@ fn combine<'a>(
                 }
             }
             b"aggregate" if joins_scores && options.next().is_some() => {
+                ignores_scores = words.is(i + 1, "count");
                 // `f64::min` and `f64::max` leave the choice between 0 and -0 to the platform.
                 aggregate = match &words.keyword(i + 1)[..] {
                     b"sum" => sum,
+                    b"count" if data.format >= Format::V4 => sum,
                     b"min" => |a, b| if b < a { b } else { a },
                     b"max" => |a, b| if b > a { b } else { a },
                     _ => return Err(SYNTAX),
@@ -116,6 +129,10 @@ fn combine<'a>(
             }
             _ => return Err(SYNTAX),
         }
+    }
+    // COUNT sums the weights of the sources that have a member, as SUM does for plain sets.
+    if ignores_scores {
+        sources.iter_mut().for_each(|source| source.has_scores = false);
     }
     // The rounding of a sum depends on its order, and Redis begins with the smallest source.
     if operator != Operator::Difference {

@@ -1,18 +1,15 @@
-//! The commands that hand entries to readers: XREAD, XREADGROUP, XCLAIM and XAUTOCLAIM.
+//! The commands that hand entries to readers: XREAD and XREADGROUP.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::info::idle_ms;
 use super::*;
-use crate::types::base::definition::Blocking;
+use crate::types::base::definition::{ALL_ROWS, Blocking};
+use crate::types::base::reply::Element;
+use crate::types::base::syntax::CommandError;
+use crate::types::base::value::Token;
 use crate::types::blocking::check_timeout;
-
-/// The number of entries that XAUTOCLAIM claims without COUNT.
-const DEFAULT_CLAIMS: usize = 100;
-
-/// XAUTOCLAIM visits this many pending entries for each that it may claim.
-const VISITS_PER_CLAIM: usize = 10;
 
 /// The arguments of XREAD and XREADGROUP.
 struct Read {
@@ -21,12 +18,20 @@ struct Read {
     group: Option<usize>,
     needs_ack: bool,
     timeout_ms: Option<u64>,
+    /// The argument of CLAIM: pending entries that have been idle for this long come first.
+    min_idle_ms: Option<i64>,
     /// The positions of the keys. As many ids follow them.
     keys: Range<usize>,
 }
 
 impl Read {
-    fn parse(words: &Words, unix_ms: u64) -> Outcome<Self> {
+    /// Parses the words of a call that doesn't run yet.
+    fn of(words: &Words) -> Option<Self> {
+        Self::parse(words, 0, Format::NEWEST).ok()
+    }
+
+    fn parse(words: &Words, unix_ms: u64, format: Format) -> Outcome<Self> {
+        let mut min_idle_ms = None;
         let (mut limit, mut group, mut needs_ack, mut timeout_ms) = (usize::MAX, None, true, None);
         let (is_plain, mut positions) = (words.is(0, "xread"), 1..words.len());
         while let Some(i) = positions.next() {
@@ -36,6 +41,12 @@ impl Read {
                         .integer(i + 1)
                         .or(Err("ERR timeout is not an integer or out of range"))?;
                     timeout_ms = Some(check_timeout(ms, unix_ms)?);
+                }
+                b"claim" if format >= Format::V4 && positions.next().is_some() => {
+                    if is_plain {
+                        return Err(only_for_groups(words, i));
+                    }
+                    min_idle_ms = Some(parse_min_idle(words, i + 1)?);
                 }
                 b"count" if positions.next().is_some() => {
                     limit = Some(words.integer(i + 1)?).filter(|&it| it > 0).unwrap_or(i64::MAX)
@@ -54,32 +65,46 @@ impl Read {
                 }
                 b"streams" if !positions.is_empty() => {
                     let keys = i + 1..words.len().midpoint(i + 1);
-                    return Ok(Self { limit, group, needs_ack, timeout_ms, keys });
+                    return Ok(Self { limit, group, needs_ack, timeout_ms, min_idle_ms, keys });
                 }
                 _ => break,
             }
             if is_plain && (group.is_some() || !needs_ack) {
-                let option = words.shown(i).to_ascii_uppercase();
-                let rule = "is only supported by XREADGROUP. You called XREAD instead.";
-                return Err(format!("ERR The {option} option {rule}").into());
+                return Err(only_for_groups(words, i));
             }
         }
         Err(SYNTAX)
     }
 }
 
-pub const BLOCKING: Option<Blocking> =
-    Some(Blocking { timeout_ms: |words| Read::parse(words, 0).ok()?.timeout_ms, queries });
-
-/// The most entries that XREADGROUP delivers.
-pub fn most_read(words: &Words) -> usize {
-    Read::parse(words, 0).map_or(0, |read| read.limit.saturating_mul(read.keys.len()))
+/// The error of XREAD for the option in word `i`.
+fn only_for_groups(words: &Words, i: usize) -> CommandError {
+    let option = words.shown(i).to_ascii_uppercase();
+    let rule = "is only supported by XREADGROUP. You called XREAD instead.";
+    format!("ERR The {option} option {rule}").into()
 }
 
-/// The most pending entries that XAUTOCLAIM visits, whichever of its words is the count.
-pub fn most_visited_to_claim(words: &Words) -> usize {
-    let counts = (7..words.len()).filter_map(|i| words.at_least(i, 1));
-    counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)
+fn parse_min_idle(words: &Words, i: usize) -> Outcome<i64> {
+    let ms = words.integer(i).or(Err("ERR min-idle-time is not an integer or out of range"))?;
+    if ms < 0 { Err("ERR min-idle-time must be a positive integer".into()) } else { Ok(ms) }
+}
+
+pub const BLOCKING: Option<Blocking> =
+    Some(Blocking { timeout_ms: |words| Read::of(words)?.timeout_ms, queries });
+
+/// The most entries that XREADGROUP delivers. With CLAIM, it also visits all pending ones.
+pub fn most_read(words: &Words) -> usize {
+    match Read::of(words) {
+        Some(Read { min_idle_ms: Some(_), .. }) => ALL_ROWS(words),
+        Some(read) => read.limit.saturating_mul(read.keys.len()),
+        None => 0,
+    }
+}
+
+/// The format that the options of XREADGROUP need.
+pub fn format_of_read(words: &Words) -> Format {
+    let claims = Read::of(words).is_some_and(|read| read.min_idle_ms.is_some());
+    if claims { Format::V4 } else { Format::V3 }
 }
 
 /// The most entries that XREADGROUP returns from one stream.
@@ -87,14 +112,9 @@ pub fn most_delivered(words: &Words) -> usize {
     words.count_option().filter(|&count| count > 0).unwrap_or(usize::MAX)
 }
 
-/// The most entries that XAUTOCLAIM returns.
-pub fn most_claimed(words: &Words) -> usize {
-    words.count_option().unwrap_or(DEFAULT_CLAIMS)
-}
-
 /// Makes `_XREADY key id [group]` for each stream.
 fn queries(words: &Words, keys: &[&[u8]]) -> Vec<Words> {
-    let group = Read::parse(words, 0).ok().and_then(|read| words.get(read.group?));
+    let group = Read::of(words).and_then(|read| words.get(read.group?));
     let streams = keys.iter().zip(words.from(words.len() - keys.len()));
     streams
         .map(|(&key, id)| Words::of([&b"_xready"[..], key, id].into_iter().chain(group)))
@@ -113,6 +133,33 @@ pub fn ready(words: &Words, data: &Data) -> Outcome {
     Ok(Entry::range(data.get(&words[1], Stream)?, last.after())
         .next()
         .map_or(count(false), |_| ALL))
+}
+
+/// Makes `_XDUE key group min-idle-time` for each stream of an XREADGROUP with CLAIM.
+pub fn due_queries(words: &Words) -> Vec<Words> {
+    let Some(Read { group: Some(group), min_idle_ms: Some(ms), keys, .. }) = Read::of(words) else {
+        return Vec::new();
+    };
+    let ms = ms.to_string();
+    let query = |key| [&b"_xdue"[..], &words[key], &words[group], ms.as_bytes()];
+    keys.map(|key| Words::of(query(key).into_iter())).collect()
+}
+
+/// Replies 0 if CLAIM would take an entry now, and nil if the group has none that it ever could.
+pub fn due(words: &Words, data: &Data) -> Outcome {
+    let min_idle_ms = parse_min_idle(words, 3)?;
+    let Ok((stream, group)) = groups::find(words, data, 1, 2) else { return Ok(Value::Null) };
+    let all = group.pending(stream, ..);
+    data.spend(all.len())?;
+    let mut earliest_ms = None;
+    for pending in all {
+        let is_earlier = earliest_ms.is_none_or(|ms| pending.delivered_ms < ms);
+        if is_earlier && Entry::find(stream, pending.id).is_some() {
+            earliest_ms = Some(pending.delivered_ms);
+        }
+    }
+    let Some(earliest_ms) = earliest_ms else { return Ok(Value::Null) };
+    Ok(Value::Integer((min_idle_ms - idle_ms(data, earliest_ms)).max(0)))
 }
 
 pub fn last_ids(words: &Words, data: &Data) -> Outcome {
@@ -137,7 +184,7 @@ fn by_key(
 }
 
 pub fn xread(words: &Words, data: &Data) -> Outcome {
-    let Read { limit, keys, .. } = Read::parse(words, data.unix_ms())?;
+    let Read { limit, keys, .. } = Read::parse(words, data.unix_ms(), data.format)?;
     by_key(words, data, keys.clone(), |key| {
         let stream = data.get(&words[key], Stream)?;
         let last = match &words[key + keys.len()] {
@@ -157,44 +204,110 @@ pub fn xread(words: &Words, data: &Data) -> Outcome {
     })
 }
 
+/// An entry in the reply to XREADGROUP with CLAIM. Both numbers are 0 if it is new to the group.
+struct EntryWithHistory<'a> {
+    entry: Entry<'a>,
+    idle_ms: i64,
+    /// The number of deliveries before this one.
+    deliveries: i64,
+}
+
+impl Element for EntryWithHistory<'_> {
+    fn put(self, buffer: &mut Vec<u8>) -> Outcome<()> {
+        Token::List(4).encode(buffer);
+        self.entry.put_parts(buffer)?;
+        Value::Integer(self.idle_ms).put(buffer)?;
+        Value::Integer(self.deliveries).put(buffer)
+    }
+}
+
 /// The changes for one consumer. They are collected while the reply is made, which can still fail.
-struct Delivery<'a> {
+pub struct Delivery<'a> {
     group: Group<'a>,
     consumer: &'a [u8],
     now_ms: i64,
     /// The entries that the consumer gets.
-    given: BTreeMap<Id, Pending>,
+    pub given: BTreeMap<Id, Pending>,
     /// Pending entries that are no longer in the stream.
-    gone: Vec<Id>,
+    pub gone: Vec<Id>,
     /// Whether the consumer only reads its own entries again, which doesn't count as activity.
     is_repeat: bool,
 }
 
 impl<'a> Delivery<'a> {
-    fn new(data: &Data, group: Group<'a>, consumer: &'a [u8]) -> Self {
+    pub fn new(data: &Data, group: Group<'a>, consumer: &'a [u8]) -> Self {
         let (given, gone, now_ms) = (BTreeMap::new(), Vec::new(), data.unix_ms() as i64);
         Self { group, consumer, now_ms, given, gone, is_repeat: false }
     }
 
     /// Gives an entry to the consumer now, and adds to its number of deliveries.
-    fn give(&mut self, data: &Data, old: Pending, added: i64) -> Outcome<&mut Pending> {
+    pub fn give(&mut self, data: &Data, old: Pending, added: i64) -> Outcome<&mut Pending> {
         data.spend(4)?;
         let new = self.given.entry(old.id).or_insert(old);
         (new.delivered_ms, new.deliveries) = (self.now_ms, old.deliveries.saturating_add(added));
         Ok(new)
     }
 
-    /// Delivers entries that are new to the group, if there are any.
-    fn read_new(&mut self, data: &Data, stream: &Rows, read: &Read) -> Outcome<Option<Value>> {
+    /// Delivers up to `limit` entries that are new to the group, as they are taken from the result.
+    fn take_new<'s>(
+        &mut self,
+        data: &Data,
+        stream: &'s Rows,
+        limit: usize,
+        needs_ack: bool,
+    ) -> impl ExactSizeIterator<Item = Outcome<Entry<'s>>> {
         let progress = Progress::of(stream);
-        let entries = Entry::range(stream, self.group.last.after()).take(read.limit).map(|entry| {
+        Entry::range(stream, self.group.last.after()).take(limit).map(move |entry| {
             progress.advance(&mut self.group, entry.id);
-            if read.needs_ack {
+            if needs_ack {
                 self.give(data, Pending { id: entry.id, ..Pending::default() }, 1)?;
             }
             entry.reply(data)
-        });
-        (entries.len() > 0).then(|| data.list(entries)).transpose()
+        })
+    }
+
+    /// Takes over pending entries that are idle, those with the earliest delivery first. No index
+    /// has that order, so this visits all pending entries of the group.
+    fn take_idle<'s>(
+        &mut self,
+        data: &Data,
+        stream: &'s Rows,
+        limit: usize,
+        min_idle_ms: i64,
+    ) -> Outcome<Vec<EntryWithHistory<'s>>> {
+        let all = self.group.pending(stream, ..);
+        data.spend(all.len())?;
+        let is_idle = |pending: &Pending| idle_ms(data, pending.delivered_ms) >= min_idle_ms;
+        let mut idle = Vec::from_iter(all.filter(is_idle));
+        data.spend(idle.len())?;
+        idle.sort_unstable_by_key(|pending| (pending.delivered_ms, pending.id));
+        let with_entry = |pending: Pending| Some((pending, Entry::find(stream, pending.id)?));
+        let mut claimed = Vec::new();
+        for (pending, entry) in idle.into_iter().filter_map(with_entry).take(limit) {
+            self.give(data, pending, 1)?;
+            claimed.push(EntryWithHistory {
+                entry: entry.reply(data)?,
+                idle_ms: idle_ms(data, pending.delivered_ms),
+                deliveries: pending.deliveries,
+            });
+        }
+        Ok(claimed)
+    }
+
+    /// Delivers the entries that `>` asks for, if there are any.
+    fn read_new(&mut self, data: &Data, stream: &Rows, read: &Read) -> Outcome<Option<Value>> {
+        let Some(min_idle_ms) = read.min_idle_ms else {
+            let entries = self.take_new(data, stream, read.limit, read.needs_ack);
+            return (entries.len() > 0).then(|| data.list(entries)).transpose();
+        };
+        let claimed = self.take_idle(data, stream, read.limit, min_idle_ms)?;
+        let new = self.take_new(data, stream, read.limit - claimed.len(), read.needs_ack);
+        if claimed.is_empty() && new.len() == 0 {
+            return Ok(None);
+        }
+        let new =
+            new.map(|entry| Ok(EntryWithHistory { entry: entry?, idle_ms: 0, deliveries: 0 }));
+        data.list(claimed.into_iter().map(Ok).chain(new)).map(Some)
     }
 
     /// Delivers the consumer's pending entries after an id.
@@ -210,7 +323,7 @@ impl<'a> Delivery<'a> {
         }))
     }
 
-    fn save(&self, data: &mut Data, key: &[u8]) {
+    pub fn save(&self, data: &mut Data, key: &[u8]) {
         if Consumer::find(data.edit(key, Stream), self.group.serial, self.consumer).is_none() {
             data.notify(key, "xgroup-createconsumer");
         }
@@ -228,7 +341,7 @@ impl<'a> Delivery<'a> {
 }
 
 pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
-    let read = Read::parse(words, data.unix_ms())?;
+    let mut read = Read::parse(words, data.unix_ms(), data.format)?;
     let at = read.group.ok_or("ERR Missing GROUP option for XREADGROUP")?;
     // Each stream stores the names, so they are limited like a reply that repeats them.
     let name_bytes = read.keys.len() * (words[at].len() + words[at + 1].len());
@@ -246,7 +359,11 @@ pub fn xreadgroup(words: &Words, data: &mut Data) -> Outcome {
         let delivery = earlier.push_mut(Delivery::new(data, group, &words[at + 1]));
         match parse_group_id(&words[key + read.keys.len()])? {
             Id::MAX => delivery.read_new(data, stream, &read),
-            last => delivery.read_again(data, stream, last, read.limit).map(Some),
+            last => {
+                // Redis ignores CLAIM for this stream, and for all that follow it.
+                read.min_idle_ms = None;
+                delivery.read_again(data, stream, last, read.limit).map(Some)
+            }
         }
     })?;
     for (key, (copy, deliveries)) in deliveries {
@@ -270,94 +387,4 @@ fn parse_group_id(word: &[u8]) -> Outcome<Id> {
         .into()),
         _ => Id::parse(word),
     }
-}
-
-fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
-    if only_ids {
-        return data.list(entries.iter().map(|entry| entry.id.reply()));
-    }
-    data.list(entries.iter().map(|entry| entry.reply(data)))
-}
-
-pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
-    let number =
-        |i, name| words.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
-    let (stream, mut group) = groups::find(words, data, 1, 2)?;
-    let (min_idle_ms, now_ms) = (number(4, "min-idle-time")?, data.unix_ms() as i64);
-    let ids: Vec<Id> = words.from(5).map_while(|word| Id::parse(word).ok()).collect();
-    let (mut is_forced, mut only_ids, mut time_ms, mut deliveries) = (false, false, now_ms, -1);
-    let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..words.len());
-    while let Some(i) = positions.next() {
-        let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", words.shown(i)).into());
-        match &words.keyword(i)[..] {
-            b"force" => is_forced = true,
-            b"justid" => only_ids = true,
-            _ if positions.next().is_none() => return unknown(),
-            b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
-            b"time" => time_ms = number(i + 1, "TIME option")?,
-            b"retrycount" => deliveries = number(i + 1, "RETRYCOUNT option")?,
-            b"lastid" => last = Id::parse(&words[i + 1])?,
-            _ => return unknown(),
-        }
-    }
-    group.last = group.last.max(last);
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
-    for id in ids {
-        let Some(entry) = Entry::find(stream, id) else {
-            delivery.gone.push(id);
-            continue;
-        };
-        let old = match delivery.given.get(&id).copied().or(Pending::find(stream, group.serial, id))
-        {
-            Some(old) if idle_ms(data, old.delivered_ms) >= min_idle_ms => old,
-            None if is_forced => Pending { id, deliveries: 1, ..Pending::default() },
-            _ => continue,
-        };
-        let new = delivery.give(data, old, (!only_ids).into())?;
-        new.delivered_ms = if time_ms < 0 { now_ms } else { time_ms.min(now_ms) };
-        new.deliveries = if deliveries < 0 { new.deliveries } else { deliveries };
-        claimed.push(entry);
-    }
-    let reply = claim_reply(data, claimed, only_ids)?;
-    delivery.save(data, &words[1]);
-    Ok(reply)
-}
-
-pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
-    let min_idle_ms =
-        words.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
-    let start = Id::parse_start(&words[5])?;
-    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..words.len());
-    while let Some(i) = positions.next() {
-        match &words.keyword(i)[..] {
-            b"justid" => only_ids = true,
-            b"count" if positions.next().is_some() => {
-                let count = words.at_least(i + 1, 1).filter(|&count| count <= usize::MAX / 32);
-                limit = count.ok_or("ERR COUNT must be > 0")?;
-            }
-            _ => return Err(SYNTAX),
-        }
-    }
-    let (stream, group) = groups::find(words, data, 1, 2)?;
-    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
-    let mut cursor = Id::ZERO;
-    for (visited, pending) in group.pending(stream, start..).enumerate() {
-        if visited == VISITS_PER_CLAIM * limit || claimed.len() + delivery.gone.len() == limit {
-            cursor = pending.id;
-            break;
-        }
-        data.spend(2)?;
-        match Entry::find(stream, pending.id) {
-            None => delivery.gone.push(pending.id),
-            Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
-            Some(entry) => {
-                delivery.give(data, pending, (!only_ids).into())?;
-                claimed.push(entry);
-            }
-        }
-    }
-    let gone = data.list(delivery.gone.iter().map(|id| id.reply()))?;
-    let reply = data.list([cursor.reply(), claim_reply(data, claimed, only_ids)?, gone])?;
-    delivery.save(data, &words[1]);
-    Ok(reply)
 }

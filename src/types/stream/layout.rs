@@ -2,8 +2,6 @@
 
 use std::ops::{Bound, Range, RangeBounds};
 
-use smallvec::SmallVec;
-
 use super::Id;
 use crate::collection::{Name, Row, Rows, put_varint, take_varint};
 use crate::types::base::data::{Data, Outcome};
@@ -68,7 +66,7 @@ fn big_endian(bytes: &[u8]) -> u128 {
 pub struct Counters {
     /// The id that a new entry has to exceed.
     pub last: Id,
-    /// The highest id that XDEL has removed.
+    /// The highest id that XDEL or one of its relatives has removed.
     pub deleted: Id,
     /// The number of entries that were ever added.
     pub added: i64,
@@ -163,20 +161,18 @@ impl<'a> Entry<'a> {
         Self::with_name(id, |name| stream.remove(name))
     }
 
-    pub fn remove_oldest(stream: &mut Rows, count: usize) {
-        if count > 0 {
-            let ids: SmallVec<[Id; 1]> = Entry::all(stream).take(count).map(|it| it.id).collect();
-            ids.into_iter().for_each(|id| _ = Self::remove(stream, id));
-        }
+    /// Appends the id and the list of the words, as two elements of a reply.
+    pub fn put_parts(self, buffer: &mut Vec<u8>) -> Outcome<()> {
+        self.id.with_text(|id| id.put(buffer))?;
+        Token::List(self.words().len()).encode(buffer);
+        self.words().try_for_each(|word| word.put(buffer))
     }
 }
 
 impl Element for Entry<'_> {
     fn put(self, buffer: &mut Vec<u8>) -> Outcome<()> {
         Token::List(2).encode(buffer);
-        self.id.with_text(|id| id.put(buffer))?;
-        Token::List(self.words().len()).encode(buffer);
-        self.words().try_for_each(|word| word.put(buffer))
+        self.put_parts(buffer)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Tests of streams that need a clock or many entries.
 
 use crate::collection::Kind;
-use crate::types::Content;
-use crate::types::tests::Keys;
+use crate::types::base::event::Events;
+use crate::types::tests::{Keys, show};
+use crate::types::{Budget, Call, Content};
 
 #[test]
 fn ids_rise_and_idle_times_are_not_negative_when_the_clock_goes_back() {
@@ -42,4 +43,97 @@ fn a_rough_trim_removes_whole_blocks_and_an_emptied_stream_keeps_one_row() {
     );
     let content = keys.find(b"s").unwrap().content;
     assert!(matches!(content, Content::Rows(Kind::Stream, rows) if rows.len() == 1));
+}
+
+/// Makes the stream `s` with the ids from 1 to `len`, and the group `g`, which has read `read`.
+fn stream_with_group(len: usize, read: usize) -> Keys {
+    let mut keys = Keys::default();
+    (1..=len).for_each(|id| _ = keys.run(&format!("XADD s {id} a b")));
+    keys.run("XGROUP CREATE s g 0");
+    keys.run(&format!("XREADGROUP GROUP g ada COUNT {read} STREAMS s >"));
+    keys
+}
+
+fn call(line: &str) -> Call {
+    Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap()
+}
+
+#[test]
+fn a_rough_trim_with_a_policy_keeps_whole_blocks_only_for_its_limit() {
+    stream_with_group(450, 450).check(
+        "XTRIM s MAXLEN ~ 440 KEEPREF => 0
+         XTRIM s MAXLEN ~ 440 DELREF => 10
+         XTRIM s MAXLEN ~ 0 LIMIT 50 DELREF => 0
+         XTRIM s MAXLEN ~ 0 LIMIT 150 DELREF => 100
+         XPENDING s g => [340 111-0 450-0 [[ada 340]]]",
+    );
+}
+
+#[test]
+fn a_trim_of_acknowledged_entries_passes_over_pending_ones_and_stops_at_unread_ones() {
+    stream_with_group(300, 290).check(
+        "XACK s g 2 200 201 290 => 4
+         XTRIM s MINID 200 ACKED => 1
+         XADD s ACKED MAXLEN 299 301 a b => 301-0
+         XRANGE s 199 201 => [[199-0 [a b]] [201-0 [a b]]]
+         XTRIM s MAXLEN 0 ACKED => 2
+         XLEN s => 297",
+    );
+}
+
+#[test]
+fn claim_takes_the_entries_that_have_been_idle_longest_before_new_ones() {
+    let mut keys = stream_with_group(6, 4);
+    keys.context.now_ms = 10;
+    keys.run("XCLAIM s g ada 0 1");
+    keys.run("XDEL s 2");
+    keys.context.now_ms = 30;
+    keys.check(
+        "XREADGROUP GROUP g bob COUNT 1 CLAIM 20 STREAMS s > => [s [[3-0 [a b] 30 1]]]
+         XREADGROUP GROUP g bob COUNT 3 CLAIM 20 NOACK STREAMS s > => \
+           [s [[4-0 [a b] 30 1] [1-0 [a b] 20 2] [5-0 [a b] 0 0]]]
+         XREADGROUP GROUP g bob CLAIM 0 STREAMS s 3 => [s [[4-0 [a b]]]]
+         XPENDING s g - + 9 => [[1-0 bob 0 3] [2-0 ada 30 1] [3-0 bob 0 2] [4-0 bob 0 3]]",
+    );
+}
+
+#[test]
+fn a_blocked_claim_is_due_when_its_attempt_gets_an_entry() {
+    let mut keys = stream_with_group(2, 2);
+    let blocked = call("XREADGROUP GROUP g bob BLOCK 0 CLAIM 50 STREAMS s >");
+    let [query] = &blocked.due_queries()[..] else { panic!("there is one stream") };
+    keys.context.now_ms = 10;
+    keys.run("XCLAIM s g ada 0 2");
+    keys.run("XDEL s 1");
+    for (now_ms, due, reply) in [(59, "1", "nil"), (60, "0", "[s [[2-0 [a b] 50 2]]]")] {
+        keys.context.now_ms = now_ms;
+        assert_eq!([query, &blocked].map(|call| show(&keys.call(call))), [due, reply]);
+    }
+    keys.run("XACK s g 2");
+    assert_eq!(show(&keys.call(query)), "nil");
+    assert!(call("XREADGROUP GROUP g bob BLOCK 0 STREAMS s >").due_queries().is_empty());
+}
+
+/// The leader bounds the work of a call by the size of its key, not by its ids times the groups.
+#[test]
+fn a_policy_states_its_visits_and_spends_in_proportion_to_the_stream() {
+    let mut keys = stream_with_group(1000, 1000);
+    (0..1000).for_each(|group| _ = keys.run(&format!("XGROUP CREATE s {group} $")));
+    let Content::Rows(_, rows) = keys.find(b"s").unwrap().content else { panic!("no stream") };
+    let ids = Vec::from_iter((1..=1000).map(|id| id.to_string())).join(" ");
+    for line in [
+        &format!("XDELEX s DELREF IDS 1000 {ids}"),
+        &format!("XACKDEL s g ACKED IDS 1000 {ids}"),
+        "XTRIM s MAXLEN 0 DELREF",
+        "XADD s ACKED MAXLEN 1000 2000 a b",
+        "XREADGROUP GROUP g bob COUNT 1 CLAIM 5 STREAMS s >",
+    ] {
+        let (call, mut budget) = (call(line), Budget::ENTRY);
+        let mut slots = call.slots(|key| keys.find(&key.name));
+        call.run(&mut slots, &|_| None, keys.context, &mut budget, &mut Events::default());
+        let spent = Budget::ENTRY.rows - budget.rows;
+        assert!((1000..8 * rows.len()).contains(&spent), "{line:.40} has spent {spent}");
+        assert_eq!(call.visited_rows(), usize::MAX, "{line:.40}");
+    }
+    assert_eq!(call("XADD s KEEPREF MAXLEN 5 * a b").visited_rows(), 0);
 }

@@ -11,7 +11,8 @@ use crate::templates::{self, Template};
 
 /// For WATCH, a key has changed if its data has. Redis ignores changes of the groups and counters of
 /// a stream, and counts some commands that leave the data as it was.
-const UNWATCHED: &str = "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XSETID LTRIM PFCOUNT HSETEX";
+const UNWATCHED: &str =
+    "XGROUP XREADGROUP XCLAIM XAUTOCLAIM XACK XACKDEL XDELEX XSETID LTRIM PFCOUNT HSETEX";
 
 /// The mark of a template, and the words of a command.
 pub type Drawn<'a> = (&'a str, Vec<String>);
@@ -47,7 +48,7 @@ fn is_comparable(words: &[String]) -> bool {
         "HSCAN" | "SSCAN" | "ZSCAN" => ["0", "x"].contains(&at(2)),
         // A range of strings is defined only among equal scores.
         "ZADD" if has("zset:lex") => words.iter().skip(2).step_by(2).all(|score| score == "0"),
-        name if name.contains("LEX") || has("BYLEX") => has("zset:lex"),
+        name if (name.starts_with('Z') && name.contains("LEX")) || has("BYLEX") => has("zset:lex"),
         // The cached count in the string of a HyperLogLog differs, so no command may show it.
         "PFADD" | "PFMERGE" => at(1).starts_with("hll:"),
         name if ["BIT", "GET", "MGET", "SET", "APPEND", "RENAME", "COPY"]
@@ -65,11 +66,26 @@ fn is_comparable(words: &[String]) -> bool {
     }
 }
 
+/// Drops what depends on the clock from a reply to XREADGROUP with CLAIM: the idle time of each
+/// entry, and the order of the entries.
+fn without_clock(reply: &Reply) -> Reply {
+    let Reply::Many(kind, parts) = reply else { return reply.clone() };
+    let has_idle_time = |parts: &[Reply]| matches!(parts, [_, _, Reply::Line(b':', _), _]);
+    let mut kept = Vec::from_iter(parts.iter().map(without_clock));
+    if has_idle_time(parts) {
+        kept.remove(2);
+    } else if matches!(parts.first(), Some(Reply::Many(_, entry)) if has_idle_time(entry)) {
+        kept.sort_by_cached_key(Reply::text);
+    }
+    Reply::Many(*kind, kept)
+}
+
 /// Whether two replies are the same in the way that the mark of their template asks for.
 fn is_same(mark: &str, ours: &Reply, theirs: &Reply) -> bool {
     let number = |reply: &Reply| reply.text()[1..].parse::<f64>().unwrap_or(f64::NAN);
     match (ours, theirs) {
         _ if ours == theirs => true,
+        _ if mark == "claims" => without_clock(ours) == without_clock(theirs),
         (Reply::Many(kind, _), Reply::Many(other, _)) => {
             let [ours, theirs] = [ours, theirs].map(|reply| {
                 let width = if *kind == b'%' { 2 } else { 1 };

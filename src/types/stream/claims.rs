@@ -1,0 +1,112 @@
+//! XCLAIM and XAUTOCLAIM, which move pending entries to another consumer.
+
+use super::delivery::Delivery;
+use super::info::idle_ms;
+use super::*;
+
+/// The number of entries that XAUTOCLAIM claims without COUNT.
+const DEFAULT_CLAIMS: usize = 100;
+
+/// XAUTOCLAIM visits this many pending entries for each that it may claim.
+const VISITS_PER_CLAIM: usize = 10;
+
+/// The most pending entries that XAUTOCLAIM visits, whichever of its words is the count.
+pub fn most_visited_to_claim(words: &Words) -> usize {
+    let counts = (7..words.len()).filter_map(|i| words.at_least(i, 1));
+    counts.fold(DEFAULT_CLAIMS, usize::max).saturating_mul(VISITS_PER_CLAIM)
+}
+
+/// The most entries that XAUTOCLAIM returns.
+pub fn most_claimed(words: &Words) -> usize {
+    words.count_option().unwrap_or(DEFAULT_CLAIMS)
+}
+
+fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
+    if only_ids {
+        return data.list(entries.iter().map(|entry| entry.id.reply()));
+    }
+    data.list(entries.iter().map(|entry| entry.reply(data)))
+}
+
+pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
+    let number =
+        |i, name| words.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
+    let (stream, mut group) = groups::find(words, data, 1, 2)?;
+    let (min_idle_ms, now_ms) = (number(4, "min-idle-time")?, data.unix_ms() as i64);
+    let ids: Vec<Id> = words.from(5).map_while(|word| Id::parse(word).ok()).collect();
+    let (mut is_forced, mut only_ids, mut time_ms, mut deliveries) = (false, false, now_ms, -1);
+    let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..words.len());
+    while let Some(i) = positions.next() {
+        let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", words.shown(i)).into());
+        match &words.keyword(i)[..] {
+            b"force" => is_forced = true,
+            b"justid" => only_ids = true,
+            _ if positions.next().is_none() => return unknown(),
+            b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
+            b"time" => time_ms = number(i + 1, "TIME option")?,
+            b"retrycount" => deliveries = number(i + 1, "RETRYCOUNT option")?,
+            b"lastid" => last = Id::parse(&words[i + 1])?,
+            _ => return unknown(),
+        }
+    }
+    group.last = group.last.max(last);
+    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
+    for id in ids {
+        let Some(entry) = Entry::find(stream, id) else {
+            delivery.gone.push(id);
+            continue;
+        };
+        let old = match delivery.given.get(&id).copied().or(Pending::find(stream, group.serial, id))
+        {
+            Some(old) if idle_ms(data, old.delivered_ms) >= min_idle_ms => old,
+            None if is_forced => Pending { id, deliveries: 1, ..Pending::default() },
+            _ => continue,
+        };
+        let new = delivery.give(data, old, (!only_ids).into())?;
+        new.delivered_ms = if time_ms < 0 { now_ms } else { time_ms.min(now_ms) };
+        new.deliveries = if deliveries < 0 { new.deliveries } else { deliveries };
+        claimed.push(entry);
+    }
+    let reply = claim_reply(data, claimed, only_ids)?;
+    delivery.save(data, &words[1]);
+    Ok(reply)
+}
+
+pub fn xautoclaim(words: &Words, data: &mut Data) -> Outcome {
+    let min_idle_ms =
+        words.integer(4).or(Err("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
+    let start = Id::parse_start(&words[5])?;
+    let (mut limit, mut only_ids, mut positions) = (DEFAULT_CLAIMS, false, 6..words.len());
+    while let Some(i) = positions.next() {
+        match &words.keyword(i)[..] {
+            b"justid" => only_ids = true,
+            b"count" if positions.next().is_some() => {
+                let count = words.at_least(i + 1, 1).filter(|&count| count <= usize::MAX / 32);
+                limit = count.ok_or("ERR COUNT must be > 0")?;
+            }
+            _ => return Err(SYNTAX),
+        }
+    }
+    let (stream, group) = groups::find(words, data, 1, 2)?;
+    let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
+    let mut cursor = Id::ZERO;
+    for (visited, pending) in group.pending(stream, start..).enumerate() {
+        if visited == VISITS_PER_CLAIM * limit || claimed.len() + delivery.gone.len() == limit {
+            cursor = pending.id;
+            break;
+        }
+        data.spend(2)?;
+        match Entry::find(stream, pending.id) {
+            None => delivery.gone.push(pending.id),
+            Some(_) if idle_ms(data, pending.delivered_ms) < min_idle_ms => {}
+            Some(entry) => {
+                delivery.give(data, pending, (!only_ids).into())?;
+                claimed.push(entry);
+            }
+        }
+    }
+    let gone = data.list(delivery.gone.iter().map(|id| id.reply()))?;
+    let reply = data.list([cursor.reply(), claim_reply(data, claimed, only_ids)?, gone])?;
+    delivery.save(data, &words[1]);
+    Ok(reply)
+}
