@@ -89,25 +89,33 @@
 //! | summary, syntax | the texts for `help` in a console | `commands/syntax.rs` |
 //! | name, arity | the number of words includes the name; a negative one is a minimum | |
 //! | flags | such as `GROWS`, for a write that needs memory | `types/base/facts.rs` |
-//! | categories, keys | the ACL categories; where the keys are, and what it does to them | `types/base/declaration.rs` |
-//! | `since` | the first format that has it: the one that is not yet released, from `crate::format` | [`format`](mod@format) |
+//! | categories, keys | the ACL categories; where the keys are, and what it does to them. Take both, and the arity, from COMMAND INFO of Redis | `types/base/declaration.rs` |
+//! | `since` | the first format that has it: the one that is not yet released. Import `crate::format::Format` | [`format`](mod@format) |
 //! | function | `Query` if it only reads, else `Change`; further fields may follow it | `types/base/definition.rs` |
 //!
-//! All protocols, MULTI, scripts, COMMAND, rights, shards and `cachecli` need no further code. Tests
-//! then ask for its name in `src/docs/types.md`, for a template in
-//! `tests/compatibility/differential/types`, and for a line in `tests/compatibility/commands.txt`.
+//! The function parses with `types/base/words.rs`, reaches its keys through `types/base/data.rs`, and
+//! makes long replies with `types/base/reply.rs`. The top of its file draws the rows of the type.
+//!
+//! All protocols, MULTI, scripts, COMMAND, rights, shards and `cachecli` need no further code. If
+//! `commands/unknown.rs` lists the command as missing, remove it there. Tests then ask for its name in
+//! `src/docs/types.md`, for a template in `tests/compatibility/differential/types`, and for a line in
+//! `tests/compatibility/commands.txt`, which `RECORD=1 cargo test --test compatibility commands::` writes.
 //!
 //! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes
 //!   anything. Edit only if a change is certain, because an edit fails a WATCH.
-//! - **Spend before you work.** `Data::spend` counts rows. If they are many, the function ends
-//!   there, and runs again on a worker thread.
+//! - **Spend before you work,** and before the first edit. `Data::spend` counts rows. If they are
+//!   many, the function ends there, and runs again on a worker thread.
 //! - **State the cost.** The leader bounds a write's memory and work by its row. If the command adds
-//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there.
+//!   or visits more than its words, name `size`, `uses_reserve` or `visits` there, and `returns` if it
+//!   replies with more. The work may grow with the size of its keys, but not with that times its words.
+//! - **Name the event.** Each edited key gets a keyspace notification with the name of the command.
+//!   If Redis sends another one, or not always, set `event` in the row or call `Data::notify`.
 //! - **Never panic.** That would stop all nodes at every start.
 //! - **Never compare its name in another file.** Code that treats it differently asks for a fact in
 //!   its row.
 //! - Old logs are applied again, and sessions keep replies. So once a format is released, the
-//!   effects, replies and spending of its commands change only with a new format.
+//!   effects, replies and spending of its commands change only with a new format. A new option needs
+//!   `options_since` in the row, and a test of `Data::format` where it is parsed.
 //!
 //! A command about a connection or the node has the same kind of row, in `commands/connection/` or
 //! `commands/node/`. Its function returns a `Plan`; see `commands/plan.rs`.
