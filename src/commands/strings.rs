@@ -289,9 +289,8 @@ fn check_pairs(call: &Invocation<'_>) -> Result<(), CommandError> {
 fn setrange(call: &mut Invocation<'_>) -> PlanResult {
     let offset = u64::try_from(call.integer(2)?).map_err(|_| "ERR offset is out of range")?;
     let value = call.bytes(3);
-    if value.is_empty() {
-        return strlen(call);
-    }
+    // An empty value changes nothing, whatever the offset is.
+    let offset = if value.is_empty() { 0 } else { offset };
     match u32::try_from(offset) {
         Ok(offset) if offset as usize + value.len() <= call.limits.value_bytes => {
             execute(Command::SetRange { key: call.key(1), offset, value }, Format::Integer)
