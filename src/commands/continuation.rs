@@ -92,7 +92,15 @@ pub fn write(
             let status = Some(&**status);
             return exec::write_exec(*exec, &answers, status, state, node, limits, out);
         }
-        (Continuation::Confirm(it), Reply::Done) => out.bytes.extend_from_slice(&it.reply),
+        (Continuation::Confirm(it), Reply::Done) => {
+            match subscriptions::check_confirmed(&it.changes, node) {
+                Err(denial) if !it.is_of_exec => {
+                    format::write_error(&denial.into(), out);
+                    state.is_closing = true;
+                }
+                _ => out.bytes.extend_from_slice(&it.reply),
+            }
+        }
         // An error would deny the effects of the transaction.
         (Continuation::Confirm(it), _) if it.is_of_exec => state.is_closing = true,
         (Continuation::Confirm(it), _) => {

@@ -56,6 +56,7 @@ mod tests;
 mod transaction;
 mod unknown;
 
+pub(crate) use connection::clients::client_line;
 pub use session::{Action, Input, Session};
 
 use crate::request::Declaration;

@@ -34,9 +34,8 @@ pub struct Spec {
     pub verb: Option<Verb>,
     /// The commands that a transaction executes for this one, if it has [`Flags::AT_EXEC`].
     pub at_exec: fn(&Invocation<'_>) -> Vec<Command>,
-    /// The reply in a script, if that is another than for a client. The argument is the script's
-    /// time, in milliseconds since 1970.
-    pub in_script: Option<fn(u64) -> Value>,
+    /// The reply in a script, if that is another than for a client.
+    pub in_script: Option<fn(&ShownToScript) -> Value>,
     pub subcommands: &'static [Spec],
 }
 
@@ -99,6 +98,14 @@ pub enum Continuation {
     Status(WriteStatus),
     /// The router changes the connection's subscriptions.
     Confirm(Box<Confirmation>),
+}
+
+/// What a script learns about the time and about the leader that runs it.
+pub struct ShownToScript {
+    /// The time in microseconds since 1970. It stands still while the script runs.
+    pub unix_us: u64,
+    pub node: u128,
+    pub run: u64,
 }
 
 /// A finished reply that waits until the router has changed subscriptions.

@@ -6,6 +6,7 @@
 
 use std::task::Poll;
 
+use super::connection::subscriptions;
 use super::context::node_context::{Judgement, Verdict};
 use super::plan::{Invocation, Spec};
 use super::transaction;
@@ -43,7 +44,10 @@ pub fn authorize(call: &mut Invocation<'_>) -> Verdict {
     if spec.has(Flags::NO_LOGIN) {
         return Poll::Ready(Ok(()));
     }
-    let judgement = judgement_of(spec, call.state.is_in_transaction());
+    let mut judgement = judgement_of(spec, call.state.is_in_transaction());
+    if spec.has(Flags::SUBSCRIBES) && subscriptions::is_confirmed_by_log(call) {
+        judgement = Judgement::Subscription;
+    }
     call.node.authorize(judgement, &|user| check(user, spec, words, packed))
 }
 

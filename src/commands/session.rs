@@ -351,7 +351,13 @@ impl Session {
 
     /// Whether a user may have all subscriptions of the session. `None` is an ended login.
     pub fn may_listen(&self, user: Option<&User>) -> bool {
-        subscriptions::may_listen(&self.state, user)
+        // A topic gets messages before its confirmation, even if a later command has removed it.
+        let unconfirmed = self.pending.iter().filter_map(|pending| match &pending.continuation {
+            Continuation::Confirm(confirmation) => Some(&confirmation.changes),
+            _ => None,
+        });
+        let added = unconfirmed.flatten().filter(|(_, is_on)| **is_on).map(|(topic, _)| topic);
+        subscriptions::may_listen(self.state.subscriptions.iter().chain(added), user)
     }
 
     /// The oldest command without a reply, encoded for the slow log.

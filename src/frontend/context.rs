@@ -30,7 +30,7 @@ use crate::protocol::slow_log::{LatencySettings, SlowLog};
 use crate::request::client_list::ClientList;
 use crate::request::sentinel::Directory;
 use crate::request::tracking::Note;
-use crate::request::{Availability, Health, Request, Security, Status};
+use crate::request::{Availability, Health, Security, Status};
 use crate::types::Unblock;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
@@ -228,6 +228,18 @@ impl NodeContext for Context<'_> {
         log::set_max_level(level);
     }
 
+    fn time_us(&self, unix_ms: u64) -> u64 {
+        self.shared.time_us(unix_ms)
+    }
+
+    fn clients_of_others(&self) -> Vec<Arc<ClientList>> {
+        self.shared.named.of_others(self.now)
+    }
+
+    fn has_shards(&self) -> bool {
+        self.host.counts().shards > 0
+    }
+
     fn users(&self) -> Arc<Users> {
         Arc::clone(self.common.logins.users())
     }
@@ -367,6 +379,9 @@ impl NodeContext for Context<'_> {
     }
 
     fn set_description(&mut self, description: ClientDescription) {
+        if self.client().description.name != description.name {
+            self.shared.named.note_change();
+        }
         self.client().description = description;
     }
 

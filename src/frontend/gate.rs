@@ -119,7 +119,7 @@ impl Gate {
     #[inline]
     pub fn admits_at_once(&self, logins: &mut Logins, judgement: Judgement) -> bool {
         let admits = self.unrestricted_by == Some(logins.users.hash())
-            && judgement != Judgement::Message
+            && !matches!(judgement, Judgement::Message | Judgement::Subscription)
             && !needs_current_users(&logins.users, judgement);
         logins.anonymous_requests += u64::from(admits && self.is_anonymous);
         admits
@@ -128,7 +128,12 @@ impl Gate {
 
 /// In a cluster whose users were never changed, commands such as PING don't wait for the leader.
 fn needs_current_users(users: &Users, judgement: Judgement) -> bool {
-    judgement == Judgement::Admin || (judgement == Judgement::Final && !users.is_initial())
+    match judgement {
+        Judgement::Admin => true,
+        Judgement::Final => !users.is_initial(),
+        Judgement::Subscription => users.is_provisional() && !users.is_initial(),
+        Judgement::Repeated | Judgement::Message => false,
+    }
 }
 
 /// A gate, with all that it needs for one decision.

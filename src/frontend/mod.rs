@@ -37,6 +37,7 @@
 //! | `worker` | runs slow jobs of connections on another thread |
 //! | `listener` | accepts clients and closes their sockets, on another thread |
 //! | `sockets` | reports ready sockets, receives and sends |
+//! | `named_clients` | has the named connections of other nodes, for CLIENT LIST |
 //! | `output` | queues encoded replies, without copying large values |
 //! | `refusal` | tells a client that isn't served why |
 //! | `replies` | keeps the replies of a client in order, and estimates their sizes |
@@ -71,6 +72,7 @@ mod limits;
 mod listener;
 mod metrics;
 mod monitors;
+mod named_clients;
 mod output;
 mod pause;
 mod pipeline;

@@ -257,13 +257,19 @@ impl Pipeline {
         }
     }
 
-    /// Sends messages behind the replies to all decoded requests, but not behind a blocked one.
+    /// Sends messages behind the replies to all decoded requests, but not behind a blocked one. An
+    /// invalidation names a reply that it has to precede.
     pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
         let Some(resp3) = self.codec.as_ref().and_then(|it| it.1.pushes_resp3()) else { return };
         let message = if resp3 { &push.resp3 } else { &push.resp2 };
         while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}
-        if !self.is_closing && !message.is_empty() {
-            self.replies.push([message, &push.tail], || self.blocking.is_some() || is_blocked());
+        if self.is_closing || message.is_empty() {
+            return;
+        }
+        let parts = [message, &push.tail];
+        match push.precedes {
+            Some(number) => self.replies.push_before(number, parts),
+            None => self.replies.push(parts, || self.blocking.is_some() || is_blocked()),
         }
     }
 

@@ -68,6 +68,9 @@ pub struct ReplyQueue {
     pub pushed_bytes: usize,
     /// The requests that end subscriptions and have not taken effect. Messages pass their replies.
     pub removals: VecDeque<u64>,
+    /// The number after that of the last slot that continues a request. A message before it could
+    /// land in the middle of a reply.
+    after_continued: u64,
     /// The number of the request in the first slot.
     first_number: u64,
     /// Number of slots without a reply.
@@ -162,15 +165,30 @@ impl ReplyQueue {
     pub fn push(&mut self, parts: [&Bytes; 2], may_pass: impl FnOnce() -> bool) {
         let passes = self.slots.back().is_some_and(|slot| slot.reply.is_none()) && may_pass();
         let before = self.first_number + self.slots.len() as u64 - u64::from(passes);
-        let before = self.removals.front().copied().unwrap_or(before);
-        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+        self.insert(self.removals.front().copied().unwrap_or(before), parts);
+    }
+
+    /// Adds the parts of a message before the reply to a request, or first if that is encoded.
+    pub fn push_before(&mut self, number: u64, parts: [&Bytes; 2]) {
+        self.insert(number.max(self.after_continued), parts);
+    }
+
+    /// Adds a message behind all that stand before the same reply.
+    fn insert(&mut self, before: u64, parts: [&Bytes; 2]) {
+        let before = before.max(self.first_number);
+        let mut at = self.pushed.len();
+        if self.pushed.back().is_some_and(|(last, _)| *last > before) {
+            at = self.pushed.partition_point(|(other, _)| *other <= before);
+        }
+        for part in parts.into_iter().rev().filter(|part| !part.is_empty()) {
             self.pushed_bytes += part.len();
-            self.pushed.push_back((before, part.clone()));
+            self.pushed.insert(at, (before, part.clone()));
         }
     }
 
     /// Makes the messages wait for one more slot, in which the last request goes on.
     pub fn postpone_pushed(&mut self) {
+        self.after_continued = self.first_number + self.slots.len() as u64 + 1;
         self.pushed.iter_mut().for_each(|(before, _)| *before += 1);
     }
 
@@ -203,5 +221,46 @@ impl ReplyQueue {
             self.slots.shrink_to(KEPT_SLOTS);
         }
         Some(slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_slots(count: usize) -> ReplyQueue {
+        let mut queue = ReplyQueue::new(1000);
+        (0..count).for_each(|_| _ = queue.add_slot(None, Label::default(), None));
+        queue
+    }
+
+    /// Answers a request with its number, and returns all that can be sent then.
+    fn answer(queue: &mut ReplyQueue, number: u64) -> String {
+        queue.set(number, SlotReply::Encoded(number.to_string().into()));
+        let text = |slot: Slot| match slot.reply {
+            Some(SlotReply::Encoded(bytes)) => String::from_utf8(bytes.into()).unwrap(),
+            _ => unreachable!("all replies are encoded"),
+        };
+        std::iter::from_fn(|| queue.pop()).map(text).collect()
+    }
+
+    #[test]
+    fn an_invalidation_stands_right_before_the_reply_that_it_names() {
+        let queue = &mut with_slots(3);
+        queue.push([&"m".into(), &"M".into()], || false);
+        queue.push_before(1, [&"a".into(), &"A".into()]);
+        queue.push_before(0, [&"b".into(), &Bytes::new()]);
+        let sent = [0, 1, 2].map(|number| answer(queue, number));
+        assert_eq!(sent, ["b0aA", "1", "2mM"]);
+    }
+
+    #[test]
+    fn an_invalidation_never_splits_the_reply_of_several_steps() {
+        let queue = &mut with_slots(1);
+        answer(queue, 0);
+        queue.postpone_pushed();
+        queue.add_slot(None, Label::default(), None);
+        queue.push_before(0, [&"a".into(), &Bytes::new()]);
+        assert_eq!(answer(queue, 1), "1a");
     }
 }

@@ -240,6 +240,9 @@ impl Connections {
         set_timer(&mut self.timers, id, connection, None);
         cx.common.buffered_bytes -= connection.buffered_bytes;
         cx.set_monitor(false);
+        if !cx.client().description.name.is_empty() {
+            cx.shared.named.note_change();
+        }
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });
         self.ended.push_back(self.open.remove(&id)?.end());

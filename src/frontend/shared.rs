@@ -18,9 +18,12 @@ use parking_lot::Mutex;
 use super::common::Common;
 use super::metrics::{DiskSpace, Durations};
 use super::monitors::Monitors;
+use super::named_clients::{self, NamedClients};
 use super::sockets::Wake;
+use crate::commands::context::time::later_than;
 use crate::protocol::denial_log::DenialLog;
 use crate::protocol::slow_log::SlowLog;
+use crate::request::client_list::NamedClient;
 use crate::request::notification::SETTING as EVENTS_SETTING;
 
 const NO_EVENTS: &str = "a client has set notify-keyspace-events, but a cluster sends no events \
@@ -50,6 +53,7 @@ pub struct Shared {
     pub(super) overflow_ends_at: Mutex<Option<Instant>>,
     pub(super) started_at: Instant,
     pub(super) monitors: Monitors,
+    pub(crate) named: NamedClients,
     /// The durations that `/metrics` shows.
     pub durations: Durations,
     /// Asks the system for the room on the disk.
@@ -59,6 +63,8 @@ pub struct Shared {
     ignored_settings: Mutex<BTreeMap<&'static str, String>>,
     /// The last warning about options in a text SET, and its time.
     options_warning: Mutex<Option<(Instant, String)>>,
+    /// The last reply to TIME, in microseconds.
+    last_time_us: AtomicU64,
     accepted: AtomicU64,
     open: AtomicUsize,
 }
@@ -73,15 +79,25 @@ impl Shared {
             overflow_ends_at: Mutex::default(),
             started_at: Instant::now(),
             monitors: Monitors::default(),
+            named: NamedClients::default(),
             durations: Durations::default(),
             disk_space: OnceLock::new(),
             slow_log: Mutex::default(),
             denials: Mutex::default(),
             ignored_settings: Mutex::default(),
             options_warning: Mutex::default(),
+            last_time_us: 0.into(),
             accepted: 0.into(),
             open: 0.into(),
         }
+    }
+
+    /// Lets the numbers of connections begin at a random point. Behind a balancer, CLIENT KILL,
+    /// CLIENT UNBLOCK and REDIRECT may name a connection of another node, which then must not be
+    /// taken for one of this node. The numbers stay far below 2^53, for clients in JavaScript.
+    pub(crate) fn spread_ids(&self, random: u64) {
+        let first = (1 + random % 9_999_999) * 100_000;
+        self.accepted.store(first / self.members.len() as u64, Relaxed);
     }
 
     /// Draws the number of a new connection of a front end. The numbers increase, as in Redis.
@@ -103,6 +119,21 @@ impl Shared {
         if count > 0 {
             self.open.fetch_sub(count, Relaxed);
         }
+    }
+
+    /// Adds microseconds to the cluster's time. They come from this machine's clock, so that two nodes
+    /// rarely name the same time.
+    pub(super) fn time_us(&self, unix_ms: u64) -> u64 {
+        let own_us = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros());
+        let next = |last_us| {
+            later_than(last_us, unix_ms.saturating_mul(1000).saturating_add(own_us % 1000))
+        };
+        next(self.last_time_us.update(Relaxed, Relaxed, next))
+    }
+
+    /// Describes the named connections. The caller must not be in a round of a front end.
+    pub(crate) fn named_clients(&self, now: Instant) -> Vec<NamedClient> {
+        named_clients::describe(self.members.iter().map(|member| &member.common), now)
     }
 
     /// Number of open connections.

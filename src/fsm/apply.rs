@@ -61,10 +61,10 @@ impl Fsm {
                     Some(stamp) => self.run_once(index, batch, *stamp, max_bytes)?,
                 }
             }
-            Action::Scripted { batch, reply } => {
+            Action::Scripted { batch, reply, seed } => {
                 self.last_work_bytes = 0;
                 if !self.is_applying() {
-                    self.unfinished = Some(self.begin_entry(Progress::of_script()));
+                    self.unfinished = Some(self.begin_entry(Progress::of_script(*seed)));
                     self.advance_log_time(proposal.stamp_ms);
                 }
                 match self.run(index, batch, None, max_bytes)? {

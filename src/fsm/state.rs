@@ -240,6 +240,16 @@ impl Fsm {
         self.store.classes
     }
 
+    /// Notes in the events that the entry with this index is next.
+    pub(crate) fn mark_entry(&mut self, index: u64) {
+        self.store.events.emit(|| Event::Entry(index));
+    }
+
+    /// The events that aren't taken yet.
+    pub(crate) fn events(&self) -> &[Event] {
+        self.store.events.0.as_deref().unwrap_or_default()
+    }
+
     /// Names the client of the next entry in the events.
     pub fn set_writer(&mut self, writer: Option<Writer>) {
         if std::mem::replace(&mut self.store.writer, writer).is_some() {

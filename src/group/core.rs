@@ -12,6 +12,7 @@ use super::capacity::eviction::Evictions;
 use super::config::Config;
 use super::effects::{Effects, Outcome, Output};
 use super::messages::{PeerMessage, Probe};
+use super::requests::interests::Interests;
 use super::requests::large_entry::Draft;
 use super::requests::pending::Ticket;
 use super::requests::writes::Writes;
@@ -99,10 +100,8 @@ pub struct Core {
     pub leads: bool,
     /// Whether a script or a trial has the end of the log, so that no other command may be proposed.
     pub is_script_running: bool,
-    /// Whether the router wants events.
-    pub listens: bool,
-    /// Whether the events have to name the client of each entry.
-    pub names_writers: bool,
+    /// The events that the router wants.
+    pub interests: Interests,
     /// Whether a snapshot has replaced the state since the router last took them.
     pub has_gap: bool,
     /// Why this node doesn't serve clients, if so.
@@ -135,8 +134,7 @@ impl Core {
             keys: KeyHolders::default(),
             leads: false,
             is_script_running: false,
-            listens: false,
-            names_writers: false,
+            interests: Interests::default(),
             has_gap: false,
             fault: None,
             out: Effects::default(),

@@ -1,5 +1,6 @@
 //! The inputs and the effects of a turn, and what a group tells its router during one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::key_holders::KeyReport;
@@ -14,6 +15,7 @@ use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::message::{AppendResponse, Message};
 use crate::raft::{ClusterId, DiskWrite, Entry, EntryId, Fetch, Index, NodeId, Time, WriteSeq};
+use crate::request::client_list::ClientList;
 use crate::request::tracking::Note;
 use crate::request::{MemoryLimit, Reply, Request};
 
@@ -160,6 +162,8 @@ pub struct Effects {
     /// the earlier replies. The caller answers each with [`Input::Resume`], and should send no more
     /// requests of its connection until it has a reply. It has to note them before the replies.
     pub paused: Vec<Ticket>,
+    /// The named connections that other members have reported.
+    pub client_lists: Vec<(NodeId, Arc<ClientList>)>,
     /// Replies to clients.
     pub replies: Vec<(Ticket, Reply)>,
     /// Messages to other nodes. Those to the same node are sent in this order. If one can't be

@@ -18,7 +18,8 @@ use super::members::tasks::Tasks;
 use super::members::{removal, upgrade};
 use super::messages::PeerMessage;
 use super::requests::apply::Applier;
-use super::requests::pending::Reclaim;
+use super::requests::interests::Interests;
+use super::requests::listener::Listener;
 use super::requests::prepare::Prepared;
 use super::requests::scripts::Scripts;
 use super::requests::streams::Streams;
@@ -242,7 +243,10 @@ impl Group {
             PeerMessage::RunAnswer(number) => self.runs.on_answer(now.time, from, number),
             PeerMessage::ReadKeys(it) => core.evictions.note_read_keys(&it, &core.fsm, now.time),
             PeerMessage::Removed => core.raft.note_removed(),
-            PeerMessage::KeyProofs(_) | PeerMessage::Problems(_) | PeerMessage::Applied(_) => {}
+            PeerMessage::KeyProofs(_)
+            | PeerMessage::Problems(_)
+            | PeerMessage::Applied(_)
+            | PeerMessage::Clients(_) => {}
             PeerMessage::Forward(_)
             | PeerMessage::ForwardReply { .. }
             | PeerMessage::Inquiry(_)
@@ -311,7 +315,7 @@ impl Group {
     }
 
     /// The second step: applies entries, serves reads, and continues snapshots and state checks.
-    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn, reclaim: Reclaim<'_>) {
+    pub(crate) fn serve(&mut self, now: Now, turn: &mut Turn, listener: &mut dyn Listener) {
         let Self { core, streams, snapshots, agreement, .. } = self;
         if let Some(meta) = &turn.ready.restore {
             snapshots.restore(core, meta.last);
@@ -320,10 +324,10 @@ impl Group {
             agreement.on_state_replaced(core);
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
         }
-        core.fsm.listen(core.listens);
+        core.fsm.listen(core.interests.any());
         // A leader that doesn't know log time yet applies nothing, so reads and writes wait.
         if core.clock.undecided_until.is_none() {
-            turn.has_more_work |= self.applier.apply(core, streams, agreement, now, reclaim);
+            turn.has_more_work |= self.applier.apply(core, streams, agreement, now, listener);
         }
         core.note_memory();
         self.lag.advance(core, now.time);
@@ -350,11 +354,10 @@ impl Group {
     }
 
     /// Says whether the next entries have to record their events.
-    pub(crate) fn listen(&mut self, to_messages: bool, to_keys: bool, to_writers: bool) {
-        let listens = to_messages || to_keys;
-        self.core.fsm.omit_changes(!to_keys);
-        (self.core.listens, self.core.names_writers) = (listens, to_writers);
-        self.core.raft.watch_commits(listens && self.core.fsm.format() >= Format::V3);
+    pub(crate) fn listen(&mut self, interests: Interests) {
+        self.core.fsm.omit_changes(!interests.keys);
+        self.core.interests = interests;
+        self.core.raft.watch_commits(interests.any() && self.core.fsm.format() >= Format::V3);
     }
 
     /// Removes the events of the finished entries.

@@ -1,5 +1,6 @@
 //! What nodes tell each other.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::integrity::evidence::{Report, Run};
@@ -8,6 +9,7 @@ use super::time::log_clock::{ClockReading, WallReading};
 use crate::acl::Claim;
 use crate::format::Program;
 use crate::raft::{ClusterId, EntryId, Envelope, Index, NodeId, Term};
+use crate::request::client_list::ClientList;
 use crate::request::{MemoryValues, Problem, Reply, Request};
 
 /// The messages between replicas.
@@ -30,6 +32,8 @@ pub enum PeerMessage {
     Problems(Vec<Problem>),
     /// The last index that the sender has applied, five times a second from format 4 on.
     Applied(Index),
+    /// The sender's named connections, in place of those it has sent before. This needs format 4.
+    Clients(Arc<ClientList>),
     /// A message of a state check.
     State(StateMessage),
     /// Identifies the password that the sender was started with, while the cluster has none.

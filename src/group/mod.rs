@@ -60,6 +60,7 @@ pub use config::Config;
 pub use effects::{CanWait, Effects, Input, RunEvent};
 pub(crate) use effects::{Outcome, Output};
 pub use group::Group;
+pub(crate) use group::Turn;
 pub use integrity::clone_check::RunVerdict;
 pub use integrity::evidence::{Acknowledged, Evidence, Report, Run};
 pub use messages::{

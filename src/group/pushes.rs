@@ -21,6 +21,9 @@ pub struct SharedPush {
     pub tail: Bytes,
     /// The request whose change of subscriptions has taken effect at this place among the messages.
     pub confirms: Option<u64>,
+    /// The request whose reply must not be sent before this push; 0 for all that have none yet.
+    /// Without one, the push follows the replies to all requests so far.
+    pub precedes: Option<u64>,
 }
 
 impl SharedPush {
@@ -43,6 +46,6 @@ impl From<&SharedPush> for Push {
 
 impl From<Push> for SharedPush {
     fn from(Push { to, resp2, resp3, confirms }: Push) -> Self {
-        Self { to, resp2, resp3, tail: Bytes::new(), confirms }
+        Self { to, resp2, resp3, tail: Bytes::new(), confirms, precedes: None }
     }
 }

@@ -54,6 +54,11 @@ impl Group {
         &self.core.raft
     }
 
+    /// This node's estimate of log time.
+    pub(crate) fn log_time_ms(&self, now: Now) -> u64 {
+        self.core.log_time_ms(now)
+    }
+
     /// The state machine, read-only.
     pub fn fsm(&self) -> &Fsm {
         &self.core.fsm

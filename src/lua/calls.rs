@@ -9,14 +9,14 @@ use parking_lot::MutexGuard;
 
 use super::Engine;
 use super::host::{Host, Mode, Oom, Stop};
-use super::stack::Run;
+use super::stack::{Run, Setting};
 use crate::acl::Denial;
 use crate::commands::before_lua::eval::{READ_ONLY, known_by_digest};
 use crate::commands::context::limits::Limits;
 use crate::commands::context::node_context::{NoNode, NodeContext};
 use crate::commands::context::slow_log::SlowLog;
 use crate::commands::plan::{
-    Continuation, Invocation, Plan, PlanResult, Planner, Spec, batch_request,
+    Continuation, Invocation, Plan, PlanResult, Planner, ShownToScript, Spec, batch_request,
 };
 use crate::commands::reply::format::write_error;
 use crate::commands::reply::writer::{Dialect, Writer, value_of};
@@ -33,8 +33,10 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
     let mut state = State::new(0, run.setting.unix_ms);
     state.settings.db = call.db();
     state.dialect = Dialect::Tokens;
-    let caller =
-        Rc::new(Caller { run: run.clone(), state: state.into(), has_written: false.into() });
+    let Setting { clock, unix_ms, run: (node, run_number), .. } = &run.setting;
+    let shown = ShownToScript { unix_us: clock.next_us(*unix_ms), node: *node, run: *run_number };
+    let (state, has_written) = (state.into(), false.into());
+    let caller = Rc::new(Caller { run: run.clone(), state, shown, has_written });
     let value = engine.run(call, &(caller.clone() as Rc<dyn Host>))?;
     // A client may have got the digest of a known script before the cluster stored texts.
     if matches!(&value, Value::Error(text) if text == NO_SCRIPT)
@@ -50,6 +52,7 @@ pub fn run(engine: &mut Engine, call: &Call, run: &Rc<Run>) -> Result<Value, Sto
 struct Caller {
     run: Rc<Run>,
     state: RefCell<State>,
+    shown: ShownToScript,
     has_written: Cell<bool>,
 }
 
@@ -176,7 +179,7 @@ impl Host for Caller {
         }
         self.has_written.update(|has_written| has_written || writes);
         if let Some(reply) = spec.in_script {
-            return Ok(reply(self.run.setting.unix_ms));
+            return Ok(reply(&self.shown));
         }
         let Some(definition) = spec.call else {
             return self.execute(spec, self.plan(spec, spec.planner, &words));
@@ -200,6 +203,10 @@ impl Host for Caller {
             return error("ERR Invalid command passed to redis.acl_check_cmd()");
         };
         Ok(Value::Integer(self.check_rights(spec, &words).is_ok().into()))
+    }
+
+    fn format(&self) -> Format {
+        self.run.setting.format
     }
 
     fn is_full(&self) -> bool {

@@ -14,6 +14,7 @@ use super::host::{Host, Mode, Oom};
 use super::natives::sha1;
 use super::sandbox::{Sandbox, Source};
 use super::shebang;
+use crate::format::Format;
 use crate::request::syntax::{NOT_AN_INTEGER, OUT_OF_MEMORY};
 use crate::request::{Call, Value};
 use crate::types::hidden::functions::{self, ALLOW_OOM, DESCRIBED, NO_WRITES, NOT_FOUND};
@@ -28,6 +29,8 @@ struct Compiled {
     function: RegistryKey,
     /// `None` for a script without a shebang.
     flags: Option<u8>,
+    /// The reply of `_FINDSCRIPT` at the script's last run.
+    seen_texts: Option<Value>,
 }
 
 /// Scripts by their digest, and functions by that of their library and their name in lower case.
@@ -109,11 +112,28 @@ impl Interpreter {
             None => parse_digest(&call.words()[1]).map_or_else(|| refuse(NO_SCRIPT), Ok)?,
         };
         self.compile_script(&digest, text)?;
-        if self.own(&[b"_hasscript", &digest])? == Value::Integer(0) {
+        if !self.keep_stored(&digest)? {
             let Some(text) = text else { return refuse(NO_SCRIPT) };
             self.own(&[b"_putscript", &digest, text, b"eval"])?;
         }
         self.invoke(call, &digest, (Source::Script, &digest), keys)
+    }
+
+    /// Returns whether the text of a compiled script is stored, and keeps it from being evicted. Its
+    /// age needs a check only if other texts have been stored since the last one.
+    fn keep_stored(&mut self, digest: &Digest) -> Result<bool> {
+        if self.sandbox.guard().ask(|host| Ok(host.format()))? < Format::V4 {
+            return Ok(self.own(&[b"_hasscript", digest])? != Value::Integer(0));
+        }
+        let texts = self.own(&[b"_findscript", digest])?;
+        if texts == Value::Null {
+            return Ok(false);
+        }
+        let compiled = self.cache.get_mut(&digest[..]).expect("the script is compiled");
+        if compiled.seen_texts.replace(texts.clone()) != Some(texts) {
+            self.own(&[b"_renewscript", digest])?;
+        }
+        Ok(true)
     }
 
     /// Brings a script into the cache. Without a text, it takes the stored one.
@@ -125,7 +145,7 @@ impl Interpreter {
             let (flags, code) = shebang::of_script(text).or_else(refuse)?;
             let function = self.sandbox.compile(code, Source::Script)?;
             let function = self.sandbox.state.lua.create_registry_value(function)?;
-            self.cache.insert(digest.to_vec(), Compiled { function, flags });
+            self.cache.insert(digest.to_vec(), Compiled { function, flags, seen_texts: None });
         }
         Ok(())
     }
@@ -145,7 +165,7 @@ impl Interpreter {
     }
 
     fn invoke(&self, call: &Call, id: &[u8], name: (Source, &[u8]), keys: usize) -> Result<Value> {
-        let Some(Compiled { function, flags }) = self.cache.get(id) else {
+        let Some(Compiled { function, flags, .. }) = self.cache.get(id) else {
             return refuse(NOT_FOUND);
         };
         let has = |flag| flags.is_some_and(|flags| flags & flag != 0);
@@ -181,7 +201,11 @@ impl Interpreter {
             let description: Option<BString> = fields.get("description")?;
             let flags = fields.get::<u8>("flags")? | description.as_ref().map_or(0, |_| DESCRIBED);
             add([b"function", &name, &[flags], &description.unwrap_or_default()]);
-            let compiled = Compiled { function: fields.get("callback")?, flags: Some(flags) };
+            let compiled = Compiled {
+                function: fields.get("callback")?,
+                flags: Some(flags),
+                seen_texts: None,
+            };
             loaded.cache.insert([&digest[..], &name.to_ascii_lowercase()].concat(), compiled);
         }
         let fits = loaded.size_bytes <= functions::MAX_BYTES;

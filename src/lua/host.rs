@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::format::Format;
 use crate::request::Value;
 use crate::types::Words;
 
@@ -37,6 +38,9 @@ pub trait Host {
 
     /// Returns 1 if the caller may run a command and 0 if not, or an error if there is no such one.
     fn may_run(&self, words: Words) -> Result<Value, Stop>;
+
+    /// The cluster format.
+    fn format(&self) -> Format;
 
     /// Whether memory was full when the script began.
     fn is_full(&self) -> bool;

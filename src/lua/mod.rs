@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `stack.rs` | the stack on which a batch with scripts pauses |
 //! | `calls.rs` | the commands that a script calls |
+//! | `clock.rs` | the time that scripts see |
 //! | `commands.rs`, `shebang.rs` | EVAL, FCALL and loading; the cache of compiled texts |
 //! | `sandbox.rs`, `sandbox.lua`, `natives.rs` | the read-only globals, and the table `redis` |
 //! | `libraries.rs` | `cjson`, `cmsgpack`, `bit`, `struct`, and stock functions that have to tick |
@@ -14,6 +15,7 @@
 //! | `guard.rs` | the limits on time and memory |
 
 mod calls;
+pub(crate) mod clock;
 mod commands;
 mod convert;
 mod guard;

@@ -14,9 +14,11 @@ use std::time::Duration;
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, Yielder};
 
+use super::clock::ScriptClock;
 use super::host::Stop;
 use super::{Engine, calls};
 use crate::acl::{Calls, Claim, Denial, Login, Users};
+use crate::format::Format;
 use crate::request::{Answer, Batch, Command, Declaration, Reply};
 
 const STACK_BYTES: usize = 8 << 20;
@@ -43,6 +45,11 @@ pub struct Setting {
     pub login: Login,
     /// The stamp of the batch, by the wall clock.
     pub unix_ms: u64,
+    pub clock: Rc<ScriptClock>,
+    /// The leader's node and its run.
+    pub run: (u128, u64),
+    /// The cluster format.
+    pub format: Format,
     /// Whether memory was full at the beginning.
     pub is_full: bool,
 }
@@ -174,7 +181,10 @@ fn stopped() -> Resume {
 /// The error for a batch whose entry would be too large.
 pub fn too_large() -> Stop {
     let limit = MAX_ENTRY_BYTES >> 20;
-    Stop(format!("ERR the script's writes and reply exceed {limit} MiB, not applied"))
+    Stop(format!(
+        "ERR the script's writes and reply exceed {limit} MiB, not applied: split its work into \
+         several calls"
+    ))
 }
 
 fn answer(engine: &mut Engine, commands: Vec<Command>, run: &Rc<Run>) -> Result<Vec<Answer>, Stop> {

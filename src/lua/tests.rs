@@ -30,6 +30,10 @@ impl Host for Node {
         self.call(words, Mode { resp3: false, may_write: true, oom: Oom::Allow })
     }
 
+    fn format(&self) -> crate::format::Format {
+        crate::format::Format::NEWEST
+    }
+
     fn may_run(&self, words: Words) -> Result<Value, Stop> {
         Ok(Value::Integer(words.is(0, "get").into()))
     }
@@ -114,7 +118,7 @@ fn values_and_errors_are_converted_as_in_redis() {
         return {redis.acl_check_cmd('get'), redis.acl_check_cmd('set')} => [1 nil]
         return redis.sha1hex('') => da39a3ee5e6b4b0d3255bfef95601890afd80709
         math.randomseed(7) return {math.random(1000), os.clock() * 2} => [267 3]
-        return redis.REDIS_VERSION => 7.2.4
+        return redis.REDIS_VERSION => 7.4.0
         return + => ERR Error compiling script (new function): user_script:1: …",
     );
 }
@@ -198,7 +202,7 @@ fn the_stored_texts_decide_and_a_cached_one_costs_one_look_up() {
     let digest = leader.run(&["SCRIPT", "LOAD", "return 5"]).to_uppercase();
     leader.engine = Engine::default();
     leader.check(&format!("EVALSHA | {digest} | 0 => 5\nEVALSHA_RO | {digest} | 0 => 5"));
-    assert_eq!(leader.node.own_calls.take(), ["_hasscript"]);
+    assert_eq!(leader.node.own_calls.take(), ["_findscript"]);
     leader.check(&format!(
         "SCRIPT | SHOW | {digest} => return 5
         SCRIPT | FLUSH => OK

@@ -358,6 +358,14 @@ mutants! {
     MessageDeliveredTwice,
     /// Subscribers stay connected although their node has skipped entries.
     SilentGap,
+    /// A subscriber gets no message that was committed before its SUBSCRIBE.
+    CollectsFromConfirmation,
+    /// A follower passes on the reply to a tracking client's write before it has applied the write.
+    ReplyBeforeInvalidation,
+    /// The invalidation for a client's own write follows the reply if it has to wait for a read.
+    OwnInvalidationWaitsForRead,
+    /// The leader executes the attempts of blocked clients in the order in which they arrive.
+    NearestWaiterWins,
     /// The subscriptions of a process that has ended are never deleted.
     DeadRunSubscribes,
     /// A node that doesn't lead forwards a forwarded request again.

@@ -108,6 +108,7 @@ mod frames;
 mod fuzz;
 mod handshake;
 mod large_frames;
+mod numbers;
 mod standing;
 #[cfg(test)]
 mod tests;
@@ -159,6 +160,7 @@ impl LinkClass {
             | PeerMessage::Inquiry(_)
             | PeerMessage::PassOn(..)
             | PeerMessage::PassedOn(..)
+            | PeerMessage::Clients(_)
             | PeerMessage::ReadKeys(_) => Self::Entries,
             PeerMessage::WallClock(_) | PeerMessage::Memory(_) => Self::Urgent,
             PeerMessage::Snapshot(_) => Self::Snapshot,

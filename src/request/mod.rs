@@ -25,6 +25,7 @@
 //! | [`call`], [`value`] | the commands of the value types, and their replies |
 //! | [`event`] | what applied entries have done, for waiters and subscribers |
 //! | [`notification`], [`tracking`] | keyspace notifications; the notes of CLIENT TRACKING |
+//! | [`client_list`] | the named connections that nodes report to each other |
 //! | [`operation`] | INCREX, whose arguments are parsed before they enter the log |
 //! | [`declaration`], [`syntax`] | a command's name, keys and categories; parsing its words |
 //! | [`security`] | passwords, and the rules that give users their rights |
@@ -40,6 +41,7 @@ mod backup;
 mod batch;
 pub mod bytes;
 pub mod call;
+pub mod client_list;
 pub mod command;
 mod condition;
 mod error;

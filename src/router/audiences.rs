@@ -28,6 +28,8 @@ pub struct Audiences([BTreeMap<Bytes, BTreeSet<u64>>; 3]);
 
 /// The messages for one topic, with the fields of their [`SharedPush`].
 struct Frames<'a> {
+    kind: TopicKind,
+    name: &'a Bytes,
     to: &'a BTreeSet<u64>,
     resp2: Vec<u8>,
     resp3: Vec<u8>,
@@ -71,19 +73,26 @@ impl<'a> Delivery<'a> {
         let (kind, title) =
             if is_shard { (TopicKind::Shard, "smessage") } else { (TopicKind::Channel, "message") };
         let mut body = Body { channel, payload, copied_bytes: 0, shared: None };
-        let audience = all[kind as usize].get(channel);
-        let mut steps = audience.map_or(1, |to| self.put(to, &[title.as_bytes()], &mut body));
+        let audience = all[kind as usize].get_key_value(channel);
+        let mut steps = audience.map_or(1, |it| self.put(kind, it, &[title.as_bytes()], &mut body));
         for (pattern, to) in all[TopicKind::Pattern as usize].iter().take_while(|_| !is_shard) {
             steps += 1 + pattern.len() * channel.len() / BYTES_PER_STEP;
             if Pattern::new(pattern).matches(channel) {
-                steps += self.put(to, &[b"pmessage", pattern], &mut body);
+                steps +=
+                    self.put(TopicKind::Pattern, (pattern, to), &[b"pmessage", pattern], &mut body);
             }
         }
         steps
     }
 
     /// Adds a message for one topic. `head` has the parts before its body.
-    fn put(&mut self, to: &'a BTreeSet<u64>, head: &[&[u8]], body: &mut Body) -> usize {
+    fn put(
+        &mut self,
+        kind: TopicKind,
+        (name, to): (&'a Bytes, &'a BTreeSet<u64>),
+        head: &[&[u8]],
+        body: &mut Body,
+    ) -> usize {
         let last = self.frames.pop_if(|last| {
             std::ptr::eq(last.to, to) && last.tail.is_empty() && last.resp2.len() < PUSH_BYTES
         });
@@ -97,18 +106,16 @@ impl<'a> Delivery<'a> {
         resp3.extend_from_slice(&resp2[start..]);
         resp3[start] = b'>';
         let bytes = resp2.len() - start + tail.len();
-        self.frames.push(Frames { to, resp2, resp3, tail });
+        self.frames.push(Frames { kind, name, to, resp2, resp3, tail });
         self.count += to.len() as u64;
         steps + bytes / BYTES_PER_STEP
     }
 
-    pub fn into_pushes(self) -> impl Iterator<Item = SharedPush> {
-        self.frames.into_iter().map(|Frames { to, resp2, resp3, tail }| SharedPush {
-            confirms: None,
-            to: to.iter().copied().collect(),
-            resp2: resp2.into(),
-            resp3: resp3.into(),
-            tail,
+    /// Returns the pushes, each with the topic by which its receivers get it.
+    pub fn into_pushes(self) -> impl Iterator<Item = (Topic, SharedPush)> {
+        self.frames.into_iter().map(|Frames { kind, name, to, resp2, resp3, tail }| {
+            let (to, resp2, resp3) = (to.iter().copied().collect(), resp2.into(), resp3.into());
+            ((kind, name.clone()), SharedPush { to, resp2, resp3, tail, ..SharedPush::default() })
         })
     }
 }
@@ -172,7 +179,7 @@ mod tests {
         for length in [0, 5000, 1 << 20] {
             let (mut delivery, payload) = (audiences.begin_delivery(), "x".repeat(length));
             delivery.add(b"news", payload.as_bytes(), false);
-            let pushes = Vec::from_iter(delivery.into_pushes());
+            let pushes = Vec::from_iter(delivery.into_pushes().map(|(_, push)| push));
             let parts = pushes.iter().flat_map(|push| [&push.resp2, &push.resp3, &push.tail]);
             let memory = BTreeMap::from_iter(parts.map(|part| (part.as_ptr(), part.len())));
             assert!(memory.values().sum::<usize>() < length + 4 * COPIED_BYTES, "{length}");

@@ -1,17 +1,21 @@
 //! What clients hear. The client of a request is a connection of this node, or another node that
 //! has forwarded it.
 
+use std::sync::Arc;
+
 use super::forward_ids::{ReceivedForwards, Sender, is_from_peer};
 use super::path;
 use super::peers::Peers;
 use super::queue::RequestQueue;
 use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
+use super::seniority::Seniority;
 use super::trackers::Trackers;
 use super::waiters::Waiters;
 use crate::format::Format;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
 use crate::group::{Group, Inquiry, LeaderReply, Outcome, Output, PeerMessage, SharedPush, Ticket};
 use crate::raft::{EntryId, NodeId, Time};
+use crate::request::client_list::ClientList;
 use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 
 /// The requests that wait in the router, and the replies and messages of this turn.
@@ -19,6 +23,7 @@ use crate::request::{ErrorKind, Reply, TOO_LARGE_TO_SEND, max_answer_bytes};
 pub struct Clients {
     pub queue: RequestQueue,
     pub waiters: Waiters,
+    pub seniority: Seniority,
     pub trackers: Trackers,
     pub received: ReceivedForwards,
     pub receipts: Receipts,
@@ -28,6 +33,8 @@ pub struct Clients {
     /// The connections that have to be closed.
     pub closed: Vec<u64>,
     pub messages: Vec<(NodeId, PeerMessage)>,
+    /// The named connections that other members have reported.
+    pub lists: Vec<(NodeId, Arc<ClientList>)>,
 }
 
 impl Clients {
@@ -52,6 +59,7 @@ impl Clients {
                 Output::Returned(pending) => self.queue.requeue(pending),
                 Output::SteppedDown => {
                     self.receipts = Receipts::default();
+                    self.seniority.clear();
                     self.refuse_queued(group, is_from_peer, &no_leader());
                 }
                 Output::Unavailable(error) => self.refuse_queued(group, |_| true, &error),
@@ -129,6 +137,7 @@ impl Clients {
             }
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
+        self.seniority.on_reply(ticket, &reply);
         if self.waiters.has(ticket) {
             let reply = self.waiters.on_reply(ticket.connection, reply, applied);
             return self.replies.extend(reply.map(|reply| (ticket, reply)));

@@ -30,6 +30,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 
 use super::clients::{Clients, no_leader};
+use super::delayed_replies::DelayedReplies;
 use super::forward_ids::{SentForward, SentForwards};
 use super::path::{self, Path};
 use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN};
@@ -39,7 +40,7 @@ use crate::group::requests::pending::{
 };
 use crate::group::{Author, Forward, Group, Inquiry, LeaderReply, Outcome, PeerMessage};
 use crate::mutants::{self, Mutant};
-use crate::raft::{NodeId, Raft, Term, Time};
+use crate::raft::{Index, NodeId, Raft, Term, Time};
 use crate::request::bytes::LIST_LIMIT;
 use crate::request::{ErrorKind, Reply, Request};
 
@@ -88,6 +89,9 @@ impl Forwarded {
 #[derive(Debug, Default)]
 pub struct Forwarding {
     pub sent: SentForwards,
+    pub delayed: DelayedReplies,
+    /// The highest index that a leader had applied when it replied.
+    pub highest_applied: Index,
     /// The open connections that have forwarded a request.
     connections: HashMap<u64, Forwarded, foldhash::fast::FixedState>,
     /// The highest id of a write whose deadline has passed.
@@ -159,7 +163,7 @@ impl Forwarding {
         }
         let is_traced = has_author && is_one_entry(&request);
         if is_traced {
-            clients.trackers.note_forward(id, connection);
+            clients.trackers.note_forward(id, pending.ticket);
         }
         self.total += 1;
         let forwarded = self.connections.entry(connection).or_default();
@@ -226,6 +230,7 @@ impl Forwarding {
             let span = group.config().request_timeout.max(NOTICE_SPAN);
             return self.sent.postpone(from, id, now + span);
         }
+        self.highest_applied = self.highest_applied.max(applied.index);
         let ends = |sent: &SentForward| sent.path.leader == from && !may_learn_more(sent, &reply);
         let Some(sent) = self.sent.take_if(id, ends) else { return };
         let (Some(forwarded), pending) = (self.note_ended(&sent), sent.pending) else { return };
@@ -238,6 +243,16 @@ impl Forwarding {
         } else if !group.refuses_writes() {
             let not_before = now + RETRY_AFTER;
             return clients.queue.requeue(PendingRequest { not_before, ..pending });
+        }
+        let precedes_invalidation = clients.trackers.has(pending.ticket.connection)
+            && applied > group.applied()
+            && matches!(reply, Reply::Answers(_))
+            && reads_of(&pending.request).is_none();
+        if mutants::on(Mutant::ReplyBeforeInvalidation) {
+            return clients.tell(pending.ticket, Outcome::Reply(reply), applied);
+        }
+        if precedes_invalidation {
+            return self.delayed.add(now, pending.ticket, LeaderReply { reply, applied });
         }
         clients.tell(pending.ticket, Outcome::Reply(reply), applied);
     }

@@ -75,9 +75,13 @@
 //! | `receipts` | what the leader remembers about forwarded requests, in case a link breaks |
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
-//! | `subscribers`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
+//! | `subscribers`, `topics`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
+//! | `held_messages` | the messages that wait until a SUBSCRIBE is confirmed |
 //! | `trackers` | the keys that clients have cached, and their invalidations |
-//! | `waiters` | clients in a blocking command, and their attempts |
+//! | `delayed_replies` | the leader's replies that wait for such an invalidation |
+//! | `waiters`, `waiter`, `wait_queues` | clients in a blocking command, and their attempts |
+//! | `claims` | the waiters that time alone can serve |
+//! | `seniority` | the leader's order among the waiters of all nodes |
 //! | `windows` | the requests that wait until their client has taken earlier replies |
 //! | `queue` | requests that wait for a leader, or for room at the leader |
 //! | `patience` | how long a busy leader lets a request wait |
@@ -88,9 +92,12 @@
 
 mod audiences;
 mod bundles;
+mod claims;
 mod clients;
+mod delayed_replies;
 mod forward;
 mod forward_ids;
+mod held_messages;
 mod monitor;
 mod path;
 mod patience;
@@ -100,9 +107,13 @@ mod queue;
 mod receipts;
 #[expect(clippy::module_inception, reason = "the router itself is what the module is named for")]
 mod router;
+mod seniority;
 mod sentinel;
 mod subscribers;
+mod topics;
 mod trackers;
+mod wait_queues;
+mod waiter;
 mod waiters;
 mod windows;
 

@@ -36,7 +36,7 @@ pub struct Monitor {
     /// The time since which this node has no path to a leader.
     pub leaderless_since: Option<Time>,
     /// Whether it has caught up since its start.
-    has_caught_up: bool,
+    pub has_caught_up: bool,
     commits: Option<Commits>,
     /// The latest term whose leader has named its silent members, and those members.
     reported: (Term, Vec<NodeId>),

@@ -7,6 +7,7 @@
 
 mod from_clients;
 mod from_peers;
+mod listeners;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,11 @@ use std::time::Duration;
 use super::bundles::Bundles;
 use super::clients::{Clients, no_leader};
 use super::forward::Forwarding;
-use super::forward_ids::is_from_peer;
+use super::forward_ids::{ReceivedForwards, is_from_peer};
 use super::monitor::{self, Monitor};
 use super::path::{Path, Pathfinder};
 use super::patience::{self, Patience};
+use super::seniority::Seniority;
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
 use super::waiters::Waiters;
@@ -58,9 +60,11 @@ pub struct Router {
 impl Router {
     /// Creates the router for a group.
     pub fn new(group: Group) -> Self {
+        let seed = group.raft().seed();
+        let (waiters, seniority) = (Waiters::new(seed), Seniority::new(seed));
         Self {
-            forwarding: Forwarding::new(group.raft().seed()),
-            clients: Clients { waiters: Waiters::new(group.raft().seed()), ..Clients::default() },
+            forwarding: Forwarding::new(seed),
+            clients: Clients { waiters, seniority, ..Clients::default() },
             group,
             pathfinder: Pathfinder::default(),
             patience: Patience::default(),
@@ -131,6 +135,9 @@ impl Router {
         inbox.extend(arrived);
         let now = read_clock();
         self.clients.waiters.now = now.time;
+        self.clients.seniority.wake_at = None;
+        let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
+        self.subscribers.known_commit = self.monitor.has_caught_up.then_some(commit);
         if self.shards.begin_turn(&self.group, now.time) {
             let Clients { waiters, trackers, closed, .. } = &mut self.clients;
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
@@ -160,15 +167,11 @@ impl Router {
         if turn.restores_snapshot() {
             self.forwarding.stop_tracing();
         }
-        let Clients { waiters, trackers, .. } = &self.clients;
-        let tracks = trackers.listens();
-        self.group.listen(self.subscribers.listens(), tracks || !waiters.is_empty(), tracks);
-        self.group.serve(now, &mut turn, &mut |id| self.forwarding.reclaim(id));
-        self.pass_on_events(now.time);
+        self.serve(now, &mut turn);
         self.clients.peers.is_lagging = self.group.is_lagging_follower(now.time);
         self.expire(now.time);
         let Clients { waiters, replies, .. } = &mut self.clients;
-        for (ticket, attempt, claim) in waiters.advance(&self.group, replies) {
+        for (ticket, attempt, claim) in waiters.advance(&self.group, now, replies) {
             self.accept(now, ticket, attempt, claim, Duration::MAX);
             turn.has_more_work = true;
         }
@@ -185,6 +188,7 @@ impl Router {
         self.subscribers.end_turn(group, clients, now.time, &mut effects.wake_at);
         effects.pushes = std::mem::take(&mut clients.pushes);
         effects.closed = std::mem::take(&mut clients.closed);
+        effects.client_lists = std::mem::take(&mut clients.lists);
         // The next turn will probably have about as many replies.
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
@@ -194,8 +198,10 @@ impl Router {
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
         effects.peer_addresses = clients.peers.changed_addresses(group.raft());
         effects.drained &= clients.queue.len() + forwarding.sent.len() == 0;
+        effects.drained &= forwarding.delayed.wake_at().is_none();
         let times = [effects.wake_at, forwarding.sent.deadline(), clients.queue.wake_at(now.time)];
         let times = times.into_iter().chain([pathfinder.wake_at(), clients.waiters.wake_at(group)]);
+        let times = times.chain([forwarding.delayed.wake_at(), clients.seniority.wake_at]);
         effects.wake_at = times.chain([self.patience.wake_at()]).flatten().min();
         if self.windows.is_any_due() {
             effects.wake_at = Some(now.time);
@@ -204,19 +210,6 @@ impl Router {
             self.shards.end_turn(group, self.monitor.availability(group, now.time), &mut effects);
         }
         effects
-    }
-
-    /// Tells the listeners what the entries of this turn have done.
-    fn pass_on_events(&mut self, now: Time) {
-        let mut events = self.group.take_events();
-        self.subscribers.find_gaps(&self.group, now, &mut events);
-        self.clients.waiters.on_events(&events);
-        let Clients { trackers, pushes, closed, .. } = &mut self.clients;
-        trackers.on_events(&events, closed);
-        trackers.send(|connection| self.subscribers.is_subscriber(connection), pushes, closed);
-        let Self { sentinel, group, monitor, clients, subscribers, .. } = self;
-        sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
-        self.subscribers.take_events(events);
     }
 
     /// Submits the removals of the subscriptions that have ended.
@@ -286,6 +279,7 @@ impl Router {
             Input::ConnectionClosed { connection } => {
                 self.clients.queue.close(connection);
                 self.clients.waiters.remove(connection, self.group.applied());
+                self.clients.seniority.remove(connection);
                 self.clients.trackers.close(connection);
                 self.forwarding.close(connection);
                 self.bundles.close(connection);
@@ -339,7 +333,8 @@ impl Router {
         let Self { group, clients, forwarding, .. } = self;
         // If the path has come back in this turn, the request must not overtake lost ones.
         forwarding.inquire(group, clients, now.time, path);
-        let route = prepare(group, forwarding, now, path, &mut pending);
+        let Clients { seniority, received, .. } = clients;
+        let route = prepare(group, forwarding, (seniority, received), now, path, &mut pending);
         self.send(now, pending, route, path);
     }
 
@@ -398,6 +393,10 @@ impl Router {
                 self.dispatch_lane(now, connection, path);
             }
         }
+        for ticket in std::mem::take(&mut self.clients.seniority.outdated) {
+            self.clients.queue.pop(ticket.connection);
+            self.clients.reply(&self.group, ticket, no_leader());
+        }
         self.clients.queue.len() < count_before
     }
 
@@ -412,7 +411,8 @@ impl Router {
                 self.clients.reply(&self.group, ticket, no_leader());
                 continue;
             }
-            let route = prepare(&mut self.group, &self.forwarding, now, path, first);
+            let order = (&mut self.clients.seniority, &self.clients.received);
+            let route = prepare(&mut self.group, &self.forwarding, order, now, path, first);
             if matches!(route, Route::Queue) {
                 return;
             }
@@ -455,13 +455,17 @@ impl Router {
 fn prepare(
     group: &mut Group,
     forwarding: &Forwarding,
+    (seniority, received): (&mut Seniority, &ReceivedForwards),
     now: Now,
     path: Option<Path>,
     pending: &mut PendingRequest,
 ) -> Route {
     let connection = pending.ticket.connection;
+    let ticket = pending.ticket;
+    let node = || received.origin_of(ticket).map(|origin| origin.node);
     let open_path = path.filter(|&path| forwarding.may_follow(connection, path));
     match group.route(pending, forwarding.has(connection), open_path.map(|path| path.leader)) {
+        Route::Local if seniority.holds(group, now.time, pending, node) => Route::Queue,
         Route::Local if group.prepare_entry(now, pending) => Route::Queue,
         route => route,
     }

@@ -107,5 +107,5 @@ impl Sentinel {
 fn encode(audiences: &Audiences, channel: &str, text: &str) -> impl Iterator<Item = SharedPush> {
     let mut delivery = audiences.begin_delivery();
     delivery.add(channel.as_bytes(), text.as_bytes(), false);
-    delivery.into_pushes()
+    delivery.into_pushes().map(|(_, push)| push)
 }

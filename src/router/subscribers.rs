@@ -1,8 +1,13 @@
 //! The subscribers of this node.
 //!
-//! A change of subscriptions goes through the log, and takes effect when its event comes back. So
-//! a subscriber gets exactly the messages whose PUBLISH has counted it. All changes of a node travel
-//! in one stream of its own, which keeps their order beyond the end of their connection.
+//! A change of subscriptions goes through the log, and is confirmed when its event comes back. So a
+//! subscriber gets all messages whose PUBLISH has counted it. All changes of a node travel in one
+//! stream of its own, which keeps their order beyond the end of their connection.
+//!
+//! Clients send SUBSCRIBE, don't wait, and read on another connection whether they are too late for
+//! the message. That read sees the entries that were committed when the SUBSCRIBE arrived, but maybe
+//! no later one. So the node *collects* the messages of all later entries, and delivers them after
+//! the confirmation.
 //!
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
 //! repeated until the log has it. A connection that may have missed a message is closed.
@@ -12,9 +17,11 @@ use std::time::Duration;
 
 use super::audiences::Audiences;
 use super::clients::Clients;
+use super::held_messages::HeldMessages;
+use super::topics::{Stage, Standing, Topics, standing_in};
 use crate::group::{Group, SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
-use crate::raft::{EntryId, Time};
+use crate::raft::{EntryId, Index, Time};
 use crate::request::call::pubsub::{Changes, Owner, Topic, is_replicated, request_to_end};
 use crate::request::event::{Event, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
@@ -43,13 +50,22 @@ struct Pending {
     ticket: Ticket,
     changes: Changes,
     deadline: Time,
+    is_collecting: bool,
 }
 
-/// The last request of a connection that adds a topic.
-#[derive(Debug, Clone, Copy)]
-struct Asked {
-    number: u64,
-    is_confirmed: bool,
+/// A request that will collect the messages of the entries after an index.
+#[derive(Debug)]
+struct Start {
+    sequence: u64,
+    after: Index,
+}
+
+/// A step of the delivery, in the order of the log.
+#[derive(Debug)]
+enum Step {
+    Event(Event),
+    /// The request with this number collects messages from here on.
+    Collect(u64),
 }
 
 /// Subscriptions that have ended here, but may still be in the replicated state.
@@ -63,9 +79,15 @@ struct Removal {
 /// The subscribers, and the changes and messages on their way.
 #[derive(Debug, Default)]
 pub struct Subscribers {
-    /// The topics of each connection that has any, with those that it has only asked for.
-    topics: BTreeMap<u64, BTreeMap<Topic, Asked>>,
+    /// The topics of each connection that has any.
+    topics: BTreeMap<u64, Topics>,
     pub audiences: Audiences,
+    held: HeldMessages,
+    /// The highest index that the node knew to be committed before this turn. A later one won't do:
+    /// a read may have been answered between the arrival of a request and the turn that takes it.
+    /// `None` until the node has caught up after its start, since it would collect old messages.
+    pub known_commit: Option<Index>,
+    starts: VecDeque<Start>,
     /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
     sequence: u64,
     pending: BTreeMap<u64, Pending>,
@@ -77,16 +99,21 @@ pub struct Subscribers {
     retry_at: Time,
     runs_due_at: Time,
     deadlines_due_at: Time,
-    backlog: VecDeque<Event>,
+    backlog: VecDeque<Step>,
     backlog_bytes: usize,
     /// The last applied entry, and the time since which the node seems unable to get further.
     stuck: Option<(EntryId, Time)>,
     replies: Vec<(Ticket, Reply)>,
+    pushes: Vec<SharedPush>,
     deliveries: u64,
 }
 
 fn adds(changes: &Changes) -> bool {
     changes.values().any(|&is_on| is_on)
+}
+
+fn added(changes: &Changes) -> impl Iterator<Item = &Topic> {
+    changes.iter().filter(|(_, is_on)| **is_on).map(|(topic, _)| topic)
 }
 
 fn size_bytes(event: &Event) -> usize {
@@ -102,6 +129,11 @@ impl Subscribers {
     /// Whether any connection needs events.
     pub fn listens(&self) -> bool {
         !self.topics.is_empty()
+    }
+
+    /// Whether a request waits for the entry at which it begins to collect messages.
+    pub fn awaits_entry(&self) -> bool {
+        !self.starts.is_empty()
     }
 
     pub fn is_subscriber(&self, connection: u64) -> bool {
@@ -124,18 +156,24 @@ impl Subscribers {
     ) -> Option<(Ticket, Request)> {
         let (connection, mut replicated) = (ticket.connection, changes.clone());
         replicated.retain(|topic, _| is_replicated(topic));
-        let asked = Asked { number: ticket.number, is_confirmed: false };
-        let added = changes.iter().filter(|it| *it.1).map(|it| (it.0.clone(), asked));
-        self.topics.entry(connection).or_default().extend(added);
+        let topics = self.topics.entry(connection).or_default();
+        for topic in added(&changes) {
+            let asked = topics.entry(topic.clone()).or_default();
+            asked.number = ticket.number;
+            asked.stage = Stage::Sent;
+        }
         let timeout =
             if adds(&changes) { group.config().request_timeout } else { UNSUBSCRIBE_TIMEOUT };
-        let pending = Pending { ticket, changes, deadline: now + timeout };
+        let pending = Pending { ticket, changes, deadline: now + timeout, is_collecting: false };
         if replicated.is_empty() {
             self.finish(pending, Reply::Done);
             return None;
         }
         let sequence = self.sequence + 1;
         self.pending.insert(sequence, pending);
+        if let Some(after) = self.known_commit.filter(|_| adds(&replicated)) {
+            self.starts.push_back(Start { sequence, after });
+        }
         Some(self.send_changes(group, connection, sequence, replicated))
     }
 
@@ -158,27 +196,81 @@ impl Subscribers {
         Ticket { connection: STREAM, number: self.sequence }
     }
 
+    /// Begins to collect the messages on the topics that a request adds.
+    fn collect(&mut self, sequence: u64) {
+        if mutants::on(Mutant::CollectsFromConfirmation) {
+            return;
+        }
+        let Some(pending) = self.pending.get_mut(&sequence) else { return };
+        let Ticket { connection, number } = pending.ticket;
+        let Some(topics) = self.topics.get_mut(&connection) else { return };
+        pending.is_collecting = true;
+        self.held.begin(connection);
+        for topic in added(&pending.changes).filter(|topic| is_replicated(topic)) {
+            let Some(asked) = topics.get_mut(topic) else { continue };
+            if asked.number == number {
+                asked.stage = Stage::Collecting;
+            }
+            self.audiences.add(topic, connection);
+        }
+    }
+
     /// Makes a request take effect here, and replies. After an error, it adds no subscription.
-    fn finish(&mut self, Pending { ticket, changes, .. }: Pending, reply: Reply) {
+    fn finish(&mut self, pending: Pending, reply: Reply) {
+        self.release_leaving(&pending);
+        let Pending { ticket, changes, is_collecting, .. } = pending;
         let connection = ticket.connection;
         let topics = self.topics.entry(connection).or_default();
         for (topic, is_on) in changes {
             let Some(asked) = topics.get_mut(&topic) else { continue };
             if is_on && reply == Reply::Done {
-                asked.is_confirmed |= asked.number == ticket.number;
+                if asked.number == ticket.number {
+                    asked.stage = Stage::Confirmed;
+                }
+                asked.is_live = true;
                 self.audiences.add(&topic, connection);
             } else if asked.number <= ticket.number {
                 topics.remove(&topic);
                 self.audiences.remove(&topic, connection);
-            } else if !asked.is_confirmed {
+            } else if asked.stage != Stage::Confirmed {
                 // A later request of the pipeline adds the topic again.
-                self.audiences.remove(&topic, connection);
+                asked.is_live = false;
+                if asked.stage == Stage::Sent {
+                    self.audiences.remove(&topic, connection);
+                }
             }
         }
+        if is_collecting {
+            self.held.end(connection);
+        }
+        self.held.release(connection, |topic| standing_in(Some(topics), topic), &mut self.pushes);
         if topics.is_empty() {
             self.topics.remove(&connection);
         }
         self.replies.push((ticket, reply));
+    }
+
+    /// Sends the held messages on the topics that a request removes. Their PUBLISH has counted the
+    /// client, which expects none of them after the reply.
+    fn release_leaving(&mut self, pending: &Pending) {
+        let connection = pending.ticket.connection;
+        let topics = self.topics.get(&connection);
+        let is_leaving = |topic: &Topic| {
+            pending.changes.get(topic) == Some(&false)
+                && standing_in(topics, topic) == Standing::Live
+        };
+        if pending.changes.values().any(|is_on| !is_on) {
+            self.held.release_leaving(connection, is_leaving, &mut self.pushes);
+        }
+    }
+
+    /// Ends a request whose event has come. A push marks its place among the messages.
+    fn confirm(&mut self, pending: Pending) {
+        self.release_leaving(&pending);
+        let Ticket { connection, number } = pending.ticket;
+        let (to, confirms) = ([connection].into(), Some(number));
+        self.pushes.push(SharedPush { to, confirms, ..SharedPush::default() });
+        self.finish(pending, Reply::Done);
     }
 
     /// Ends a request whose event will not come, or whose outcome is unknown if there is no error.
@@ -197,6 +289,7 @@ impl Subscribers {
 
     /// Ends all subscriptions of a connection.
     pub fn close(&mut self, connection: u64) {
+        self.held.close(connection);
         let Some(topics) = self.topics.remove(&connection) else { return };
         topics.keys().for_each(|topic| self.audiences.remove(topic, connection));
         let topics = topics.into_keys().filter(is_replicated).collect();
@@ -246,8 +339,10 @@ impl Subscribers {
 
     /// Keeps the events that concern subscribers, for the end of the turn.
     pub fn take_events(&mut self, mut events: Vec<Event>) {
-        use Event::{Gap, Message, Stalled, Subscriptions};
-        events.retain(|it| matches!(it, Message { .. } | Subscriptions { .. } | Gap | Stalled));
+        use Event::{Entry, Gap, Message, Stalled, Subscriptions};
+        events.retain(|event| {
+            matches!(event, Entry(_) | Message { .. } | Subscriptions { .. } | Gap | Stalled)
+        });
         if mutants::on(Mutant::MessagesReversed) {
             events.reverse();
         }
@@ -259,10 +354,18 @@ impl Subscribers {
         }
         if self.backlog_bytes > MAX_BACKLOG_BYTES {
             log::warn!("messages arrive faster than this node can deliver them");
-            (self.backlog, self.backlog_bytes) = ([Gap].into(), 0);
+            (self.backlog, self.backlog_bytes) = ([Step::Event(Gap)].into(), 0);
         }
         self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
-        self.backlog.extend(events);
+        for event in events {
+            let Entry(index) = event else {
+                self.backlog.push_back(Step::Event(event));
+                continue;
+            };
+            while let Some(start) = self.starts.pop_front_if(|start| start.after.0 < index) {
+                self.backlog.push_back(Step::Collect(start.sequence));
+            }
+        }
     }
 
     /// Delivers messages, and ends requests. Moves `wake_at` forward if work is left.
@@ -284,6 +387,8 @@ impl Subscribers {
             let late = Vec::from_iter(self.pending.extract_if(.., |_, it| it.deadline <= now));
             late.into_iter().for_each(|(_, pending)| self.give_up(clients, pending, None));
         }
+        while self.starts.pop_front_if(|it| !self.pending.contains_key(&it.sequence)).is_some() {}
+        clients.pushes.append(&mut self.pushes);
         clients.replies.append(&mut self.replies);
         if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {
             let at = if self.backlog.is_empty() { self.deadlines_due_at } else { now };
@@ -295,7 +400,7 @@ impl Subscribers {
         let mut steps = 0;
         while steps < STEPS_PER_TURN && !self.backlog.is_empty() {
             let mut delivery = self.audiences.begin_delivery();
-            while let Some(event @ Event::Message { channel, payload, is_shard }) =
+            while let Some(Step::Event(event @ Event::Message { channel, payload, is_shard })) =
                 self.backlog.front().filter(|_| steps < STEPS_PER_TURN)
             {
                 steps += delivery.add(channel, payload, *is_shard);
@@ -303,17 +408,29 @@ impl Subscribers {
                 self.backlog.pop_front();
             }
             self.deliveries += delivery.count;
-            clients.pushes.extend(delivery.into_pushes());
-            match self.backlog.pop_front_if(|event| !matches!(event, Event::Message { .. })) {
-                Some(Event::Subscriptions { run, sequence }) if run == group.config().run.0 => {
-                    if let Some(pending) = self.pending.remove(&sequence) {
-                        let Ticket { connection, number } = pending.ticket;
-                        let (to, confirms) = ([connection].into(), Some(number));
-                        clients.pushes.push(SharedPush { to, confirms, ..SharedPush::default() });
-                        self.finish(pending, Reply::Done);
+            let standing = |id, topic: &Topic| standing_in(self.topics.get(&id), topic);
+            for (topic, push) in delivery.into_pushes() {
+                self.pushes.extend(self.held.filter(topic, push, standing));
+            }
+            for connection in std::mem::take(&mut self.held.overflowed) {
+                if self.is_subscriber(connection) {
+                    log::warn!("closing connection {connection}: too many messages wait for it");
+                    self.disconnect(clients, connection);
+                }
+            }
+            match self.backlog.pop_front_if(|it| !matches!(it, Step::Event(Event::Message { .. })))
+            {
+                Some(Step::Collect(sequence)) => self.collect(sequence),
+                Some(Step::Event(Event::Subscriptions { run, sequence })) => {
+                    if run == group.config().run.0
+                        && let Some(pending) = self.pending.remove(&sequence)
+                    {
+                        self.confirm(pending);
                     }
                 }
-                Some(Event::Gap | Event::Stalled) => self.disconnect_all(group, clients),
+                Some(Step::Event(Event::Gap | Event::Stalled)) => {
+                    self.disconnect_all(group, clients)
+                }
                 _ => {}
             }
         }

@@ -7,6 +7,10 @@
 //! A change that the read does see may find them too, and ends their tracking. Therefore an
 //! invalidation waits for the replies to all announced reads: it may be needless, but never early.
 //!
+//! A client must not read its cache between the reply to its own write and the invalidation. So an
+//! invalidation passes the replies that aren't sent yet. If it has to wait for a read, a second one
+//! stands right before the write's reply. On a follower, `delayed_replies` keeps that reply back.
+//!
 //! As in Redis, names are tracked without their database, and the keys of a connection that has
 //! left stay until they change or are evicted.
 
@@ -15,7 +19,7 @@ use std::mem;
 
 use bytes::Bytes;
 
-use crate::group::SharedPush;
+use crate::group::{SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::request::event::{Event, put_bulk};
 use crate::request::tracking::{Mode, Note, Tracked, Writer};
@@ -44,11 +48,14 @@ const PUSH_BYTES: usize = 256;
 /// More changes in one turn invalidate all keys, because matching them would take too long.
 const MAX_CHANGES: usize = 100_000;
 
-/// The number of forwarded writes whose connections are kept for NOLOOP.
+/// The number of forwarded writes whose tickets are kept.
 const MAX_FORWARDS: usize = 100_000;
 
 /// A turn frees this many keys of dropped tables, and evicts as many for a lowered limit.
 const KEYS_PER_TURN: usize = 4096;
+
+/// With more waiting invalidations, an own write counts as if they named all its keys.
+const SEARCHED_INVALIDATIONS: usize = 64;
 
 /// The beginnings of an invalidation in RESP2 and in RESP3. The list of its keys follows.
 const RESP2_HEAD: &str = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
@@ -69,7 +76,21 @@ fn push_of(to: u64, keys: KeyList) -> SharedPush {
         Some(_) => (RESP2_HEAD.into(), RESP3_HEAD.into()),
         None => (format!("{RESP2_HEAD}$-1\r\n").into(), format!("{RESP3_HEAD}_\r\n").into()),
     };
-    SharedPush { to: [to].into(), resp2, resp3, tail: keys.unwrap_or_default(), confirms: None }
+    let tail = keys.unwrap_or_default();
+    SharedPush { to: [to].into(), resp2, resp3, tail, ..SharedPush::default() }
+}
+
+/// Makes the push of an invalidation that precedes the reply to a request, for its own connection.
+/// Only RESP3 has such a push.
+fn push_before(ticket: Ticket, keys: KeyList) -> SharedPush {
+    let precedes = Some(ticket.number);
+    SharedPush { resp2: Bytes::new(), precedes, ..push_of(ticket.connection, keys) }
+}
+
+/// The write of a tracking connection, and the keys that it has changed. `None` stands for all keys.
+struct OwnWrite<'a> {
+    ticket: Ticket,
+    keys: Option<Vec<&'a Bytes>>,
 }
 
 /// The size that an invalidation counts while it waits.
@@ -87,6 +108,17 @@ struct Tracker {
     /// Invalidations, each after the number of the read whose reply it has to follow.
     held: VecDeque<(u64, KeyList)>,
     held_bytes: usize,
+}
+
+impl Tracker {
+    /// Whether a waiting invalidation may name a key. It isn't searched in many, or in long lists.
+    fn may_hold(&self, key: &Bytes) -> bool {
+        if self.held.len() > SEARCHED_INVALIDATIONS || !self.mode.prefixes.is_empty() {
+            return true;
+        }
+        let list = encode_keys(&[key]);
+        self.held.iter().any(|(_, keys)| keys.as_ref().is_none_or(|keys| *keys == list))
+    }
 }
 
 /// The tracking connections of a node, and their keys.
@@ -107,8 +139,10 @@ pub struct Trackers {
     garbage: Vec<btree_map::IntoIter<Bytes, Vec<u64>>>,
     /// The connections of each prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// The connections of forwarded writes, by their ids.
-    forwards: BTreeMap<u64, u64>,
+    /// The tickets of forwarded writes, by their ids.
+    forwards: BTreeMap<u64, Ticket>,
+    /// The invalidations of this turn that don't wait for reads, because another one follows them.
+    early: Vec<SharedPush>,
     /// The sum of [`Tracker::held_bytes`].
     held_bytes: usize,
     /// The memory of the invalidations that the changes of this turn have caused.
@@ -119,6 +153,12 @@ impl Trackers {
     /// Whether entries have to record their events.
     pub fn listens(&self) -> bool {
         !self.all.is_empty()
+    }
+
+    /// Whether a connection has turned tracking on.
+    #[inline]
+    pub fn has(&self, connection: u64) -> bool {
+        self.all.contains_key(&connection)
     }
 
     pub fn counts(&self) -> Tracked {
@@ -172,31 +212,53 @@ impl Trackers {
         self.on_note(connection, Note::Mode(None));
     }
 
-    /// Notes the connection of a forwarded write, whose reply may arrive before its entry.
-    pub fn note_forward(&mut self, id: u64, connection: u64) {
-        if self.all.get(&connection).is_some_and(|tracker| tracker.mode.skips_own) {
-            self.forwards.insert(id, connection);
+    /// Notes the ticket of a forwarded write, whose reply may arrive before its entry.
+    pub fn note_forward(&mut self, id: u64, ticket: Ticket) {
+        if self.has(ticket.connection) {
+            self.forwards.insert(id, ticket);
             if self.forwards.len() > MAX_FORWARDS {
                 self.forwards.pop_first();
             }
         }
     }
 
+    /// Returns the invalidation of all keys, for a write that is answered before it is applied here.
+    pub fn invalidate_unseen(&self, write: Ticket) -> Option<SharedPush> {
+        let mode = &self.all.get(&write.connection)?.mode;
+        (mode.redirect.is_none() && !mode.skips_own).then(|| push_before(write, None))
+    }
+
     /// Makes the invalidations for the events of a turn, or closes all connections after a gap.
     pub fn on_events(&mut self, events: &[Event], closed: &mut Vec<u64>) {
         // Each change has its connection, if that wants no invalidation for it.
         let (mut changes, mut skipped, mut is_flushed) = (Vec::new(), None, false);
+        let (mut own_writes, mut is_own) = (Vec::<OwnWrite>::new(), false);
         for event in if self.listens() { events } else { &[] } {
+            let own_keys = own_writes.last_mut().filter(|_| is_own).map(|write| &mut write.keys);
             match event {
-                Event::Changed(key) if key.db != HIDDEN => changes.push((&key.name, skipped)),
-                Event::Flushed(_) => is_flushed = true,
-                Event::Writer(None) => skipped = None,
-                Event::Writer(Some(writer)) => {
-                    skipped = match *writer {
-                        Writer::Connection(connection) => Some(connection),
-                        Writer::Forward(id) => self.forwards.remove(&id),
+                Event::Changed(key) if key.db != HIDDEN => {
+                    changes.push((&key.name, skipped));
+                    if let Some(Some(keys)) = own_keys {
+                        keys.push(&key.name);
                     }
-                    .filter(|it| self.all.get(it).is_some_and(|tracker| tracker.mode.skips_own));
+                }
+                Event::Flushed(_) => {
+                    is_flushed = true;
+                    if let Some(keys) = own_keys {
+                        *keys = None;
+                    }
+                }
+                Event::Writer(writer) => {
+                    skipped = None;
+                    is_own = false;
+                    let Some(ticket) = writer.and_then(|it| self.ticket_of(it)) else { continue };
+                    let Some(tracker) = self.all.get(&ticket.connection) else { continue };
+                    if tracker.mode.skips_own {
+                        skipped = Some(ticket.connection);
+                    } else if tracker.mode.redirect.is_none() {
+                        is_own = true;
+                        own_writes.push(OwnWrite { ticket, keys: Some(Vec::new()) });
+                    }
                 }
                 Event::Gap | Event::Stalled => {
                     closed.extend(self.all.keys());
@@ -210,6 +272,34 @@ impl Trackers {
         }
         self.evict(KEYS_PER_TURN);
         self.garbage.retain_mut(|keys| keys.nth(KEYS_PER_TURN).is_some());
+        own_writes.into_iter().for_each(|write| self.invalidate_early(write));
+    }
+
+    fn ticket_of(&mut self, writer: Writer) -> Option<Ticket> {
+        match writer {
+            Writer::Request { connection, number } => Some(Ticket { connection, number }),
+            Writer::Connection(connection) => Some(Ticket { connection, number: 0 }),
+            Writer::Forward(id) => self.forwards.remove(&id),
+        }
+    }
+
+    /// Invalidates those keys of a write before its reply whose usual invalidation may come later.
+    fn invalidate_early(&mut self, OwnWrite { ticket, keys }: OwnWrite) {
+        if mutants::on(Mutant::OwnInvalidationWaitsForRead) {
+            return;
+        }
+        let tracker = &self.all[&ticket.connection];
+        if tracker.held.back().is_none_or(|(read, _)| *read <= tracker.replied) {
+            return;
+        }
+        let mut keys = keys.filter(|keys| keys.len() <= KEYS_PER_TURN);
+        if let Some(keys) = &mut keys {
+            keys.retain(|key| tracker.may_hold(key));
+            if keys.is_empty() {
+                return;
+            }
+        }
+        self.early.push(push_before(ticket, keys.map(|keys| encode_keys(&keys))));
     }
 
     /// Sends the invalidations that need not wait any more.
@@ -219,6 +309,7 @@ impl Trackers {
         pushes: &mut Vec<SharedPush>,
         closed: &mut Vec<u64>,
     ) {
+        pushes.append(&mut self.early);
         let mut holders = Vec::new();
         while let Some(connection) = self.touched.pop_first() {
             let Some(tracker) = self.all.get_mut(&connection) else { continue };
@@ -236,10 +327,8 @@ impl Trackers {
                         }
                     }
                     Some(target) if is_subscriber(target) => push_of(target, keys),
-                    target => SharedPush {
-                        resp2: Bytes::new(),
-                        ..push_of(target.unwrap_or(connection), keys)
-                    },
+                    Some(target) => SharedPush { resp2: Bytes::new(), ..push_of(target, keys) },
+                    None => push_before(Ticket { connection, number: 0 }, keys),
                 });
             }
             if *held_bytes > SCARCE_HELD_BYTES {

@@ -3,36 +3,46 @@
 //! A waiter touches the data only by *attempts*, which are ordinary requests. Any reply but nil ends
 //! its command. After the first nil, it joins a queue of each of its keys. When a key changes, the
 //! *query* of each queue counts the waiters that the key can serve, and the oldest ones make another
-//! attempt. A waiter that loses against another node keeps its place.
+//! attempt. The leader orders the attempts of all nodes; see [`seniority`](super::seniority). A waiter
+//! that loses against another node keeps its place.
+//!
+//! An XREAD takes nothing, so it is answered right after the entry that it waits for. A later attempt
+//! would miss what the next entries delete.
 //!
 //! An attempt under way may take an element, so even a timeout waits for its outcome. It also waits
 //! until a busy leader has executed one attempt, because an error ends some workers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
+use super::claims::{self, FIRST_LOOK_AFTER, Look};
+use super::wait_queues::{Place, WaitQueues, count_in, key_of, size_bytes};
+use super::waiter::Waiter;
 use crate::acl::Claim;
-use crate::group::requests::pending::{NO_LEADER, PendingRequest};
-use crate::group::{Group, Input, Ticket};
+use crate::group::requests::listener::BetweenEntries;
+use crate::group::requests::pending::PendingRequest;
+use crate::group::{Group, Input, Now, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Time};
 use crate::request::event::Event;
 use crate::request::shards::ELSEWHERE;
-use crate::request::{
-    Answer, Batch, Call, Command, Consistency, ErrorKind, Key, Reply, Request, Value,
-};
-use crate::types::Unblock;
+use crate::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request, Value};
+use crate::types::{Pinned, Unblock};
 
-/// The memory that all queued waiters may take. Each of their keys counts [`KEY_BYTES`] besides.
+/// The memory that all queued waiters may take.
 const MAX_BYTES: usize = 256 << 20;
-const KEY_BYTES: usize = 1 << 10;
+
+/// A turn makes this many reads between entries. Further readers make an ordinary attempt.
+const READS_PER_TURN: usize = 8192;
 
 /// A turn checks this many keys, and handles as many timers.
 const STEPS_PER_TURN: usize = 1024;
+
+/// A turn looks for entries to claim for this many waiters.
+const LOOKS_PER_TURN: usize = 16;
 
 /// The pause after an attempt that was refused.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -45,111 +55,42 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// attempt behind them in the log would still take an element.
 const DELAYED_START: u8 = 3;
 
-/// A waiter's number in the order of arrival, and its connection.
-type Place = (u64, u64);
-
-#[derive(Debug)]
-struct Waiter {
-    ticket: Ticket,
-    place: Place,
-    call: Call,
-    consistency: Consistency,
-    claim: Claim,
-    deadline: Time,
-    /// The time of its next attempt or of its end; `None` while an attempt is under way.
-    timer: Option<Time>,
-    /// The way in which it ends at its deadline.
-    ending: Unblock,
-    /// The queries of its queues. There are none before the first nil.
-    queries: Vec<Call>,
-    /// The number of requests that it has yet to make, up to and including its first attempt.
-    starts_in: u8,
-    /// Whether its last attempt was refused with BUSY.
-    was_busy: bool,
-}
-
-impl Waiter {
-    fn set_timer(&mut self, timers: &mut BTreeSet<(Time, Place)>, at: Option<Time>) {
-        if let Some(old) = std::mem::replace(&mut self.timer, at) {
-            timers.remove(&(old, self.place));
-        }
-        timers.extend(at.map(|at| (at, self.place)));
-    }
-
-    fn attempt(&mut self) -> Request {
-        self.starts_in = self.starts_in.saturating_sub(1);
-        if self.starts_in > 0 {
-            let (batch, consistency) = (Batch::default(), Consistency::Stale);
-            return Request::Run { batch, consistency, session: None };
-        }
-        let calls = [self.call.clone()].into_iter().chain(self.call.last_ids());
-        let batch = Batch::all(calls.map(Command::Call).collect());
-        Request::Run { batch, consistency: self.consistency, session: None }
-    }
-
-    /// Whether it goes on beyond its deadline, because a busy leader has refused all its attempts.
-    fn outwaits_leader(&self) -> bool {
-        self.was_busy && self.queries.is_empty() && self.deadline != Time::ZERO
-    }
-
-    /// The reply if it gets no element. Nil would be a guess if no attempt was executed.
-    fn last_reply(&self) -> Reply {
-        let is_guess = self.queries.is_empty() && self.deadline != Time::ZERO;
-        let value = match self.ending {
-            Unblock::Error => Value::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into()),
-            ending if ending == Unblock::Close || is_guess => {
-                return Reply::Error(ErrorKind::NoLeader, NO_LEADER.to_owned());
-            }
-            _ if self.call.resp3() => Value::Null,
-            _ => Value::NullList,
-        };
-        Reply::Answers(vec![Answer::Value(value)])
-    }
-}
-
-/// The waiters that have the same query, such as those of one consumer group.
-#[derive(Debug)]
-struct Queue {
-    query: Batch,
-    places: BTreeSet<Place>,
-}
-
 /// All waiters. A turn visits only those whose keys have changed or whose timers are due.
 #[derive(Debug, Default)]
 pub struct Waiters {
     /// The time of the present turn.
     pub now: Time,
     by_connection: HashMap<u64, Waiter, FixedState>,
-    /// The queues of each key, by the words of their queries.
-    queues: HashMap<Key, BTreeMap<Vec<Bytes>, Queue>, FixedState>,
+    queues: WaitQueues,
     /// The keys whose queries have to be asked, once this node has applied that entry.
     to_check: BTreeSet<(EntryId, Key)>,
     timers: BTreeSet<(Time, Place)>,
+    looks: BTreeSet<(Time, Place)>,
     /// The connections whose end is among the inputs of this turn.
     ending: BTreeSet<u64>,
     arrivals: u64,
+    /// The number of reads between entries in this turn.
+    reads: usize,
     /// The number of waiters in queues, and their memory.
     queued: u64,
     bytes: usize,
 }
 
-fn key_of(query: &Call) -> &Key {
-    &query.keys()[0].0
+/// Whether an attempt has found nothing.
+pub fn is_nil(reply: &Reply) -> bool {
+    let is_nil = |answer: &Answer| matches!(answer, Answer::Value(Value::Null | Value::NullList));
+    matches!(reply, Reply::Answers(answers) if answers.iter().all(is_nil))
 }
 
-fn name_of(query: &Call) -> Vec<Bytes> {
-    (0..query.words().len()).map(|i| query.words().bytes(i)).collect()
-}
-
-fn size_bytes(call: &Call, queries: &[Call]) -> usize {
-    let sizes = queries.iter().map(|query| KEY_BYTES + query.words().size_bytes());
-    call.words().size_bytes() + sizes.sum::<usize>()
+/// Whether queries may read the node's state now.
+fn is_whole(group: &Group) -> bool {
+    !group.fsm().is_applying() && !group.raft().is_loading()
 }
 
 impl Waiters {
     /// `seed` keeps clients from choosing keys whose hashes collide.
     pub fn new(seed: u64) -> Self {
-        Self { queues: HashMap::with_hasher(FixedState::with_seed(seed)), ..Self::default() }
+        Self { queues: WaitQueues::new(seed), ..Self::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -158,7 +99,7 @@ impl Waiters {
 
     /// The numbers of queued waiters and of their keys.
     pub fn counts(&self) -> (u64, u64) {
-        (self.queued, self.queues.len() as u64)
+        (self.queued, self.queues.keys().len() as u64)
     }
 
     /// Looks ahead for the connections that end within these inputs, so that none of them begins a
@@ -186,12 +127,11 @@ impl Waiters {
     ) -> Option<Request> {
         let (call, timeout) = claim.blocking_call(request)?;
         let &Request::Run { consistency, .. } = request else { return None };
-        let competes = || call.keys().iter().any(|it| self.queues.contains_key(&it.0));
-        let is_delayed = call.is_write() && (competes() || is_behind());
+        let is_delayed = call.is_write() && (self.queues.has_any_of(call) || is_behind());
         self.arrivals += 1;
         let waiter = Waiter {
             ticket,
-            place: (self.arrivals, ticket.connection),
+            place: Place { arrival: self.arrivals, connection: ticket.connection },
             call: call.clone(),
             consistency,
             claim: claim.clone(),
@@ -199,6 +139,9 @@ impl Waiters {
             timer: None,
             ending: Unblock::Timeout,
             queries: Vec::new(),
+            seen: EntryId::ZERO,
+            nil_at: Time::ZERO,
+            looks_at: None,
             starts_in: if is_delayed { DELAYED_START } else { 1 },
             was_busy: false,
         };
@@ -255,12 +198,11 @@ impl Waiters {
         if let Reply::Answers(answers) = &mut reply
             && answers.len() == 2
             && let Some(Answer::Value(ids)) = answers.pop()
-            && let Some(call) = waiter.call.with_last_ids(ids)
+            && let Some(call) = waiter.call.with_last_ids(ids, Pinned::AfterNil)
         {
             waiter.call = call;
         }
-        let is_nil = |it: &Answer| matches!(it, Answer::Value(Value::Null | Value::NullList));
-        let is_nil = matches!(&reply, Reply::Answers(answers) if answers.iter().all(is_nil));
+        let is_nil = is_nil(&reply);
         let retry_at = match reply {
             Reply::Error(ErrorKind::NoLeader, _) => self.now + RETRY_AFTER,
             Reply::Error(ErrorKind::Busy, ref why) if why != ELSEWHERE => self.now + RETRY_AFTER,
@@ -277,18 +219,16 @@ impl Waiters {
                     Reply::Error(ErrorKind::Refused, format!("{limit}: block on fewer keys"));
                 return self.remove(connection, seen).and(Some(error));
             }
-            for query in &queries {
-                let batch = || Batch::of(Command::Call(query.clone()));
-                let queue =
-                    self.queues.entry(key_of(query).clone()).or_default().entry(name_of(query));
-                let queue =
-                    queue.or_insert_with(|| Queue { query: batch(), places: BTreeSet::new() });
-                queue.places.insert(waiter.place);
-            }
+            queries.iter().for_each(|query| self.queues.join(query, waiter.place));
             (waiter.queries, self.bytes, self.queued) = (queries, bytes, self.queued + 1);
         }
         waiter.set_timer(&mut self.timers, Some(retry_at.min(ends_at)));
         if is_nil {
+            waiter.seen = seen;
+            waiter.nil_at = self.now;
+            if !waiter.call.due_queries().is_empty() {
+                waiter.set_look(&mut self.looks, Some(self.now + FIRST_LOOK_AFTER));
+            }
             // This node may have applied a later push already, or may not have the last pop yet.
             self.to_check.extend(waiter.queries.iter().map(|it| (seen, key_of(it).clone())));
         }
@@ -300,19 +240,14 @@ impl Waiters {
     pub fn remove(&mut self, connection: u64, seen: EntryId) -> Option<Ticket> {
         let mut waiter = self.by_connection.remove(&connection)?;
         waiter.set_timer(&mut self.timers, None);
+        waiter.set_look(&mut self.looks, None);
         if !waiter.queries.is_empty() {
             self.queued -= 1;
             self.bytes -= size_bytes(&waiter.call, &waiter.queries);
         }
         for query in &waiter.queries {
-            let (key, name) = (key_of(query), name_of(query));
-            let Some(queues) = self.queues.get_mut(key) else { continue };
-            let leaves_empty =
-                |it: &mut Queue| it.places.remove(&waiter.place) && it.places.is_empty();
-            if !queues.get_mut(&name).is_some_and(leaves_empty) {
-                self.to_check.insert((seen, key.clone()));
-            } else if queues.remove(&name).is_some() && queues.is_empty() {
-                self.queues.remove(key);
+            if self.queues.leave(query, waiter.place) {
+                self.to_check.insert((seen, key_of(query).clone()));
             }
         }
         Some(waiter.ticket)
@@ -329,6 +264,55 @@ impl Waiters {
         }
     }
 
+    /// Answers the readers for which an entry has added something.
+    pub fn serve_readers(
+        &mut self,
+        state: &mut BetweenEntries,
+        replies: &mut Vec<(Ticket, Reply)>,
+    ) {
+        if self.queued == 0 {
+            return;
+        }
+        for event in state.events() {
+            let Event::Changed(key) = event else { continue };
+            for connection in self.ready_readers(key, state) {
+                // A reader that names a stream twice is in two of its queues.
+                let Some(waiter) = self.by_connection.get(&connection) else { continue };
+                let is_idle = waiter.timer.is_some() && waiter.deadline != Time::ZERO;
+                if !is_idle || waiter.seen > state.entry() {
+                    continue;
+                }
+                let batch = Batch::of(Command::Call(waiter.call.clone()));
+                if let Some(reply @ Reply::Answers(_)) = state.read(&batch, &waiter.claim)
+                    && !is_nil(&reply)
+                {
+                    replies.push((waiter.ticket, reply));
+                    self.remove(connection, EntryId::ZERO);
+                }
+            }
+        }
+    }
+
+    /// The connections of the readers that a key can serve, as far as this turn has reads left.
+    fn ready_readers(&mut self, key: &Key, state: &mut BetweenEntries) -> Vec<u64> {
+        let mut readers = Vec::new();
+        for queue in self.queues.of_key(key) {
+            let is_reader = |place: &Place| !self.by_connection[&place.connection].call.is_write();
+            if self.reads >= READS_PER_TURN {
+                break;
+            }
+            self.reads += 1;
+            if queue.places.first().is_some_and(is_reader)
+                && state.read(&queue.query, &Claim::OF_NODE).is_some_and(|it| count_in(&it) > 0)
+            {
+                let places = queue.places.iter().take(READS_PER_TURN - self.reads);
+                self.reads += places.len();
+                readers.extend(places.map(|place| place.connection));
+            }
+        }
+        readers
+    }
+
     /// Notes the keys that may have changed. A node that can't follow the log sends its waiters away.
     pub fn on_events(&mut self, events: &[Event]) {
         if events.contains(&Event::Stalled) {
@@ -338,7 +322,7 @@ impl Waiters {
         }
         for event in events {
             if let Event::Changed(key) = event
-                && self.queues.contains_key(key)
+                && self.queues.has(key)
             {
                 self.to_check.insert((EntryId::ZERO, key.clone()));
             }
@@ -352,10 +336,13 @@ impl Waiters {
     pub fn advance(
         &mut self,
         group: &Group,
+        now: Now,
         replies: &mut Vec<(Ticket, Reply)>,
     ) -> Vec<(Ticket, Request, Claim)> {
         let mut attempts = Vec::new();
+        self.reads = 0;
         (0..STEPS_PER_TURN).try_for_each(|_| self.check_next_key(group));
+        (0..LOOKS_PER_TURN).try_for_each(|_| self.take_next_look(group, now));
         if mutants::on(Mutant::TimeoutIgnoresAttempt) {
             let late = self
                 .by_connection
@@ -364,7 +351,8 @@ impl Waiters {
             late.for_each(|it| it.set_timer(&mut self.timers, Some(Time::ZERO)));
         }
         for _ in 0..STEPS_PER_TURN {
-            let Some(&(_, (_, connection))) = self.timers.first().filter(|it| it.0 <= self.now)
+            let Some(&(_, Place { connection, .. })) =
+                self.timers.first().filter(|it| it.0 <= self.now)
             else {
                 break;
             };
@@ -388,29 +376,33 @@ impl Waiters {
     }
 
     fn can_check(&self, group: &Group) -> bool {
-        self.to_check.first().is_some_and(|(seen, _)| *seen <= group.applied())
-            && !group.fsm().is_applying()
-            && !group.raft().is_loading()
+        self.to_check.first().is_some_and(|(seen, _)| *seen <= group.applied()) && is_whole(group)
     }
 
     /// Wakes as many waiters as a key can serve, counting those that have an attempt under way.
     fn check_next_key(&mut self, group: &Group) -> Option<()> {
         let (_, key) = self.can_check(group).then(|| self.to_check.pop_first())??;
-        for Queue { query, places } in self.queues.get(&key).into_iter().flat_map(BTreeMap::values)
-        {
-            // A key of another type gives an error, and wakes no waiter.
-            let count = match group.fsm().query(query, 0) {
-                Reply::Answers(it) if let [Answer::Value(Value::Integer(count))] = it[..] => count,
-                // The refusal of their attempts sends the waiters to the slot's next owner.
-                _ if group.fsm().refuses(query) => i64::MAX,
-                _ => continue,
-            };
-            for (_, connection) in places.iter().take(count as usize) {
+        for queue in self.queues.of_key(&key) {
+            for Place { connection, .. } in queue.places.iter().take(queue.servable(group)) {
                 let waiter = self.by_connection.get_mut(connection).expect("a place has a waiter");
-                if waiter.timer == Some(waiter.deadline) {
-                    waiter.set_timer(&mut self.timers, Some(Time::ZERO));
-                }
+                waiter.wake(&mut self.timers);
             }
+        }
+        Some(())
+    }
+
+    /// Wakes the next waiter whose look is due, if it could claim an entry.
+    fn take_next_look(&mut self, group: &Group, now: Now) -> Option<()> {
+        let &(_, place) =
+            self.looks.first().filter(|(at, _)| *at <= now.time && is_whole(group))?;
+        let waiter = self.by_connection.get_mut(&place.connection).expect("a look has a waiter");
+        let since_nil = now.time.since(waiter.nil_at);
+        match claims::look(group, &waiter.call, group.log_time_ms(now), since_nil) {
+            Look::Due => {
+                waiter.set_look(&mut self.looks, None);
+                waiter.wake(&mut self.timers);
+            }
+            Look::Later(wait) => waiter.set_look(&mut self.looks, Some(now.time + wait)),
         }
         Some(())
     }
@@ -419,6 +411,7 @@ impl Waiters {
     pub fn wake_at(&self, group: &Group) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at.max(self.now));
         let check = self.can_check(group).then_some(self.now);
-        check.or(timer)
+        let look = self.looks.first().filter(|_| is_whole(group)).map(|&(at, _)| at.max(self.now));
+        check.into_iter().chain(timer).chain(look).min()
     }
 }

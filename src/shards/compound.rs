@@ -14,9 +14,9 @@ use crate::request::{
     Answer, Batch, Call, Command, ErrorKind, FORMAT_1_PARTS, Reply, Request, Value, Verb,
     max_answer_bytes,
 };
-use crate::types::Script;
 use crate::types::hidden::outbox::slots_query;
 use crate::types::hidden::scripts::NewText;
+use crate::types::{Pinned, Script};
 
 /// A node remembers this many scripts as stored in all shards.
 const MAX_SCRIPTS: usize = 256;
@@ -188,7 +188,7 @@ pub async fn introduce(cx: &Cx, session: u64, shard: ShardId) -> Outcome<()> {
 pub async fn resolve_ids(cx: &Cx, slot: Option<usize>, call: Call, query: Call) -> Outcome<Call> {
     let ask = async |shard| cx.send(shard, Request::run(Command::Call(query.clone()))).await;
     Ok(match answers_of(cx.at(slot, ask).await?)?.pop() {
-        Some(Answer::Value(ids)) => call.with_last_ids(ids).unwrap_or(call),
+        Some(Answer::Value(ids)) => call.with_last_ids(ids, Pinned::BeforeAttempt).unwrap_or(call),
         _ => call,
     })
 }

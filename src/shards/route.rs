@@ -14,8 +14,8 @@ use crate::request::call::pubsub::{Changes, Topic, changes_of, is_replicated};
 use crate::request::sentinel::host_and_port;
 use crate::request::shards::{CROSSSLOT, Place, SLOTS, ShardId};
 use crate::request::{Batch, Call, Command, Consistency, Reply, Request, SecurityChange};
-use crate::types::Route;
 use crate::types::hidden::scripts::NewText;
+use crate::types::{Pinned, Route};
 
 /// What the way of a request depends on, besides the map.
 #[derive(Debug, Default)]
@@ -192,7 +192,7 @@ impl Client {
         if let Some(way) = self.introduction(net, request, shard) {
             way
         } else if let Some((call, _)) = claim.blocking_call(request).filter(|_| !self.has_ids)
-            && let Some(query) = call.last_ids()
+            && let Some(query) = call.last_ids(Pinned::BeforeAttempt)
         {
             let call = call.clone();
             task(async move |cx| {

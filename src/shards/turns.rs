@@ -242,6 +242,9 @@ impl Shards {
             if let (Some(number @ FIRST_NUMBER..), Some(to)) = (push.confirms, push.to.first()) {
                 push.confirms = self.connections.get(to).and_then(|it| it.number_of(number));
             }
+            if let (Some(number @ FIRST_NUMBER..), Some(to)) = (push.precedes, push.to.first()) {
+                push.precedes = self.connections.get(to).and_then(|it| it.number_of(number));
+            }
             self.pushes.extend((!push.to.is_empty()).then_some(push));
         }
         for (shard, ticket) in std::mem::take(&mut net.paused) {

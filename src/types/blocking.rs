@@ -137,20 +137,37 @@ impl Call {
         all.into_iter().flatten().flat_map(|words| Self::new(self.db(), true, words)).collect()
     }
 
-    /// The query that finds what each `$` of an XREAD stands for, if the call needs that.
-    pub(crate) fn last_ids(&self) -> Option<Self> {
-        self.words().from(1).find(|word| !self.is_write() && *word == b"$")?;
+    /// The query that finds the ids for an XREAD, if the call needs any.
+    pub(crate) fn last_ids(&self, pinned: Pinned) -> Option<Self> {
+        self.words().from(1).find(|word| !self.is_write() && pinned.replaces(word))?;
         let keys = self.keys().iter().map(|(key, _)| &key.name[..]);
         Self::new(self.db(), true, Words::of([&b"_xlast"[..]].into_iter().chain(keys))).ok()
     }
 
-    /// Replaces each `$` by its id in the reply to [`Self::last_ids`].
-    pub(crate) fn with_last_ids(&self, ids: Value) -> Option<Self> {
+    /// Puts the ids from the reply to [`Self::last_ids`] into the call.
+    pub(crate) fn with_last_ids(&self, ids: Value, pinned: Pinned) -> Option<Self> {
         let Ok(Value::List(ids)) = ids.unpacked() else { return None };
         let mut words: Vec<_> = self.words().from(0).collect();
-        for (word, id) in words.iter_mut().rev().zip(ids.iter().rev()).filter(|it| *it.0 == b"$") {
-            *word = id.text()?;
+        for (word, id) in words.iter_mut().rev().zip(ids.iter().rev()) {
+            if pinned.replaces(word) {
+                *word = id.text()?;
+            }
         }
         Self::new(self.db(), self.resp3(), Words::of(words.into_iter())).ok()
+    }
+}
+
+/// The moment at which the relative ids of a blocking XREAD are replaced by the stream's last id.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Pinned {
+    /// Before the first attempt, only `$` stands for that id.
+    BeforeAttempt,
+    /// After a nil, `+` does too, because its stream has no entries.
+    AfterNil,
+}
+
+impl Pinned {
+    fn replaces(self, id: &[u8]) -> bool {
+        id == b"$" || (id == b"+" && self == Self::AfterNil)
     }
 }

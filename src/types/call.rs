@@ -117,7 +117,6 @@ impl Call {
     }
 
     /// The queries that tell when a blocked call is worth repeating although no key has changed.
-    #[cfg_attr(all(feature = "server", not(test)), expect(dead_code, reason = "for the waiters"))]
     pub(crate) fn due_queries(&self) -> Vec<Self> {
         let queries = (self.0.definition.due_queries)(self.words());
         queries.into_iter().flat_map(|words| Self::new(self.db(), true, words)).collect()

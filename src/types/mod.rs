@@ -45,6 +45,7 @@ pub use base::definition::{Definition, Script};
 pub(crate) use base::facts::commands;
 pub use base::facts::{Facts, Flags, Route};
 pub use base::words::{Span, Spans, Words};
+pub(crate) use blocking::Pinned;
 pub use blocking::Unblock;
 pub use call::Call;
 #[cfg(feature = "server")]

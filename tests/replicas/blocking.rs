@@ -6,7 +6,9 @@ use raftcache::group::{Input, Ticket};
 use raftcache::raft::NodeId;
 use raftcache::request::call::Unblock;
 use raftcache::request::security::{Rule, SecurityChange};
-use raftcache::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
+use raftcache::request::{
+    Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request, Value,
+};
 
 use crate::cluster::Cluster;
 use crate::{set, with_small_journals};
@@ -261,4 +263,128 @@ fn a_queued_attempt_is_dropped_as_soon_as_its_client_hangs_up() {
 
 fn no_leader() -> Reply {
     Reply::Error(ErrorKind::NoLeader, "no leader, not applied: retry later".to_owned())
+}
+
+#[test]
+fn the_oldest_waiter_of_all_nodes_comes_first() {
+    let (mut cluster, [leader, follower, other]) = three();
+    let nodes = [follower, other, leader, follower, leader, other];
+    let waiters = nodes.map(|node| block(&mut cluster, node, "BLPOP q 0"));
+    for waiter in waiters {
+        let began_ms = cluster.now_ms;
+        run(&mut cluster, "RPUSH q x");
+        // A client of the leader that comes just now has the shortest way.
+        send(&mut cluster, leader, "BLPOP q 0");
+        assert_eq!(told(&mut cluster, waiter), "q x");
+        assert!(cluster.now_ms - began_ms < 20, "{} ms", cluster.now_ms - began_ms);
+        cluster.run_ms(20);
+    }
+}
+
+#[test]
+fn waiters_that_are_gone_delay_a_queue_once_and_briefly() {
+    for is_killed in [false, true] {
+        let (mut cluster, [leader, follower, other]) = three();
+        let gone = [(); 20].map(|()| block(&mut cluster, follower, "BLPOP q 0"));
+        let waiters = [other, leader].map(|node| block(&mut cluster, node, "BLPOP q 0"));
+        if is_killed {
+            cluster.kill(follower);
+        } else {
+            for (_, Ticket { connection, .. }) in gone {
+                cluster.input(follower, Input::ConnectionClosed { connection });
+            }
+        }
+        let mut took_ms = Vec::new();
+        for served in 1..=2 {
+            let began_ms = cluster.now_ms;
+            run(&mut cluster, "RPUSH q x");
+            cluster.run_until("a pop", |it| {
+                waiters.iter().flat_map(|w| it.reply(*w)).count() == served
+            });
+            took_ms.push(cluster.now_ms - began_ms);
+            cluster.run_ms(50);
+        }
+        assert!(took_ms[0] < 150 && took_ms[1] < 20, "{took_ms:?}");
+    }
+}
+
+#[test]
+fn a_node_keeps_the_turn_of_its_waiter_that_has_hung_up() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let [closed, _, next] =
+        [follower, leader, follower].map(|node| block(&mut cluster, node, "BLPOP q 0"));
+    cluster.input(follower, Input::ConnectionClosed { connection: closed.1.connection });
+    let began_ms = cluster.now_ms;
+    run(&mut cluster, "RPUSH q x");
+    assert_eq!(told(&mut cluster, next), "q x");
+    assert!(cluster.now_ms - began_ms < 20);
+}
+
+#[test]
+fn a_blocked_reader_is_served_between_writes() {
+    for (at, start) in [(0, "$"), (1, "$"), (0, "+"), (1, "+")] {
+        let (mut cluster, nodes) = three();
+        let reader = block(&mut cluster, nodes[at], &format!("XREAD BLOCK 0 STREAMS s {start}"));
+        for (number, line) in (0..).zip(["XADD s 1 f v", "XADD s 2 f v", "XTRIM s MAXLEN 0"]) {
+            send_with_ticket(&mut cluster, nodes[0], Ticket { connection: 1, number }, line);
+        }
+        assert_eq!(told(&mut cluster, reader), "s 1-0 f v");
+    }
+}
+
+#[test]
+fn a_blocked_reader_sees_a_transaction_as_a_whole() {
+    let (mut cluster, [leader, follower, _]) = three();
+    let reader = block(&mut cluster, follower, "XREAD BLOCK 0 STREAMS s +");
+    for lines in [&["XADD s 1 f v", "XTRIM s MAXLEN 0"][..], &["XADD s 2 f v", "XADD s 3 f v"]] {
+        let call = |line: &&str| Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
+        let batch = Batch::all(lines.iter().map(call).map(Command::Call).collect());
+        let consistency = Consistency::Linearizable;
+        cluster.call(leader, 1, Request::Run { batch, consistency, session: None });
+    }
+    assert_eq!(told(&mut cluster, reader), "s 2-0 f v 3-0 f v");
+}
+
+#[test]
+fn a_reader_may_name_a_stream_twice() {
+    let (mut cluster, [_, follower, _]) = three();
+    let reader = block(&mut cluster, follower, "XREAD BLOCK 0 STREAMS s s 0 1");
+    run(&mut cluster, "XADD s 2 f v");
+    assert_eq!(told(&mut cluster, reader), "s 2-0 f v s 2-0 f v");
+}
+
+#[test]
+fn an_attempt_that_waits_for_an_older_waiter_takes_nothing_after_its_client_has_gone() {
+    let (mut cluster, [_, follower, other]) = three();
+    for (node, Ticket { connection, .. }) in
+        [follower, other].map(|it| block(&mut cluster, it, "BLPOP q 0"))
+    {
+        if node == other {
+            run(&mut cluster, "RPUSH q x");
+            cluster.run_ms(40);
+        }
+        cluster.input(node, Input::ConnectionClosed { connection });
+    }
+    cluster.run_ms(500);
+    assert_eq!(run(&mut cluster, "LLEN q"), "1");
+}
+
+#[test]
+fn a_blocked_claim_gets_an_entry_once_that_is_idle() {
+    for at in [0, 1] {
+        let (mut cluster, nodes) = three();
+        run(&mut cluster, "XGROUP CREATE s g 0 MKSTREAM");
+        run(&mut cluster, "XADD s 1 f v");
+        run(&mut cluster, "XREADGROUP GROUP g ada STREAMS s >");
+        let (began_ms, last) = (cluster.now_ms, cluster.raft(nodes[0]).last().index.0);
+        let line = "XREADGROUP GROUP g bob BLOCK 0 CLAIM 2000 STREAMS s >";
+        let waiter = block(&mut cluster, nodes[at], line);
+        assert!(told(&mut cluster, waiter).starts_with("s 1-0 f v"));
+        assert!(
+            (1990..2100).contains(&(cluster.now_ms - began_ms)),
+            "{}",
+            cluster.now_ms - began_ms
+        );
+        assert!(cluster.raft(nodes[0]).last().index.0 <= last + 4, "the waiter polls the log");
+    }
 }

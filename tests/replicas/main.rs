@@ -39,6 +39,7 @@ mod replacements;
 mod scripts;
 mod slow_links;
 mod snapshots;
+mod tracking;
 mod turns;
 mod upgrade;
 mod users;

@@ -167,3 +167,79 @@ fn an_older_format_refuses_subscriptions() {
     assert!(matches!(refusal, Reply::Error(ErrorKind::Refused, _)), "{refusal:?}");
     assert_eq!(cluster.nodes[&id(1)].router.counts().subscribers.clients, 0);
 }
+
+fn publish_to(channel: &str, number: usize) -> Request {
+    let words = ["PUBLISH", channel, &format!("#{number}")];
+    Request::run(Command::Call(Call::parse(0, &words).unwrap()))
+}
+
+#[test]
+fn a_subscriber_gets_the_messages_that_are_under_way_when_its_node_reads_subscribe() {
+    for at in 0..3 {
+        let mut cluster = start(|_| ());
+        let (leader, node) = (cluster.roles()[0], cluster.roles()[at]);
+        cluster.call(node, 0, message(1));
+        cluster.send(leader, 0, message(2));
+        let asked = cluster.send(node, 1, subscription("news", true));
+        cluster.run_until("the reply", |it| {
+            assert!(it.pushed.is_empty() || it.reply(asked).is_some(), "a message comes first");
+            it.reply(asked).is_some()
+        });
+        assert_eq!(received(&cluster, node, 1), [2]);
+    }
+}
+
+#[test]
+fn collected_messages_keep_their_order_with_those_of_other_channels() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, _] = cluster.roles();
+    subscribe(&mut cluster, follower, 1);
+    for (number, channel) in ["news", "b", "news", "a", "other", "news"].into_iter().enumerate() {
+        cluster.send(leader, 0, publish_to(channel, number));
+    }
+    ["a", "b"].into_iter().for_each(|it| _ = cluster.send(follower, 1, subscription(it, true)));
+    cluster.run_ms(100);
+    assert_eq!(received(&cluster, follower, 1), [0, 1, 2, 3, 5]);
+}
+
+#[test]
+fn leaving_and_joining_in_one_pipeline_loses_no_message_and_doubles_none() {
+    for (joined, expected) in [("news", &[1][..]), ("next", &[1, 0])] {
+        let mut cluster = start(|_| ());
+        let [leader, follower, _] = cluster.roles();
+        subscribe(&mut cluster, follower, 1);
+        cluster.send(leader, 0, publish_to("next", 0));
+        cluster.send(leader, 0, publish_to("news", 1));
+        cluster.send(follower, 1, subscription("news", false));
+        cluster.send(follower, 1, subscription(joined, true));
+        cluster.run_ms(100);
+        assert_eq!(received(&cluster, follower, 1), expected);
+    }
+}
+
+#[test]
+fn a_subscribe_that_fails_delivers_nothing() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, _] = cluster.roles();
+    cluster.send(leader, 0, message(1));
+    let patterns =
+        (0..50_001).map(|number| ((TopicKind::Pattern, format!("{number}").into()), true));
+    let changes = patterns.chain([((TopicKind::Channel, "news".into()), true)]).collect();
+    assert_ne!(cluster.call(follower, 1, request_for(&changes)), Reply::Done);
+    assert_counted(&mut cluster, leader, 0);
+    cluster.run_ms(100);
+    assert!(cluster.pushed.is_empty());
+}
+
+#[test]
+fn a_node_that_catches_up_after_its_start_collects_no_old_messages() {
+    let mut cluster = start(|_| ());
+    let [leader, follower, _] = cluster.roles();
+    let journal = cluster.kill(follower);
+    (1..10).for_each(|number| _ = cluster.call(leader, 0, message(number)));
+    cluster.start(follower.0, journal);
+    subscribe(&mut cluster, follower, 1);
+    assert_counted(&mut cluster, leader, 1);
+    cluster.run_ms(100);
+    assert_eq!(received(&cluster, follower, 1), [0]);
+}

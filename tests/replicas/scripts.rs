@@ -1,6 +1,8 @@
 //! Scripts at the end of the leader's log: what they see, what waits for them, and what is left of
 //! one that doesn't finish.
 
+use std::collections::BTreeSet;
+
 use raftcache::acl::{Calls, Claim};
 use raftcache::format::Format;
 use raftcache::group::{Input, Ticket};
@@ -85,7 +87,7 @@ fn a_script_beyond_a_limit_has_no_effect_but_one_with_an_error_keeps_its_writes(
     let term = cluster.raft(cluster.follower()).term();
     for (rest, error) in [
         ("while true do end", "not applied"),
-        ("local s = ('x'):rep(6e4) for i = 1, 600 do redis.call('DEL', s .. i) end", "31 MiB"),
+        ("local s = ('x'):rep(6e4) for i = 1, 600 do redis.call('SET', s .. i, 1) end", "31 MiB"),
         ("redis.pcall('FLUSHALL')", "not applied"),
         ("local s = ('x'):rep(8e6) for i = 1, 5 do redis.pcall('SET', i, s) end", "31 MiB"),
     ] {
@@ -215,4 +217,105 @@ fn a_known_digest_works_without_its_text() {
     let words = ["EVALSHA", "c3f8721cbb97f72bc19e972846bd7aaf91901658", "1", "n", "5"];
     let release = Request::run(Command::Call(Call::parse(0, &words).unwrap()));
     assert_eq!(together(&mut cluster(), [add(5), release, add(0)]), ["5", "1", "0"]);
+}
+
+/// A cluster whose scripts have time for hundreds of thousands of commands.
+fn patient_cluster(format: Format) -> Cluster {
+    let mut cluster =
+        Cluster::with(3, |it| (it.format, it.applied_bytes_per_turn) = (format, 8 << 20));
+    cluster.run_ms(200);
+    cluster
+}
+
+fn assert_same_state(cluster: &mut Cluster) {
+    cluster.run_ms(500);
+    let hashes = cluster.nodes.values().map(|node| node.router.group().fsm().contents_hash());
+    assert_eq!(BTreeSet::from_iter(hashes).len(), 1);
+}
+
+#[test]
+fn writes_without_effect_do_not_count_towards_the_limits() {
+    let text = "local keys = {} for job = 1, 110 do \
+                  for i = 1, 1000 do keys[i] = job .. ':' .. i end \
+                  redis.call('SET', keys[1], 1) redis.call('DEL', unpack(keys)) \
+                  redis.call('SINTERSTORE', 'none', unpack(keys)) \
+                end return redis.call('DBSIZE')";
+    for format in [Format::V3, Format::NEWEST] {
+        assert_eq!(together(&mut patient_cluster(format), [eval(text)]), ["0"]);
+    }
+}
+
+#[test]
+fn a_script_deletes_more_keys_than_it_may_write_and_keeps_their_order() {
+    let mut cluster = patient_cluster(Format::NEWEST);
+    let names = Vec::from_iter((0..120_000).map(|number| number.to_string()));
+    let pairs = names.iter().flat_map(|name| [name.as_bytes(), b"v"]);
+    let fill = Request::run(Command::Many(Many::new(Verb::Set, 0, pairs).unwrap()));
+    cluster.call(cluster.follower(), 1, fill);
+    let text = "local keys, count = {}, 0 for first = 0, 119000, 1000 do \
+                  for i = 1, 1000 do keys[i] = first + i - 1 end \
+                  count = count + redis.call('DEL', unpack(keys)) \
+                  redis.call('SET', first, 'again') \
+                end return count";
+    let size = eval("return redis.call('DBSIZE') .. redis.call('GET', 119000)");
+    assert_eq!(together(&mut cluster, [eval(text), size]), ["120000", "120again"]);
+    assert_same_state(&mut cluster);
+}
+
+#[test]
+fn time_rises_from_script_to_script_and_after_a_handover() {
+    let mut cluster = cluster();
+    let text = "local now = redis.call('TIME') return string.format('%s%06d', now[1], now[2])";
+    let mut times = together(&mut cluster, [(); 20].map(|()| eval(text))).to_vec();
+    let follower = cluster.follower();
+    cluster.call(follower, 1, Request::Transfer { to: None });
+    times.extend(together(&mut cluster, [(); 20].map(|()| eval(text))));
+    assert!(times.is_sorted_by(|earlier, later| earlier < later), "{times:?}");
+}
+
+/// The reply comes from the preview, and the set from the entry.
+#[test]
+fn scripts_draw_differently_and_the_entry_repeats_their_draws() {
+    let mut cluster = cluster();
+    let fill = "for i = 1, 100 do redis.call('SADD', 'pool', i) end return 0";
+    together(&mut cluster, [eval(fill)]);
+    let pick = "local it = redis.call('SPOP', 'pool') redis.call('SADD', 'pool', it) return it";
+    let picks = together(&mut cluster, [(); 40].map(|()| eval(pick)));
+    assert!(BTreeSet::from_iter(&picks).len() > 20, "{picks:?}");
+
+    let text = "local seen, count = {}, 0 for i = 1, 40 do \
+                  redis.call('SPOP', 'none') redis.call('SPOP', 'pool', 0) \
+                  local it = redis.call('SPOP', 'pool') redis.call('SADD', 'pool', it) \
+                  if not seen[it] then seen[it], count = true, count + 1 end \
+                end assert(count > 20) return table.concat(redis.call('SPOP', 'pool', 50), ' ')";
+    let [popped] = together(&mut cluster, [eval(text)]);
+    assert_same_state(&mut cluster);
+    let words = Vec::from_iter(["SREM", "pool"].into_iter().chain(popped.split(' ')));
+    let removal = Request::run(Command::Call(Call::parse(0, &words).unwrap()));
+    assert_eq!((words.len(), together(&mut cluster, [removal])), (52, ["0".to_owned()]));
+}
+
+#[test]
+fn a_script_in_use_outlives_generated_ones() {
+    let mut cluster = cluster();
+    // The digests are those of `return 1` and `return 2`.
+    let [used, unused] =
+        ["e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "7f923f79fe76194c868d7e1d0820de36700eb649"];
+    let run = |it| Request::run(Command::Call(Call::parse(0, &["EVALSHA", it, "0"]).unwrap()));
+    together(&mut cluster, [eval("return 1"), eval("return 2")]);
+    for round in 0..12 {
+        let generated =
+            std::array::from_fn::<_, 100, _>(|i| eval(&format!("return '{round} {i}'")));
+        together(&mut cluster, generated);
+        assert_eq!(together(&mut cluster, [run(used)]), ["1"], "round {round}");
+    }
+    assert!(together(&mut cluster, [run(unused)])[0].starts_with("NOSCRIPT"));
+    assert_same_state(&mut cluster);
+}
+
+#[test]
+fn info_in_a_script_has_the_role_and_the_run() {
+    let text = "local info = redis.call('INFO') \
+                return info:match('role:(%a+)') .. #info:match('run_id:(%x+)')";
+    assert_eq!(together(&mut cluster(), [eval(text)]), ["master40"]);
 }

@@ -84,7 +84,7 @@ const FOLDERS: [(&str, &str); 7] = [
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state \
          sharding/hidden sharding/moves sharding/shard apply query snapshot \
-         costs/growth costs/estimate costs/forecast costs/preview costs/reply_forecast costs/checks",
+         costs/growth costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
     ),
     ("shards", "net host task compound import route connections orders coordinator turns"),
     (
@@ -92,7 +92,8 @@ const FOLDERS: [(&str, &str); 7] = [
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
          requests/pending requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
-         requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay core \
+         requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
+         requests/interests core requests/listener \
          auth/key_rotation integrity/clone_check integrity/rollback_check time/offset \
          capacity/settings auth/passwords members/stopping requests/await_durable members/removal \
          members/replacement members/lookup members/joining members/rebuild members/upgrade \
@@ -104,8 +105,9 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "router",
-        "bundles peers path problems monitor queue windows waiters trackers forward_ids receipts clients audiences \
-         subscribers sentinel forward patience router",
+        "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers \
+         forward_ids receipts clients audiences topics held_messages subscribers sentinel delayed_replies \
+         forward patience router",
     ),
     (
         "frontend",
@@ -114,12 +116,12 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "commands",
-        "context/limits context/protocol context/slow_log context/statistics \
+        "context/limits context/protocol context/slow_log context/statistics context/time \
          context/client_info context/denial_log context/node_context \
          reply/writer reply/lcs reply/format pending_commands unknown syntax \
          before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
-         strings keys transaction rights \
-         connection/clients connection/subscriptions connection/tracking connection/settings \
+         strings keys transaction connection/subscriptions rights \
+         connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
          node/acl describe table effect exec continuation session native",
     ),

@@ -20,7 +20,7 @@
 //!  queues     jobs, and workers that wait for them
 //!  shards     adds and removes shards         tunnels     the connections between shards
 //!  pipelines  the order within a slot         load        overload and full caches
-//!  costs      the time that applying takes
+//!  costs      the time that applying takes    trackers    clients that cache a key
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -58,6 +58,7 @@ mod subscribers;
 #[path = "../support/templates.rs"]
 mod templates;
 mod trace;
+mod trackers;
 mod tunnels;
 mod versions;
 mod world;

@@ -78,6 +78,9 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::MessagesReversed, 17, 200),
     (Mutant::MessageDeliveredTwice, 17, 200),
     (Mutant::SilentGap, 94, 200),
+    (Mutant::CollectsFromConfirmation, 1, 200),
+    (Mutant::ReplyBeforeInvalidation, 1, 200),
+    (Mutant::OwnInvalidationWaitsForRead, 1, 200),
     (Mutant::DeadRunSubscribes, 17, 200),
     (Mutant::ForwardRetriesUnknown, 2, 200),
     (Mutant::WaiterOnlyPeeks, 7, 200),
@@ -207,6 +210,7 @@ const NOTICED_ELSEWHERE: &[(Mutant, &str, &str)] = &[
     (Mutant::RedirectOutlivesTracker, "lib", "tests::logins::"),
     (Mutant::BlockingAfterHangUp, "lib", "tests::waiting::"),
     (Mutant::AttemptAfterHangUp, "replicas", "blocking::"),
+    (Mutant::NearestWaiterWins, "replicas", "blocking::"),
 ];
 
 /// Whether these tests fail with this mutant, or without any.

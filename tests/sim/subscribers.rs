@@ -1,8 +1,8 @@
 //! Publishers and subscribers of one channel, at all nodes.
 //!
 //! Each message is published together with an increment, whose result is its *place* in the order of
-//! the log. A subscriber has to get consecutive places, from the reply to its SUBSCRIBE until its
-//! connection ends.
+//! the log. A subscriber has to get consecutive places until its connection ends. They begin with the
+//! messages that aren't committed when its node gets SUBSCRIBE, or with shards at the reply.
 //!
 //! With shards, scripts publish too, wherever their key is. Their messages are relayed to the first
 //! shard, so they have no place. Each has to arrive once.
@@ -10,8 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache::group::{Effects, Input, Ticket};
+use raftcache::raft::Time;
 use raftcache::request::call::pubsub::{TopicKind, request_for};
-use raftcache::request::{Answer, Batch, Call, Command, Consistency, Reply, Request, Value};
+use raftcache::request::{
+    Answer, Availability, Batch, Call, Command, Consistency, Reply, Request, Value,
+};
 use rand::RngExt;
 
 use super::collections::{input_for, script};
@@ -30,7 +33,9 @@ struct Subscriber {
     machine: usize,
     epoch: u64,
     is_closed: bool,
-    /// The first message that was published after the reply to SUBSCRIBE.
+    /// The first message that was published together with SUBSCRIBE, if its node has to collect it.
+    first_concurrent: Option<u64>,
+    /// The first message that it has to get; `None` until the reply to SUBSCRIBE.
     first_owed: Option<u64>,
     messages: Vec<u64>,
     from_scripts: BTreeSet<u64>,
@@ -57,10 +62,18 @@ impl World {
         let open =
             self.open_subscribers().filter(|(_, it)| (it.shard, it.machine) == (shard, machine));
         let open: Vec<u64> = open.map(|(&connection, _)| connection).collect();
+        // These messages are ahead of the SUBSCRIBE in the log.
+        let process = self.machines[machine].process.as_ref();
+        let is_serving =
+            process.is_some_and(|it| it.router.availability(Time::ZERO) == Availability::Serving);
+        let collects = is_serving && !self.plan.has_shards();
+        let first_concurrent = collects.then_some(self.subscribers.published + 1);
+        (0..self.rng.random_range(0..2)).for_each(|_| self.publish(machine));
         if open.len() < 2 {
             let connection = PUBLISHER + 1 + self.subscribers.all.len() as u64;
             let epoch = self.machines[machine].epoch;
-            let subscriber = Subscriber { shard, machine, epoch, ..Default::default() };
+            let subscriber =
+                Subscriber { shard, machine, epoch, first_concurrent, ..Default::default() };
             self.subscribers.all.insert(connection, subscriber);
             let kind = [TopicKind::Channel, TopicKind::Pattern][connection as usize % 2];
             let request = request_for(&[((kind, "news".into()), true)].into());
@@ -76,6 +89,9 @@ impl World {
             let key = format!("{}@{}", self.plan.tag("news"), ticket.number);
             let text = "return redis.call('PUBLISH', 'news', KEYS[1]:match('@.*'))";
             self.input(machine, input_for(ticket, Batch::of(script(text, &[&key]))));
+        }
+        if !self.plan.has_shards() {
+            self.use_cache(machine);
         }
         let pause = self.within((MS, 300 * MS));
         self.after(pause, Event::PubSub);
@@ -111,7 +127,9 @@ impl World {
         let Subscribers { all, published, confirmed, scripted } = &mut self.subscribers;
         for (ticket, reply) in &effects.replies {
             match (all.get_mut(&ticket.connection), reply) {
-                (Some(subscriber), Reply::Done) => subscriber.first_owed = Some(*published + 1),
+                (Some(it), Reply::Done) => {
+                    it.first_owed = it.first_concurrent.or(Some(*published + 1))
+                }
                 (Some(_), _) => closed.push(ticket.connection),
                 (None, Reply::Answers(answers)) if ticket.connection == PUBLISHER => {
                     let integer = |i: usize| match answers[i] {
@@ -139,7 +157,7 @@ impl World {
             let marked = |mark: char| {
                 lines.clone().filter_map(move |it| it.strip_prefix(mark)?.parse::<u64>().ok())
             };
-            for connection in push.to.iter() {
+            for connection in push.to.iter().filter(|_| push.precedes.is_none()) {
                 let subscriber = all.get_mut(connection).unwrap();
                 if subscriber.is_closed && self.plan.has_shards() {
                     // The reply to a closed connection is dropped before its shard hears of the end.

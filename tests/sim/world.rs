@@ -35,6 +35,7 @@ use super::scenarios::Scenarios;
 use super::shards::Shards;
 use super::subscribers::Subscribers;
 use super::trace::Trace;
+use super::trackers::Trackers;
 use super::tunnels::{End, Tunnels};
 use super::versions::Rollout;
 
@@ -255,6 +256,7 @@ pub struct World {
     pub rollout: Rollout,
     pub scenarios: Scenarios,
     pub subscribers: Subscribers,
+    pub trackers: Trackers,
     /// The pairs of machines between which messages are lost, as sender and receiver.
     pub blocked: BTreeSet<(usize, usize)>,
     /// The pairs of machines between which even messages that are already on their way are lost.
@@ -322,6 +324,7 @@ impl World {
             rollout: Rollout::default(),
             scenarios: Scenarios::default(),
             subscribers: Subscribers::default(),
+            trackers: Trackers::default(),
             blocked: BTreeSet::new(),
             severed: BTreeSet::new(),
             heals_from: 0,
@@ -727,6 +730,7 @@ impl World {
     fn dispatch(&mut self, number: usize, epoch: u64, effects: Effects, reply_index: Option<u64>) {
         self.check_formats(number, &effects);
         self.tell_subscribers(number, &effects);
+        self.tell_trackers(number, &effects);
         let fault = effects.fault.clone();
         let machine = &mut self.machines[number];
         machine.state_fault = match (machine.state_fault, &fault) {

@@ -27,7 +27,7 @@ commands! {
         let own = call.node.own_client().as_ref().map(client_line).unwrap_or_default() + "\n";
         call.reply(|out| out.verbatim(&own))
     };
-    /// Describes all connections of the node.
+    /// Describes all connections of the node, and the named ones of the other nodes.
     "CLIENT LIST [TYPE <NORMAL | PUBSUB> | ID client-id [client-id ...]]"
     "client|list" -2 [LOCAL NO_SCRIPT] [Admin Connection] => client_list;
     /// Closes connections.
@@ -76,16 +76,22 @@ pub fn exists(call: &mut Invocation<'_>, id: u64) -> bool {
 
 fn client_list(call: &mut Invocation<'_>) -> PlanResult {
     let mut clients = call.node.clients();
+    let lists = call.node.clients_of_others();
+    let mut others = Vec::from_iter(lists.iter().flat_map(|list| &list.clients));
     if call.len() == 4 && call.is(2, "TYPE") {
-        clients.retain(has_type(call, 3)?);
+        let has_type = has_type(call, 3)?;
+        clients.retain(|client| has_type(client.description.is_subscriber()));
+        others.retain(|client| has_type(client.is_subscriber));
     } else if call.len() > 3 && call.is(2, "ID") {
         let ids: Result<BTreeSet<i64>, _> = (3..call.len()).map(|i| call.integer(i)).collect();
         let ids = ids.map_err(|_| "ERR Invalid client ID")?;
         clients.retain(|client| ids.contains(&client.id.cast_signed()));
+        others.retain(|client| ids.contains(&client.id.cast_signed()));
     } else if call.len() > 2 {
         return Err(SYNTAX);
     }
-    let text: String = clients.iter().map(|client| client_line(client) + "\n").collect();
+    let mut text: String = clients.iter().map(|client| client_line(client) + "\n").collect();
+    text.extend(others.iter().flat_map(|client| [client.line.as_str(), "\n"]));
     call.reply(|out| out.verbatim(&text))
 }
 
@@ -117,11 +123,12 @@ pub fn client_line(client: &ClientInfo) -> String {
     )
 }
 
-/// Returns the test for the type of clients that word `i` names.
-fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(&ClientInfo) -> bool, CommandError> {
+/// Returns the test for the type of clients that word `i` names. It takes whether a client is a
+/// subscriber.
+fn has_type(call: &Invocation<'_>, i: usize) -> Result<fn(bool) -> bool, CommandError> {
     match &call[i].to_ascii_lowercase()[..] {
-        b"normal" => Ok(|client| !client.description.is_subscriber()),
-        b"pubsub" => Ok(|client| client.description.is_subscriber()),
+        b"normal" => Ok(|is_subscriber| !is_subscriber),
+        b"pubsub" => Ok(|is_subscriber| is_subscriber),
         b"master" | b"replica" | b"slave" => Ok(|_| false),
         _ => Err(format!("ERR Unknown client type '{}'", call.text(i)).into()),
     }
@@ -151,7 +158,10 @@ fn client_kill(call: &mut Invocation<'_>) -> PlanResult {
                 let id = id.ok_or("ERR client-id should be greater than 0")?;
                 clients.retain(|client| client.id.cast_signed() == id);
             }
-            b"TYPE" => clients.retain(has_type(call, i + 1)?),
+            b"TYPE" => {
+                let has_type = has_type(call, i + 1)?;
+                clients.retain(|client| has_type(client.description.is_subscriber()));
+            }
             b"ADDR" => clients.retain(|client| client.address.as_bytes() == value),
             b"LADDR" => clients.retain(|client| client.local_address.as_bytes() == value),
             b"USER" if call.node.users().find(value).is_some() => {

@@ -5,13 +5,14 @@
 
 use bytes::Bytes;
 
-use crate::acl::User;
+use crate::acl::{Denial, User};
+use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{Confirmation, Invocation, Plan, PlanResult, Spec};
 use crate::commands::reply::format::{Format, write_error};
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::State;
 use crate::request::Reply;
-use crate::request::call::pubsub::{Changes, TopicKind};
+use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
 use crate::request::syntax::CommandError;
 use crate::types::{Flags, commands};
 
@@ -115,17 +116,37 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
     }
 }
 
-/// Whether a user may have all subscriptions of a connection. `None` is an ended login.
-pub fn may_listen(state: &State, user: Option<&User>) -> bool {
-    let Some(user) = user else { return state.subscriptions.is_empty() };
-    let may_run = |name| COMMANDS.iter().any(|spec| spec.name == name && user.may_run(spec));
-    let [channels, patterns, shard_channels] =
-        ["subscribe", "psubscribe", "ssubscribe"].map(may_run);
-    state.subscriptions.iter().all(|(kind, name)| match kind {
-        TopicKind::Channel => channels && user.check_channel(name, false).is_ok(),
-        TopicKind::Pattern => patterns && user.check_channel(name, true).is_ok(),
-        TopicKind::Shard => shard_channels && user.check_channel(name, false).is_ok(),
-    })
+/// Whether the reply to a command waits for an entry of this node's own log. The node has current
+/// users by then, so it needn't catch up first, during which it would miss messages.
+pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
+    let is_local = |i| !is_replicated(&(TopicKind::Channel, call.words.bytes(i)));
+    !call.state.is_in_transaction() && !(1..call.len()).any(is_local) && !call.node.has_shards()
+}
+
+/// Checks the rights to the topics that the log has just confirmed. If one is missing, the change of
+/// the users has also ended the connection.
+pub fn check_confirmed(changes: &Changes, node: &dyn NodeContext) -> Result<(), Denial> {
+    let Some(client) = node.own_client() else { return Ok(()) };
+    let users = node.users();
+    let user = users.find(client.user.as_bytes());
+    let mut added = changes.iter().filter(|(_, is_on)| **is_on);
+    added.try_for_each(|(topic, _)| check_topic(user.ok_or(Denial::NoLogin)?, topic))
+}
+
+/// Whether a user may get messages on all these topics. `None` is an ended login.
+pub fn may_listen<'a>(mut topics: impl Iterator<Item = &'a Topic>, user: Option<&User>) -> bool {
+    topics.all(|topic| user.is_some_and(|user| check_topic(user, topic).is_ok()))
+}
+
+fn check_topic(user: &User, (kind, name): &Topic) -> Result<(), Denial> {
+    let command = match kind {
+        TopicKind::Channel => "subscribe",
+        TopicKind::Pattern => "psubscribe",
+        TopicKind::Shard => "ssubscribe",
+    };
+    let spec = COMMANDS.iter().find(|spec| spec.name == command).expect("the table has this row");
+    user.check_command(spec)?;
+    user.check_channel(name, *kind == TopicKind::Pattern)
 }
 
 /// Refuses a command of a subscriber in RESP2, unless its reply can't be taken for a message.

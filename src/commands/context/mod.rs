@@ -7,3 +7,4 @@ pub mod node_context;
 pub mod protocol;
 pub mod slow_log;
 pub mod statistics;
+pub(crate) mod time;

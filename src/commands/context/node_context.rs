@@ -17,6 +17,7 @@ use super::slow_log::{LatencySettings, SlowLog};
 pub use super::statistics::{CommandEvent, CommandStatistics, PERCENTILES};
 use crate::acl::{Denial, User, Users};
 use crate::format::Format;
+use crate::request::client_list::ClientList;
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
@@ -165,6 +166,8 @@ pub enum Judgement {
     Repeated,
     /// The same for a message, which even a user with all commands and keys may be denied.
     Message,
+    /// The session checks a subscription again when the log has confirmed it.
+    Subscription,
     /// This is the only check.
     Final,
     /// This is the only check of a command for administrators.
@@ -246,6 +249,21 @@ pub trait NodeContext {
     /// The users of the cluster, as far as the node knows.
     fn users(&self) -> Arc<Users> {
         Arc::default()
+    }
+
+    /// Adds microseconds to the cluster's time, so that it rises with each call at this node.
+    fn time_us(&self, unix_ms: u64) -> u64 {
+        unix_ms.saturating_mul(1000)
+    }
+
+    /// The named connections that the other members have reported.
+    fn clients_of_others(&self) -> Vec<Arc<ClientList>> {
+        Vec::new()
+    }
+
+    /// Whether the cluster has a map of shards.
+    fn has_shards(&self) -> bool {
+        false
     }
 
     /// Waits until these users are current, or until it is clear that no leader confirms that.

@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Write as _};
 
 use crate::commands::context::node_context::{ClientCounts, NodeInfo};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
-use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec};
+use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
 use crate::commands::reply::format::integer;
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::REDIS_VERSION;
@@ -103,9 +103,14 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     Ok(Plan::Request((Request::Status, Continuation::Info(Box::new(write), None))))
 }
 
-/// A script learns only the version, because its effects must not depend on the node that runs it.
-fn info_in_script(_: u64) -> Value {
-    Value::Bytes(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n").into())
+/// A script learns the few fields that libraries test. Its `run_id` changes with the leader's process.
+fn info_in_script(&ShownToScript { node, run, .. }: &ShownToScript) -> Value {
+    let run_id = format!("{node:032x}{:08x}", run as u32);
+    let mut text = "# Server\r\n".to_owned();
+    put(&mut text, &[("redis_version", &REDIS_VERSION), ("run_id", &run_id)]);
+    text.push_str("\r\n# Replication\r\n");
+    put(&mut text, &[("role", &"master")]);
+    Value::Bytes(text.into())
 }
 
 /// Returns commands that count the keys of each database, and those with a TTL.

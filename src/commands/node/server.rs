@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::commands::connection::clients;
 use crate::commands::context::node_context::NodeContext;
 use crate::commands::plan::{
-    Continuation, Invocation, Plan, PlanResult, Spec, Step, WriteStatus, mismatch,
+    Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec, Step, WriteStatus, mismatch,
 };
 use crate::commands::reply::writer::Writer;
 use crate::commands::state::REDIS_VERSION;
@@ -95,15 +95,15 @@ fn about_node(write: WriteStatus) -> PlanResult {
 }
 
 /// TIME returns the cluster's time, because keys expire by it.
-fn write_time(status: &Status, _: &dyn NodeContext, out: &mut Writer<'_>) {
+fn write_time(status: &Status, node: &dyn NodeContext, out: &mut Writer<'_>) {
     out.array(2);
-    out.bulk((status.log_time_ms / 1000).to_string());
-    out.bulk((status.log_time_ms % 1000 * 1000).to_string());
+    let unix_us = node.time_us(status.log_time_ms);
+    out.bulk((unix_us / 1_000_000).to_string());
+    out.bulk((unix_us % 1_000_000).to_string());
 }
 
-/// The time stands still while a script runs.
-fn time_in_script(unix_ms: u64) -> Value {
-    let parts = [unix_ms / 1000, unix_ms % 1000 * 1000];
+fn time_in_script(&ShownToScript { unix_us, .. }: &ShownToScript) -> Value {
+    let parts = [unix_us / 1_000_000, unix_us % 1_000_000];
     Value::List(parts.map(|part| Value::Bytes(part.to_string().into())).into())
 }
 

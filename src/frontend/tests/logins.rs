@@ -118,6 +118,24 @@ fn pushes_end_with_the_login_or_the_right() {
 }
 
 #[test]
+fn a_subscription_that_is_not_confirmed_yet_ends_with_the_right_too() {
+    for ending in ["resetchannels", "off"] {
+        let mut server = Server::start();
+        let client = server.connect_resp();
+        server.ask(&client, "HELLO 3");
+        client.write("SUBSCRIBE news\r\nUNSUBSCRIBE news\r\n");
+        server.poll();
+        let done = server.take_requests().into_iter().map(|(ticket, _)| (ticket, Reply::Done));
+        let done = Vec::from_iter(done);
+        set_users(&mut server, users(Format::V3, &[ending]));
+        is_pushed(&mut server, &client, 1);
+        server.deliver(Output::Replies(done));
+        let sent = server.read_to_close(&client);
+        assert!(!sent.contains("private"), "{ending}: {sent}");
+    }
+}
+
+#[test]
 fn a_monitor_gets_no_lines_from_a_front_end_with_newer_users() {
     let [mut behind, mut ahead] = Server::several(ClientLimits::default());
     let (monitor, client) = (behind.connect_resp(), ahead.connect_resp());

@@ -9,9 +9,11 @@
 //! | [`estimate`] | the bytes of strings that a batch changes |
 //! | `forecast` | the memory and the work that a write needs after the pending ones |
 //! | [`preview`] | the keys at the end of the leader's log, on which scripts and trials run |
+//! | `changes` | what a script or a trial has done there |
 //! | `reply_forecast` | the likely size of a reply, by which a pipeline is paced |
 //! | `checks` | comparing these costs with the limits |
 
+mod changes;
 mod checks;
 pub mod estimate;
 pub(crate) mod forecast;

@@ -14,29 +14,28 @@
 //! expired.
 
 use std::collections::BTreeSet;
+use std::vec;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
+use hashbrown::hash_map;
 
-use super::forecast::{Basis, Cost, Reserve};
-use super::growth::Growth;
+pub use super::changes::Changes;
 use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::execution::call::ROW_COST_BYTES;
-use crate::fsm::execution::execute::{COMMAND_COST_BYTES, Execution, Progress};
+use crate::fsm::execution::execute::{Execution, Progress};
 use crate::fsm::execution::job::{Job, LongCall};
 use crate::fsm::execution::view::{Use, Uses, View};
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
+use crate::types::base::key::HIDDEN;
 
 /// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
 /// of a busy collection.
 const MAX_AGE_ENTRIES: u64 = 4096;
-
-/// The most that a script which drains a queue may add besides its jobs.
-const MAX_NOTES_BYTES: i64 = 4096;
 
 /// Stands for the entry of the running script, which has no index yet.
 const RUNNING: u64 = u64::MAX;
@@ -52,46 +51,11 @@ pub enum Delay {
     Job(Box<Job>),
 }
 
-/// What the running script or trial has done so far.
-#[derive(Debug, Default)]
-pub struct Changes {
-    /// The commands that have changed or published something.
-    pub commands: Vec<Command>,
-    /// Their size in bytes, and that of `keys`.
-    pub bytes: usize,
-    /// Their number of parts.
-    pub parts: usize,
-    /// The memory that they add to the data set.
-    pub growth_bytes: i64,
-    /// The keys that the script has opened for writing.
-    pub keys: Vec<Key>,
-    /// The most memory that they had added after a command or at a pause.
-    pub(crate) peak_bytes: u64,
-    /// Their work, with that of their jobs.
-    pub(crate) work_bytes: usize,
-    /// Whether one of them has freed memory, or is allowed to use the reserve.
-    takes_something: bool,
-    /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
-    plain_bytes: i64,
-    /// The memory that single commands have freed.
-    freed_bytes: i64,
-}
-
-impl Changes {
-    /// Whether the script helps to drain a queue: it moves or removes something, and adds no more
-    /// than a worker's lock and notes take. It may put what it has removed into a sorted set, which
-    /// stores a member twice.
-    pub(crate) fn drains(&self) -> bool {
-        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES + 2 * self.freed_bytes
-    }
-
-    /// The cost of an entry that makes these changes.
-    pub(crate) fn cost(&self, reserve: Reserve) -> Cost {
-        let likely_bytes = self.growth_bytes.max(0) as u64;
-        let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
-        let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
-        Cost { growth, basis: Basis::Final, reserve, work_bytes }
-    }
+/// The keys of a script that was too large to forget them in one turn.
+#[derive(Debug)]
+struct Garbage {
+    opened: vec::IntoIter<Key>,
+    uses: hash_map::IntoIter<Key, Use>,
 }
 
 /// See the [module](self).
@@ -112,6 +76,11 @@ pub struct Preview {
     progress: Progress,
     /// The number of reads so far, which seeds their random choices.
     reads: u64,
+    /// The seed of the running script's next random write; 0 if it has none.
+    pub(crate) seed: u64,
+    /// The number of the last opened keys that the present batch was the first to use.
+    new_keys: usize,
+    garbage: Vec<Garbage>,
     /// The changes of the running script.
     pub changes: Changes,
 }
@@ -159,7 +128,11 @@ impl Preview {
 
     /// Frees memory, like [`Fsm::reclaim`].
     pub fn reclaim(&mut self, budget_keys: usize) -> bool {
-        self.store.reclaim(budget_keys)
+        self.garbage.retain_mut(|Garbage { opened, uses }| {
+            opened.nth(budget_keys);
+            uses.nth(budget_keys).is_some()
+        });
+        self.store.reclaim(budget_keys) || !self.garbage.is_empty()
     }
 
     /// Accounts for the entry after `seen`, whose command is absent if it can't change a key. Its
@@ -225,12 +198,27 @@ impl Preview {
         self.seen = index.unwrap_or(self.seen);
         let is_known = is_certain && index.is_some();
         let is_known = if mutants::on(Mutant::DiscardedScriptIsSeen) { true } else { is_known };
-        for key in std::mem::take(&mut self.changes).keys {
+        let opened = std::mem::take(&mut self.changes).keys;
+        (self.progress, self.store.events.0, self.seed) = Default::default();
+        if opened.len() > MAX_PARTS {
+            return self.forget_all_keys(opened);
+        }
+        for key in opened {
             self.keys.insert(key, Use { index: self.seen, is_known });
         }
-        (self.progress, self.store.events.0) = Default::default();
         if index.is_none() {
             self.drop_keys_until(self.released_at);
+        }
+    }
+
+    /// Makes all keys unknown, and leaves their memory to later turns.
+    fn forget_all_keys(&mut self, opened: Vec<Key>) {
+        self.unknown_until = self.seen;
+        let empty = Uses::with_hasher(self.keys.hasher().clone());
+        let uses = std::mem::replace(&mut self.keys, empty).into_iter();
+        self.garbage.push(Garbage { opened: opened.into_iter(), uses });
+        for db in 0..=HIDDEN {
+            while self.store.clear_some(db).is_some() {}
         }
     }
 
@@ -245,8 +233,9 @@ impl Preview {
             return self.query(fsm, batch, max_bytes);
         }
         if self.progress.lists.is_empty() {
-            each_key(batch, |key| self.open(fsm, key, RUNNING));
+            self.open_for_script(fsm, batch);
             self.store.events.0.iter_mut().for_each(Vec::clear);
+            self.progress.seed = self.seed;
         }
         let before_bytes = self.store.totals().memory_bytes;
         let mut execution = self.execution(fsm, max_bytes);
@@ -267,13 +256,42 @@ impl Preview {
             self.progress = progress;
             return Err(job.map_or(Delay::Pause, Delay::Job));
         };
+        self.seed = progress.seed;
         if self.store.events.count() > 0 {
-            self.changes.commands.extend_from_slice(&batch.commands);
-            self.changes.bytes += batch.size_bytes();
-            self.changes.parts += batch.parts();
+            self.changes.add(batch, &reply, fsm.format);
             self.changes.takes_something |= added_bytes < 0 || may_use_reserve;
+        } else {
+            self.close_missing_keys();
         }
         Ok(reply)
+    }
+
+    /// Opens the keys of a batch that the running script or trial is about to write.
+    fn open_for_script(&mut self, fsm: &Fsm, batch: &Batch) {
+        self.new_keys = 0;
+        let only_deletes = batch.commands.iter().all(|it| matches!(it, Command::Delete(_)));
+        each_key(batch, |key| {
+            let is_new = !self.keys.contains_key(key);
+            // A cleanup names many keys that don't exist. Deleting them can't change anything.
+            if is_new && only_deletes && fsm.store.find(key).is_none() {
+                return;
+            }
+            let count_before = self.changes.keys.len();
+            self.open(fsm, key, RUNNING);
+            if self.changes.keys.len() > count_before {
+                self.new_keys = if is_new { self.new_keys + 1 } else { 0 };
+            }
+        });
+    }
+
+    /// Forgets the keys that a batch without effect has opened, as far as they don't exist.
+    fn close_missing_keys(&mut self) {
+        for _ in 0..self.new_keys {
+            let is_missing = |key: &mut Key| self.store.find(key).is_none();
+            let Some(key) = self.changes.keys.pop_if(is_missing) else { return };
+            self.changes.key_bytes -= key.name.len();
+            self.keys.remove(&key);
+        }
     }
 
     /// Takes back a job after it has run, unless its script has ended.
@@ -297,7 +315,7 @@ impl Preview {
         let new = Use { index, is_known: true };
         let before = self.keys.get_mut(key).map(|last| std::mem::replace(last, new));
         if index == RUNNING && before.is_none_or(|last| last.index != RUNNING) {
-            self.changes.bytes += key.name.len();
+            self.changes.key_bytes += key.name.len();
             self.changes.keys.push(copy());
         }
         if before.is_none() {

@@ -18,6 +18,7 @@
 //!             9 configure      as 8, then the election timeout in ms u32 (format 2)
 //!            16 script         batch, length u32, reply … (format 3)
 //!            17 shard          change, as in `request/shards.rs` (format 3)
+//!            18 script         as 16, then the seed u64 (format 4)
 //! ```
 //!
 //! The proposal of a forwarded write follows its [`Origin`].
@@ -78,6 +79,9 @@ pub enum Action {
         batch: Batch,
         /// The encoded reply, unless a guard fails.
         reply: Bytes,
+        /// The seed of the commands that choose at random. With 0, which older formats always have,
+        /// their choices follow from the stamp and the data alone.
+        seed: u64,
     },
     /// Changes what the cluster stores as a shard.
     Shard(Box<Change>),
@@ -88,7 +92,7 @@ impl Action {
     fn size_bytes(&self) -> usize {
         match self {
             Self::Run { batch, .. } => batch.size_bytes(),
-            Self::Scripted { batch, reply } => batch.size_bytes() + reply.len(),
+            Self::Scripted { batch, reply, .. } => batch.size_bytes() + reply.len(),
             _ => 0,
         }
     }
@@ -151,10 +155,13 @@ impl Proposal {
                 encode_stamp(buffer, *stamp);
                 encode_batch(buffer, batch);
             }
-            Action::Scripted { batch, reply } => {
-                buffer.put_u8(16);
+            Action::Scripted { batch, reply, seed } => {
+                buffer.put_u8(if *seed == 0 { 16 } else { 18 });
                 encode_batch(buffer, batch);
                 reply.encode(buffer);
+                if *seed != 0 {
+                    buffer.put_u64_le(*seed);
+                }
             }
             Action::Shard(change) => {
                 buffer.put_u8(17);
@@ -209,7 +216,11 @@ fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {
             memory: Wire::decode(reader)?,
             election_timeout: (kind == 9).then(|| Wire::decode(reader)).transpose()?,
         }),
-        16 => Action::Scripted { batch: decode_batch(reader)?, reply: reader.bytes()? },
+        kind @ (16 | 18) => Action::Scripted {
+            batch: decode_batch(reader)?,
+            reply: reader.bytes()?,
+            seed: if kind == 18 { reader.u64()? } else { 0 },
+        },
         17 => Action::Shard(Box::new(Wire::decode(reader)?)),
         SECURE => Action::Secure { change: Wire::decode(reader)?, by: Wire::decode(reader)? },
         _ => return Err(Malformed("unknown action")),

@@ -125,6 +125,11 @@ impl Execution<'_> {
                 return None;
             }
         };
+        // Only a call with an effect moves the seed on, because a script's entry lacks the others.
+        let has_drawn = call.definition().draws && opened.slots.iter().any(|slot| slot.is_changed);
+        if has_drawn && self.progress.seed != 0 {
+            self.progress.seed = hash::words([self.progress.seed, 0, 0, 0]).max(1);
+        }
         for Slot { key, object, is_changed } in opened.slots {
             let index = self.index;
             match object.filter(|it| it.deadline_ms.is_none_or(|ms| ms > self.now_ms)) {
@@ -141,7 +146,8 @@ impl Execution<'_> {
     }
 
     fn begin_call(&mut self, call: &Call) -> Option<(Opened, Answer)> {
-        // The chance of a write follows from the stamp and the data, not from the log's index.
+        // The chance of a write follows from the stamp, the data and a script's seed. The preview
+        // doesn't know the index that its entry will get.
         let (mut contents, now_ms) = (0, self.now_ms);
         let mut opened = if call.is_write() {
             let slots = call.slots(|key| {
@@ -155,7 +161,7 @@ impl Execution<'_> {
             Opened {
                 call: call.clone(),
                 slots,
-                context: self.view().context([contents, 0]),
+                context: self.view().context([contents, self.progress.seed]),
                 events,
             }
         } else {

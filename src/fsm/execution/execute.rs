@@ -44,13 +44,15 @@ pub struct Progress {
     /// Whether the commands are those of a script. They have succeeded in the leader's preview, so
     /// no limit may stop them now.
     is_previewed: bool,
+    /// The seed of the next random choice in a script; 0 if the entry has none.
+    pub(in crate::fsm) seed: u64,
 }
 
 impl Progress {
     /// The beginning of a script's entry, whose answers are all dropped.
-    pub(in crate::fsm) fn of_script() -> Self {
+    pub(in crate::fsm) fn of_script(seed: u64) -> Self {
         let (budget, answered_bytes) = (Budget::UNLIMITED, usize::MAX);
-        Self { budget, answered_bytes, is_previewed: true, ..Self::default() }
+        Self { budget, answered_bytes, is_previewed: true, seed, ..Self::default() }
     }
 }
 

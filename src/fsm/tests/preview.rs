@@ -87,10 +87,10 @@ fn each_previewed_command_has_the_answer_and_the_effect_that_it_has_when_applied
             let Reply::Answers(answers) = plain.apply(stamp_ms, action) else { panic!() };
             let answers = commands.iter().zip(answers).map(|(command, it)| visible(command, it));
             assert_eq!(previewed, Vec::from_iter(answers), "seed {seed}: {commands:?}");
-            let batch = Batch::all(std::mem::take(&mut preview.changes.commands));
+            let batch = Batch::all(preview.changes.take_commands());
             log.push(Proposal {
                 stamp_ms,
-                action: Action::Scripted { batch, reply: Bytes::new() },
+                action: Action::Scripted { batch, reply: Bytes::new(), seed: 0 },
             });
             preview.end(Some(plain.fsm.applied()), true);
         }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::pending::Reclaim;
+use super::listener::{BetweenEntries, Listener};
+use super::pending::Ticket;
 use super::streams::Streams;
 use crate::fsm::{Action, Origin, Proposal};
 use crate::group::core::Core;
@@ -46,7 +47,7 @@ impl Applier {
         streams: &mut Streams,
         agreement: &mut Agreement,
         now: Now,
-        reclaim: Reclaim<'_>,
+        listener: &mut dyn Listener,
     ) -> bool {
         self.record_proposal_time(core, now.time);
         let usual_bytes = core.config.applied_bytes_per_turn;
@@ -63,8 +64,10 @@ impl Applier {
                 prefetched = prefetch_committed(core);
             }
             prefetched -= 1;
+            // The events of a resumed entry are the only ones that aren't taken yet.
+            let first_event = if resumes { 0 } else { core.fsm.events().len() };
             // Each entry gets the whole limit, so that a short one is never split.
-            let Some(reply) = self.apply_next(core, streams, now, max_bytes, reclaim) else {
+            let Some(reply) = self.apply_next(core, streams, now, max_bytes, listener) else {
                 break;
             };
             let entry = core.raft.next_committed().expect("the entry was just applied");
@@ -79,6 +82,10 @@ impl Applier {
             }
             agreement.sample_state(core, entry.id.index);
             streams.on_applied(core, reply);
+            if core.fsm.events().len() > first_event {
+                let long_calls = &mut streams.long_calls;
+                listener.after_entry(&mut BetweenEntries { core, long_calls, first_event });
+            }
             if resumes {
                 break;
             }
@@ -101,7 +108,7 @@ impl Applier {
         streams: &mut Streams,
         now: Now,
         max_bytes: usize,
-        reclaim: Reclaim<'_>,
+        listener: &mut dyn Listener,
     ) -> Option<Reply> {
         let &Entry { id, ref payload } = core.raft.peek_committed().next()?;
         let command = match payload {
@@ -117,7 +124,7 @@ impl Applier {
             }
         };
         let proposal =
-            self.unfinished.take().or_else(|| begin(core, streams, now, id, command, reclaim))?;
+            self.unfinished.take().or_else(|| begin(core, streams, now, id, command, listener))?;
         let first = core.fsm.finished_commands().unwrap_or_default();
         // A long list of keys enlarges the log by itself, which is no reason to catch up. Its keys
         // are rarely in the processor's caches, so even the usual limit would make a long turn.
@@ -202,7 +209,7 @@ fn begin(
     now: Now,
     id: EntryId,
     command: Bytes,
-    reclaim: Reclaim<'_>,
+    listener: &mut dyn Listener,
 ) -> Option<Proposal> {
     let explain =
         |error| format!("can't decode entry {id} ({error}): run one version on all nodes");
@@ -213,13 +220,19 @@ fn begin(
         proposal.stamp_ms = now.wall_ms;
     }
     streams.serve_reads_before(core, now, id, proposal.stamp_ms);
-    if let Some(reclaimed) = own.and_then(|origin| reclaim(origin.number)) {
+    if let Some(reclaimed) = own.and_then(|origin| listener.reclaim(origin.number)) {
         streams.reclaim(core, now, id, proposal.stamp_ms, reclaimed);
     }
-    let local = || Some(Writer::Connection(core.writes.get(id)?.ticket.connection));
+    let local = || {
+        let Ticket { connection, number } = core.writes.get(id)?.ticket;
+        Some(Writer::Request { connection, number })
+    };
     let writer = || own.map(|origin| Writer::Forward(origin.number)).or_else(local);
-    let writer = core.names_writers.then(writer).flatten();
+    let writer = core.interests.writers.then(writer).flatten();
     core.fsm.set_writer(writer);
+    if core.interests.entries {
+        core.fsm.mark_entry(id.index.0);
+    }
     Some(proposal)
 }
 

@@ -103,9 +103,6 @@ pub struct Reclaimed {
     pub reads: Vec<PendingRequest>,
 }
 
-/// Returns the forwarded write with this number, unless its client has a reply already.
-pub type Reclaim<'a> = &'a mut dyn FnMut(u64) -> Option<Reclaimed>;
-
 /// Where a request is handled next.
 pub enum Route {
     /// On this node.

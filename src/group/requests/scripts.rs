@@ -11,7 +11,11 @@
 
 mod trial;
 
+use std::hash::BuildHasher;
+use std::rc::Rc;
 use std::time::Duration;
+
+use foldhash::quality::FixedState;
 
 use trial::Trial;
 pub use trial::Tried;
@@ -19,6 +23,7 @@ pub use trial::Tried;
 use super::long_calls::Work;
 use super::pending::{PendingRequest, Ticket};
 use crate::acl::Calls;
+use crate::format::Format;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::costs::preview::{Delay, Preview};
@@ -28,14 +33,21 @@ use crate::group::core::Core;
 use crate::group::members::upgrade::explain_format;
 use crate::group::time::log_clock::Now;
 use crate::lua::Stop;
+use crate::lua::clock::ScriptClock;
 use crate::lua::stack::{MAX_ENTRY_BYTES, Need, Resume, Setting, Stack, too_large};
 use crate::raft::{EntryId, Index, Payload, Term, Time};
 use crate::request::bytes::encode_reply;
+use crate::request::many::MAX_KEYS;
 use crate::request::shards::{ELSEWHERE, Place, elsewhere};
 use crate::request::{Answer, Batch, Command, ErrorKind, MAX_PARTS, Reply, Request, Value};
 
 /// Scripts get this many nanoseconds of a turn for each byte that it may apply: 4 ms by default.
 const NANOS_PER_BYTE: u64 = 8;
+
+/// The limits on the existing keys that a batch opens for writing, whether it changes them or not.
+/// They only bound the memory of the preview.
+const MAX_OPENED_KEYS: usize = 2 * MAX_KEYS;
+const MAX_OPENED_BYTES: usize = 64 << 20;
 
 const OUT_OF_MEMORY: &str = "OOM the script's writes exceed 'maxmemory', not applied";
 
@@ -50,6 +62,8 @@ struct Running {
     /// The time that it has taken, with its jobs. A slow commit is not its fault.
     spent: Duration,
     stamp_ms: u64,
+    /// The first seed for its random writes; 0 before format 4.
+    seed: u64,
     /// `None` unless the batch is on the stack.
     need: Option<Need>,
     /// `None` if the batch has scripts.
@@ -65,6 +79,7 @@ impl Running {
             ran_at: None,
             spent: Duration::ZERO,
             stamp_ms: 0,
+            seed: 0,
             need: None,
             trial: None,
         }
@@ -78,6 +93,9 @@ pub struct Scripts {
     is_in_use: bool,
     stack: Option<Stack>,
     preview: Preview,
+    clock: Rc<ScriptClock>,
+    /// The number of batches so far.
+    count: u64,
     /// The term whose entries the preview has.
     term: Term,
     running: Option<Running>,
@@ -155,7 +173,10 @@ impl Scripts {
             let stack = Stack::new(interpreter).map_err(|stop| refusal(batch, stop))?;
             self.stack.insert(stack).slice.left.set(slice_of(core));
         }
-        self.begin(core, Running { is_full, ..Running::new(pending.ticket) });
+        self.count += 1;
+        let drawn = FixedState::with_seed(core.raft.seed()).hash_one(self.count);
+        let seed = if core.fsm.format() >= Format::V4 { drawn.max(1) } else { 0 };
+        self.begin(core, Running { is_full, seed, ..Running::new(pending.ticket) });
         Ok(())
     }
 
@@ -193,7 +214,7 @@ impl Scripts {
         pending: &PendingRequest,
         batch: &Batch,
     ) -> Result<Option<(Proposal, Cost)>, Stop> {
-        let Self { running: Some(running), stack: Some(stack), preview, .. } = self else {
+        let Self { running: Some(running), stack: Some(stack), preview, clock, .. } = self else {
             unreachable!("the batch is admitted")
         };
         let limit = time_limit(core);
@@ -220,17 +241,24 @@ impl Scripts {
                     }
                     running.place = core.fsm.standing().map(|_| Place::of(batch).max(Place::First));
                     running.stamp_ms = stamp_ms;
+                    preview.seed = running.seed;
                     let setting = Setting {
                         users: core.users().clone(),
                         login: pending.claim.login,
                         unix_ms: to_wall_ms(stamp_ms, core.fsm.wall_offset_ms()),
+                        clock: Rc::clone(clock),
+                        run: (core.raft.id().0, core.config.run.0),
+                        format: core.fsm.format(),
                         is_full: running.is_full,
                     };
                     Resume::Begin(batch.commands.clone(), setting)
                 }
                 // Lua may need further turns to free the script's memory.
                 Some(Need::Turn | Need::Reply(_)) if running.spent >= limit => {
-                    let text = format!("ERR the script ran for more than {limit:?}, not applied");
+                    let text = format!(
+                        "ERR the script ran for more than {limit:?}, not applied: split its work \
+                         into several calls, or raise --request-timeout-ms"
+                    );
                     Resume::With(Err(Stop(text)))
                 }
                 Some(Need::Turn) => Resume::With(Ok(Reply::Done)),
@@ -257,7 +285,7 @@ impl Scripts {
                 }
                 Some(Need::Batch(result)) => {
                     let answers = std::mem::replace(result, Ok(Vec::new()))?;
-                    return proposal_of(core, preview, batch, running.stamp_ms, answers).map(Some);
+                    return proposal_of(core, preview, batch, running, answers).map(Some);
                 }
             };
             running.need = Some(stack.resume(with));
@@ -282,6 +310,7 @@ impl Scripts {
         if std::mem::replace(&mut self.term, core.raft.term()) != self.term {
             self.end(core, None, false);
             self.preview.reset();
+            self.clock = Rc::default();
         }
     }
 
@@ -353,8 +382,18 @@ fn is_too_large(core: &Core, preview: &Preview) -> bool {
 
 fn check_changes(core: &Core, preview: &Preview) -> Result<(), Stop> {
     let changes = &preview.changes;
-    if changes.parts.max(changes.keys.len()) > MAX_PARTS {
-        Err(Stop(format!("ERR the script has more than {MAX_PARTS} writes, not applied")))
+    let exceeds = |what: String| {
+        Err(Stop(format!("ERR the script {what}, not applied: split its work into several calls")))
+    };
+    if changes.parts > MAX_PARTS {
+        exceeds(format!("has more than {MAX_PARTS} writes"))
+    } else if changes.deleted_keys > MAX_KEYS {
+        exceeds(format!("deletes more than {MAX_KEYS} keys"))
+    } else if changes.keys.len() > MAX_OPENED_KEYS || changes.key_bytes > MAX_OPENED_BYTES {
+        let most_mib = MAX_OPENED_BYTES >> 20;
+        exceeds(format!(
+            "tries to write more than {MAX_OPENED_KEYS} keys or {most_mib} MiB of names"
+        ))
     } else if changes.bytes > MAX_ENTRY_BYTES {
         Err(too_large())
     } else if is_too_large(core, preview) {
@@ -368,12 +407,12 @@ fn proposal_of(
     core: &mut Core,
     Preview { changes, .. }: &mut Preview,
     original: &Batch,
-    stamp_ms: u64,
+    &Running { stamp_ms, seed, .. }: &Running,
     answers: Vec<Answer>,
 ) -> Result<(Proposal, Cost), Stop> {
     let mut reply = Vec::new();
     encode_reply(&mut reply, &Reply::Answers(answers));
-    let commands = std::mem::take(&mut changes.commands);
+    let commands = changes.take_commands();
     let batch = Batch { guards: original.guards.clone(), commands };
     if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {
         return Err(too_large());
@@ -382,7 +421,9 @@ fn proposal_of(
     let estimate = core.backlog.forecast.cost(&core.fsm, &batch, Measuring::NEVER);
     let reserve =
         if changes.drains() { Reserve::Whole } else { estimate.reserve.max(Reserve::Half) };
-    let action = Action::Scripted { batch, reply: reply.into() };
+    let draws = |command: &Command| matches!(command, Command::Call(it) if it.definition().draws);
+    let seed = if batch.commands.iter().any(draws) { seed } else { 0 };
+    let action = Action::Scripted { batch, reply: reply.into(), seed };
     Ok((Proposal { stamp_ms, action }, changes.cost(reserve)))
 }
 

@@ -1,10 +1,9 @@
 //! Frames, which follow the handshake. Each holds one message.
 
-use std::time::Duration;
-
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::PeerError;
+use super::numbers::{bounded, decode_number};
 use crate::acl::{Calls, Claim, Login};
 use crate::encoding::{Malformed, Reader, Wire, WireEnum, put_bytes, wire_enum, wire_structs};
 use crate::group::capacity::eviction::MAX_READ_KEYS;
@@ -18,20 +17,15 @@ use crate::raft::message::{
     Append, AppendResponse, Heartbeat, HeartbeatResponse, PreVote, PreVoteResponse, ReadIndex,
     ReadIndexResponse, RequestVote, VoteResponse,
 };
-use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, ReadId, Term};
+use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, ReadId};
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
+use crate::request::client_list::ClientList;
 
 /// Size of the length and the checksum before each frame.
 pub const FRAME_HEAD_BYTES: usize = 4 + 4;
 
 /// The only Raft group. Should the data be divided one day, each group gets its own number.
 const GROUP: u32 = 0;
-
-/// Terms, indexes and clock readings must be below this, so that additions can't overflow.
-const NUMBER_LIMIT: u64 = 1 << 62;
-
-/// The longest duration in a message.
-const DURATION_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 const INQUIRY: u8 = 31;
 const FORWARD: u8 = 32;
@@ -52,6 +46,7 @@ const PASS_ON: u8 = 46;
 const PASSED_ON: u8 = 47;
 const PROBLEMS: u8 = 52;
 const APPLIED: u8 = 53;
+const CLIENTS: u8 = 54;
 const STATE_ASK: u8 = 64;
 const STATE_ANSWER: u8 = 65;
 const STATE_VERDICT: u8 = 66;
@@ -204,6 +199,10 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::Memory(report) => (MEMORY, *report).encode(buffer),
         PeerMessage::Problems(problems) => (PROBLEMS, problems.clone()).encode(buffer),
         PeerMessage::Applied(index) => (APPLIED, *index).encode(buffer),
+        PeerMessage::Clients(list) => {
+            buffer.put_u8(CLIENTS);
+            list.as_ref().encode(buffer);
+        }
         PeerMessage::Snapshot(message) => message.encode(buffer),
         PeerMessage::WallClock(it) => (WALL_CLOCK, it.offset_ms, it.is_doubted).encode(buffer),
         PeerMessage::State(said) => encode_state(*said, buffer),
@@ -301,6 +300,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         MEMORY => PeerMessage::Memory(Wire::decode(reader)?),
         PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * Evidence::LIMIT)?),
         APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
+        CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
@@ -453,45 +453,4 @@ fn decode_entry(reader: &mut Reader) -> Result<Entry, Malformed> {
     bounded(entry.id.term.0)?;
     bounded(entry.id.index.0)?;
     Ok(entry)
-}
-
-impl Wire for Term {
-    fn encode(&self, buffer: &mut Vec<u8>) {
-        self.0.encode(buffer);
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        decode_number(reader).map(Self)
-    }
-}
-
-impl Wire for Index {
-    fn encode(&self, buffer: &mut Vec<u8>) {
-        self.0.encode(buffer);
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        decode_number(reader).map(Self)
-    }
-}
-
-fn decode_number(reader: &mut Reader) -> Result<u64, Malformed> {
-    bounded(reader.u64()?)
-}
-
-/// Returns an error if later additions to the number could overflow.
-fn bounded(number: u64) -> Result<u64, Malformed> {
-    if number < NUMBER_LIMIT { Ok(number) } else { Err(Malformed("a number is too large")) }
-}
-
-impl Wire for Duration {
-    fn encode(&self, buffer: &mut Vec<u8>) {
-        let micros = (*self).min(DURATION_LIMIT).as_micros();
-        buffer.put_u64_le(u64::try_from(micros).expect("a day has less than 2^64 microseconds"));
-    }
-
-    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let duration = Self::from_micros(reader.u64()?);
-        if duration > DURATION_LIMIT { Err(Malformed("a time is too long")) } else { Ok(duration) }
-    }
 }

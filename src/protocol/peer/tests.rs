@@ -218,6 +218,14 @@ fn the_bytes_of_format_4_do_not_change() {
     let frame = encoded(&message);
     assert_eq!(frame[FRAME_HEAD_BYTES..], [53, 7, 1, 0, 0, 0, 0, 0, 0]);
     assert_eq!(decoded(&frame), Ok(Some(message)));
+
+    use crate::request::client_list::{ClientList, NamedClient};
+    let clients = vec![NamedClient { id: 9, is_subscriber: true, line: "a".to_owned() }];
+    let message = PeerMessage::Clients(ClientList { valid_ms: 7, clients }.into());
+    let frame = encoded(&message);
+    let bytes = [54, 7, 0, 0, 0, 1, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0, 0, b'a'];
+    assert_eq!(frame[FRAME_HEAD_BYTES..], bytes);
+    assert_eq!(decoded(&frame), Ok(Some(message)));
 }
 
 #[test]

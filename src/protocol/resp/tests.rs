@@ -489,7 +489,7 @@ fn hello_switches_the_version_for_later_commands() {
     // The reply has the version that was in use when the command arrived.
     request_of(&mut codec, &["GET", "k"]);
     let hello = reply_of(&mut codec, &["HELLO", "3", "AUTH", "default", "x", "SETNAME", "me"]);
-    assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.4"));
+    assert!(hello.starts_with("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.4.0"));
     assert!(hello.contains("$5\r\nproto\r\n:3\r\n$2\r\nid\r\n:7\r\n"), "{hello}");
     request_of(&mut codec, &["GET", "k"]);
     let nothing = answers(vec![Answer::Item(None)]);

@@ -22,6 +22,11 @@ impl Router {
                 self.on_forwarding(now, sender, Some(from), *inner);
             }
             PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
+            PeerMessage::Clients(list) => {
+                if group.raft().membership().contains(from) {
+                    clients.lists.push((from, list));
+                }
+            }
             PeerMessage::RelayQuestion => {
                 let offer = pathfinder.offer(group, now.time, from);
                 clients.messages.extend(offer.map(|offer| (from, offer)));

@@ -66,7 +66,7 @@ use super::lifecycle::join::{Joiner, MembershipStatus};
 use super::lifecycle::{change_cluster, rebuild};
 use super::peer_auth::access::Access;
 use super::peer_auth::key_rotation;
-use super::peers::{Peers, checks, incoming, tunnels};
+use super::peers::{Peers, checks, client_lists, incoming, tunnels};
 use super::start::Started;
 use super::system::{memory, os};
 use super::{ServerConfig, StartError, start};
@@ -205,6 +205,7 @@ impl EventLoop {
         spawn_local(key_rotation::run(Rc::clone(&router), Rc::clone(&peers)));
         let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
         spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
+        spawn_local(client_lists::run(Rc::clone(&router), Rc::clone(&peers), Arc::clone(&shared)));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             config: config.clone(),
@@ -369,6 +370,9 @@ impl EventLoop {
         }
         if std::mem::replace(&mut self.pinned, effects.pinned) != effects.pinned {
             self.journal.submit(JournalJob::Pin(effects.pinned));
+        }
+        for (node, list) in effects.client_lists.drain(..) {
+            self.shared.named.set_list_of(node.0, list, Instant::now().into_std());
         }
         self.stop_if_removed(effects.removed);
         let mut router = self.router.borrow_mut();

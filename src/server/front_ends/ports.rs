@@ -51,6 +51,7 @@ impl ClientPorts {
         let mut frontends = Frontend::for_each(sockets, limits, port);
         let dir = config.data_dir.clone();
         frontends[0].shared().disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
+        frontends[0].shared().spread_ids(os::random_u128() as u64);
         // With one thread for passwords, more front ends don't make guessing faster.
         let reporters: Vec<_> = frontends.iter().map(|it| it.sockets().reporter()).collect();
         let shared = Arc::clone(frontends[0].shared());

@@ -23,6 +23,7 @@
 //!   other.
 
 pub(crate) mod checks;
+pub(crate) mod client_lists;
 pub mod dial;
 mod frame_queue;
 pub mod incoming;

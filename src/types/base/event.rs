@@ -16,6 +16,8 @@ pub(crate) const MAX_PUSHED_BYTES: usize = 32 << 20;
 /// Something that has happened in the order of the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
+    /// The entry with this index begins. It is recorded only while a new subscriber waits for it.
+    Entry(u64),
     /// A key was written or removed, or has a new deadline.
     Changed(Key),
     /// The next changes are made by this client, or by none of this node.
@@ -50,8 +52,15 @@ pub enum Event {
 /// The client of an entry, if it may be one of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
-    /// The number of its connection.
+    /// The number of its connection. Nodes record [`Self::Request`] in its place.
     Connection(u64),
+    /// A request of a client of this node.
+    Request {
+        /// The number of the connection.
+        connection: u64,
+        /// The number of the request in that connection.
+        number: u64,
+    },
     /// The id under which this node has forwarded the write.
     Forward(u64),
 }

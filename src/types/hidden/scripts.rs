@@ -6,12 +6,14 @@
 //! | `EVICTABLE` | serial, SHA-1 of a text that only EVAL has brought | its memory, varint |
 
 use crate::collection::{Kind, Name, Row, Rows, put_varint, take_varint};
+use crate::format::Format;
 use crate::types::Call;
 use crate::types::base::data::{Data, Outcome};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
 use crate::types::base::facts::{Route, commands};
 use crate::types::base::reply::{count, ok};
+use crate::types::base::value::Value;
 use crate::types::base::words::Words;
 use crate::types::sorted_set::Score;
 
@@ -54,6 +56,12 @@ commands! {
     /// Says whether a digest belongs to a stored script.
     "_HASSCRIPT sha1"
     "_hasscript" 2 [INTERNAL] [] => Query(|words, data| has(data, &words[1])), hidden: HIDDEN;
+    /// Returns nil for an unknown digest, and otherwise a number that changes with each new text.
+    "_FINDSCRIPT sha1"
+    "_findscript" 2 [INTERNAL] [], since: Format::V4 => Query(find), hidden: HIDDEN;
+    /// Makes a text the newest one, if it is near its eviction.
+    "_RENEWSCRIPT sha1"
+    "_renewscript" 2 [INTERNAL] [], since: Format::V4 => Change(renew), hidden: HIDDEN;
     /// Returns the text for a digest.
     "_GETSCRIPT sha1"
     "_getscript" 2 [INTERNAL] [] => Query(|words, data| show(data, &words[1])), hidden: HIDDEN;
@@ -76,7 +84,7 @@ const MAX_LOADED_BYTES: u64 = 32 << 20;
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// The version of Redis that clients and scripts see, and whose replies they get.
-pub const REDIS_VERSION: &str = "7.2.4";
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// Checks the number of keys that an EVAL or an FCALL with this many words names.
 pub fn key_count(named: i64, words: usize) -> Outcome<usize> {
@@ -145,6 +153,42 @@ fn has(data: &Data, digest: &[u8]) -> Outcome {
     Ok(count(text(data, digest)?.is_some()))
 }
 
+fn find(words: &Words, data: &Data) -> Outcome {
+    if text(data, &words[1])?.is_none() {
+        return Ok(Value::Null);
+    }
+    Ok(Value::Integer(next_serial(data.get(KEY, Kind::Set)?).cast_signed()))
+}
+
+fn next_serial(rows: &Rows) -> u64 {
+    rows.in_section(EVICTABLE).next_back().map_or(0, |last| last.name.number + 1)
+}
+
+/// The memory that a text takes with its row in `EVICTABLE`.
+fn evictable_size(mut mark: Row) -> u64 {
+    mark.memory_bytes() + take_varint(&mut mark.value)
+}
+
+/// A text is near its eviction once the newer ones take half of either limit.
+fn renew(words: &Words, data: &mut Data) -> Outcome {
+    let old = data.get(KEY, Kind::Set)?;
+    let newest_first = old.in_section(EVICTABLE).rev();
+    data.spend(newest_first.len())?;
+    let Some(age) = newest_first.clone().position(|mark| mark.name.bytes == &words[1]) else {
+        return Ok(ok());
+    };
+    let newer_bytes: u64 = newest_first.clone().take(age).map(evictable_size).sum();
+    if (age >= MAX_EVICTABLE / 2 || newer_bytes >= MAX_EVICTABLE_BYTES / 2)
+        && let Some(mark) = newest_first.clone().nth(age)
+    {
+        let mut rows = old.clone();
+        rows.remove(mark.name);
+        rows.put(Name::new(EVICTABLE, next_serial(old), mark.name.bytes), mark.value);
+        data.store(KEY, Kind::Set, rows);
+    }
+    Ok(ok())
+}
+
 fn exists(words: &Words, data: &Data) -> Outcome {
     data.list(words.from(2).map(|digest| has(data, digest)))
 }
@@ -176,8 +220,7 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
     if old.get(new.name).is_some() && !(is_loaded && mark.is_some()) {
         return Ok(ok());
     }
-    let size = |mut mark: Row| mark.memory_bytes() + take_varint(&mut mark.value);
-    let mut evictable_bytes: u64 = evictable.clone().map(size).sum();
+    let mut evictable_bytes: u64 = evictable.clone().map(evictable_size).sum();
     let mut rows = old.clone();
     rows.put(new.name, new.value);
     if is_loaded {
@@ -187,15 +230,14 @@ fn put(words: &Words, data: &mut Data) -> Outcome {
             rows.remove(mark.name);
         }
     } else {
-        let serial = evictable.clone().next_back().map_or(0, |last| last.name.number + 1);
         let mut value = Vec::new();
         put_varint(&mut value, new.memory_bytes());
-        rows.put(Name::new(EVICTABLE, serial, digest), &value);
+        rows.put(Name::new(EVICTABLE, next_serial(old), digest), &value);
         evictable_bytes += new.memory_bytes();
         while (evictable.len() >= MAX_EVICTABLE || evictable_bytes > MAX_EVICTABLE_BYTES)
             && let Some(oldest) = evictable.next()
         {
-            evictable_bytes -= size(oldest);
+            evictable_bytes -= evictable_size(oldest);
             rows.remove(oldest.name);
             rows.remove(Name::new(TEXTS, 0, oldest.name.bytes));
         }

@@ -2,6 +2,6 @@
 
 mod advice;
 mod logs;
-mod operators;
+pub mod operators;
 pub mod start;
 mod statistics;

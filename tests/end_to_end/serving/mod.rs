@@ -1,5 +1,6 @@
 //! Serving clients: on one node and on many, through a failover, and at the limits.
 
+mod applications;
 mod bad_input;
 mod blocking;
 mod collections;

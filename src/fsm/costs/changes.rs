@@ -1,0 +1,113 @@
+//! What a script or a trial has done on the [preview](super::preview), and the commands for its entry.
+
+use super::forecast::{Basis, Cost, Reserve};
+use super::growth::Growth;
+use crate::format::Format;
+use crate::fsm::execution::execute::COMMAND_COST_BYTES;
+use crate::request::many::Packer;
+use crate::request::{Answer, Batch, Command, Key, Reply, Verb};
+
+/// The most that a script which drains a queue may add besides its jobs.
+const MAX_NOTES_BYTES: i64 = 4096;
+
+/// After this many deleted keys, the further ones are packed into lists, like those of a long DEL.
+const PLAIN_DELETES: usize = 1000;
+
+/// What the running script or trial has done so far.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The commands that have changed or published something, except for those in `packed`.
+    pub commands: Vec<Command>,
+    /// The database and the names of the keys that were deleted since the last of these commands.
+    packed: Option<(u8, Packer)>,
+    /// The size of all commands in bytes.
+    pub bytes: usize,
+    /// Their number of parts, without the packed deletes.
+    pub parts: usize,
+    /// The number of keys that DEL and UNLINK have removed.
+    pub(crate) deleted_keys: usize,
+    /// The memory that they add to the data set.
+    pub growth_bytes: i64,
+    /// The keys that the script has opened for writing.
+    pub keys: Vec<Key>,
+    /// The length of their names.
+    pub(crate) key_bytes: usize,
+    /// The most memory that they had added after a command or at a pause.
+    pub(crate) peak_bytes: u64,
+    /// Their work, with that of their jobs.
+    pub(crate) work_bytes: usize,
+    /// Whether one of them has freed memory, or is allowed to use the reserve.
+    pub(super) takes_something: bool,
+    /// The part of `growth_bytes` that comes from commands which are not allowed to use it.
+    pub(super) plain_bytes: i64,
+    /// The memory that single commands have freed.
+    pub(super) freed_bytes: i64,
+}
+
+impl Changes {
+    /// Adds a batch that has had an effect. Of a DEL, only the keys that existed are kept.
+    pub(super) fn add(&mut self, batch: &Batch, reply: &Reply, format: Format) {
+        let answers = if let Reply::Answers(answers) = reply { &answers[..] } else { &[] };
+        for (place, command) in batch.commands.iter().enumerate() {
+            match (command, answers.get(place)) {
+                (Command::Delete(_), Some(Answer::Integer(0))) => {}
+                (Command::Delete(key), _) => {
+                    self.deleted_keys += 1;
+                    if self.deleted_keys > PLAIN_DELETES && format >= Format::V4 {
+                        self.pack(key);
+                    } else {
+                        self.push(command);
+                    }
+                }
+                _ => self.push(command),
+            }
+        }
+    }
+
+    fn push(&mut self, command: &Command) {
+        self.end_list();
+        self.commands.push(command.clone());
+        self.bytes += command.size_bytes();
+        self.parts += command.parts();
+    }
+
+    fn pack(&mut self, key: &Key) {
+        if self.packed.as_ref().is_some_and(|(db, _)| *db != key.db) {
+            self.end_list();
+            // Otherwise a script that alternates between databases could make any number of lists.
+            self.parts += 1;
+        }
+        let (_, list) = self.packed.get_or_insert_with(|| (key.db, Packer::new(Verb::Delete, 0)));
+        let before = list.size_bytes();
+        list.push(&key.name);
+        self.bytes += list.size_bytes() - before;
+    }
+
+    fn end_list(&mut self) {
+        if let Some((db, list)) = self.packed.take() {
+            let many = list.finish().expect("a deleted key has one word");
+            self.commands.push(Command::Many(many.in_db(db)));
+        }
+    }
+
+    /// Removes the commands for the entry.
+    pub(crate) fn take_commands(&mut self) -> Vec<Command> {
+        self.end_list();
+        std::mem::take(&mut self.commands)
+    }
+
+    /// Whether the script helps to drain a queue: it moves or removes something, and adds no more
+    /// than a worker's lock and notes take. It may put what it has removed into a sorted set, which
+    /// stores a member twice.
+    pub(crate) fn drains(&self) -> bool {
+        self.takes_something && self.plain_bytes <= MAX_NOTES_BYTES + 2 * self.freed_bytes
+    }
+
+    /// The cost of an entry that makes these changes.
+    pub(crate) fn cost(&self, reserve: Reserve) -> Cost {
+        let likely_bytes = self.growth_bytes.max(0) as u64;
+        let growth = Growth { likely_bytes, max_bytes: self.peak_bytes };
+        let work_bytes = (COMMAND_COST_BYTES + self.work_bytes + self.bytes) as u64;
+        Cost { growth, basis: Basis::Final, reserve, work_bytes }
+    }
+}

@@ -1,0 +1,55 @@
+//! Lets the group apply entries, and tells the waiters, trackers and subscribers what these did.
+
+use super::Router;
+use crate::group::requests::interests::Interests;
+use crate::group::requests::listener::{BetweenEntries, Listener};
+use crate::group::requests::pending::Reclaimed;
+use crate::group::{Now, Turn};
+use crate::raft::Time;
+use crate::router::clients::Clients;
+use crate::router::forward::Forwarding;
+
+/// The parts of the router that act while the group applies entries.
+struct WhileApplying<'a> {
+    forwarding: &'a mut Forwarding,
+    clients: &'a mut Clients,
+}
+
+impl Listener for WhileApplying<'_> {
+    fn reclaim(&mut self, id: u64) -> Option<Reclaimed> {
+        self.forwarding.reclaim(id)
+    }
+
+    fn after_entry(&mut self, state: &mut BetweenEntries<'_>) {
+        self.clients.waiters.serve_readers(state, &mut self.clients.replies);
+    }
+}
+
+impl Router {
+    /// The second step of a turn, in which the group applies entries and serves reads.
+    pub(super) fn serve(&mut self, now: Now, turn: &mut Turn) {
+        let Self { group, clients, forwarding, subscribers, .. } = self;
+        let tracks = clients.trackers.listens();
+        group.listen(Interests {
+            messages: subscribers.listens(),
+            keys: tracks || !clients.waiters.is_empty(),
+            writers: tracks,
+            entries: subscribers.awaits_entry(),
+        });
+        group.serve(now, turn, &mut WhileApplying { forwarding, clients });
+        self.pass_on_events(now.time);
+    }
+
+    fn pass_on_events(&mut self, now: Time) {
+        let Self { group, clients, forwarding, subscribers, sentinel, monitor, .. } = self;
+        let mut events = group.take_events();
+        subscribers.find_gaps(group, now, &mut events);
+        clients.waiters.on_events(&events);
+        let Clients { trackers, pushes, closed, .. } = clients;
+        trackers.on_events(&events, closed);
+        trackers.send(|connection| subscribers.is_subscriber(connection), pushes, closed);
+        forwarding.delayed.release(clients, now, group.applied());
+        sentinel.advance(group, monitor, &subscribers.audiences, clients, now);
+        subscribers.take_events(events);
+    }
+}

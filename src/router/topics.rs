@@ -1,0 +1,46 @@
+//! The topics of a connection, and how far the requests that add them have got.
+
+use std::collections::BTreeMap;
+
+use crate::request::call::pubsub::Topic;
+
+/// A topic of a connection.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Asked {
+    /// The number and the stage of the last request that adds the topic.
+    pub number: u64,
+    pub stage: Stage,
+    /// Whether the client gets messages now, by this request or by an earlier one.
+    pub is_live: bool,
+}
+
+/// How far a request that adds topics has got.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Stage {
+    #[default]
+    Sent,
+    Collecting,
+    Confirmed,
+}
+
+/// The topics of a connection, with those that it has only asked for.
+pub type Topics = BTreeMap<Topic, Asked>;
+
+/// What a connection may get on a topic at present.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// The client knows that it is subscribed.
+    Live,
+    /// Its SUBSCRIBE isn't confirmed yet.
+    Awaited,
+    /// Its subscription has ended or failed.
+    Gone,
+}
+
+pub fn standing_in(topics: Option<&Topics>, topic: &Topic) -> Standing {
+    match topics.and_then(|topics| topics.get(topic)) {
+        Some(Asked { is_live: true, .. }) => Standing::Live,
+        Some(_) => Standing::Awaited,
+        None => Standing::Gone,
+    }
+}

@@ -1,0 +1,57 @@
+//! Sends the list of this node's named connections to the other members, from format 4 on.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::Peers;
+use crate::format::Format;
+use crate::frontend::Shared;
+use crate::group::{Group, PeerMessage};
+use crate::raft::NodeId;
+use crate::request::client_list::ClientList;
+use crate::router::Router;
+
+/// The time between two looks for a change. It grows with the list, so that describing thousands of
+/// connections takes a small part of the node's time.
+const PAUSE: Duration = Duration::from_millis(200);
+const PAUSE_PER_CLIENT: Duration = Duration::from_micros(500);
+
+/// An unchanged list is sent again after this time, for its `idle` and for nodes that have restarted.
+const REFRESH_AFTER: Duration = Duration::from_secs(1);
+
+/// A list is valid for this many refreshes, so that one may be late or lost.
+const VALID_REFRESHES: u32 = 3;
+
+fn receivers(group: &Group) -> Vec<NodeId> {
+    if group.fsm().format() < Format::V4 {
+        return Vec::new();
+    }
+    let members = group.raft().membership().iter().map(|(node, _)| node);
+    members.filter(|&node| node != group.raft().id()).collect()
+}
+
+/// Sends the list whenever a name has changed, and regularly while the list isn't empty.
+pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shared>) {
+    let (mut pause, mut refresh_at) = (PAUSE, None);
+    loop {
+        tokio::time::sleep(pause).await;
+        let (router, now) = (router.borrow(), Instant::now());
+        let receivers = receivers(router.group());
+        let is_due = || shared.named.take_change() || refresh_at.is_some_and(|at| at <= now);
+        if receivers.is_empty() || !is_due() {
+            continue;
+        }
+        let clients = shared.named_clients(now);
+        pause = PAUSE + PAUSE_PER_CLIENT * clients.len() as u32;
+        let interval = REFRESH_AFTER.max(pause);
+        refresh_at = (!clients.is_empty()).then_some(now + interval);
+        let valid_ms = (interval * VALID_REFRESHES).as_millis() as u32;
+        let message = PeerMessage::Clients(Arc::new(ClientList { valid_ms, clients }));
+        let readers = receivers.into_iter().filter(|&to| router.group().may_send(to, &message));
+        let messages = readers.map(|to| (to, message.clone())).collect();
+        drop(router);
+        peers.dispatch(None, messages, Vec::new());
+    }
+}
