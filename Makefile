@@ -114,10 +114,16 @@ endif
 
 # The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
 soak: PROFILE = release
-soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1
-	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
+soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
+soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, CONTROL=1
 	$(CARGO) build --locked $(SOAK)
-	@CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
+ifeq ($(CONTROL),)
+	@CONTROL=1 MINUTES= $(RUN_SOAK)
+endif
+ifneq ($(CONTROL),1)
+	@$(MAKE) --no-print-directory build PROFILE=$(PROFILE)
+endif
+	@CACHED='$(BIN)/cached' CACHECLI='$(BIN)/cachecli' $(RUN_SOAK)
 
 clients: build ## run the installed Redis and HTTP clients against a cluster; ONLY='curl django' selects some
 	@$(SETTINGS) ENVIRONMENTS='$(TARGET)/clients' bash tests/compatibility/third_party/run.sh $(ONLY)

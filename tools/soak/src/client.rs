@@ -37,6 +37,14 @@ pub enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    /// Returns the reply if the request is done.
+    pub fn done(self) -> Option<Value> {
+        let Self::Done(value) = self else { return None };
+        Some(value)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub outcome: Outcome,
@@ -87,9 +95,14 @@ impl<'a> Client<'a> {
         self.with_login(login)
     }
 
+    /// Closes the connection. The next request opens another one to the same node.
+    pub fn close(&mut self) {
+        self.connection = None;
+    }
+
     /// Closes the connection. The next request goes to the next node.
     pub fn move_on(&mut self) {
-        self.connection = None;
+        self.close();
         self.node = (self.node + 1) % self.run.cluster.nodes.len();
     }
 
@@ -127,24 +140,13 @@ impl<'a> Client<'a> {
     ) {
         let timeline = &self.run.timeline;
         let start = timeline.now();
-        if let Err(text) = self.connect() {
-            self.judge(
-                Kind::Other,
-                "connecting",
-                timeline.since(start),
-                Some(&Trouble::Unreachable(text.clone())),
-            );
-            thread::sleep(Duration::from_millis(200));
+        if let Err(text) = self.open() {
             let answer = Answer { outcome: Outcome::Refused(text), span: timeline.since(start) };
             return commands.iter().for_each(|_| take(answer.clone()));
         }
 
-        let bytes: Vec<Vec<u8>> = commands.iter().map(Cmd::get_packed_command).collect();
         let start = timeline.now();
-        if let Some(connection) = &mut self.connection {
-            // If sending fails, so does reading, after the replies that have arrived.
-            _ = connection.send_packed_command(&bytes.concat());
-        }
+        self.send(commands);
         let mut done = 0;
         for (place, command) in commands.iter().enumerate() {
             let outcome = match self.connection {
@@ -155,6 +157,26 @@ impl<'a> Client<'a> {
             take(Answer { outcome, span: timeline.since(start) });
         }
         self.run.report.count(&done_figure(self.workload), done);
+    }
+
+    /// Connects unless the client is connected. A failure is judged, and followed by a short sleep.
+    pub fn open(&mut self) -> Result<()> {
+        let start = self.run.timeline.now();
+        let Err(text) = self.connect() else { return Ok(()) };
+        let trouble = Trouble::Unreachable(text.clone());
+        self.judge(Kind::Other, "connecting", self.run.timeline.since(start), Some(&trouble));
+        thread::sleep(Duration::from_millis(200));
+        Err(text)
+    }
+
+    /// Sends commands in one write, and leaves their replies to [`Client::receive`]. It never opens
+    /// a connection, because a new one would lack the subscriptions and the tracking of the last.
+    pub fn send(&mut self, commands: &[Cmd]) {
+        let bytes: Vec<Vec<u8>> = commands.iter().map(Cmd::get_packed_command).collect();
+        if let Some(connection) = &mut self.connection {
+            // If sending fails, so does reading, after the replies that have arrived.
+            _ = connection.send_packed_command(&bytes.concat());
+        }
     }
 
     /// Waits for the next reply or message, and judges it. The time counts from this call, because a

@@ -8,9 +8,9 @@ use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use crate::Result;
 use crate::node::{Node, without_settings};
 use crate::plan::{NODES_PER_SHARD, Plan, REQUEST_TIMEOUT};
+use crate::{Result, control};
 
 /// A user's name and password.
 #[derive(Clone)]
@@ -33,6 +33,10 @@ impl Cluster {
     pub fn new(plan: &Plan) -> Result<Self> {
         let in_folder = |error| format!("cannot use {}: {error}", plan.folder.display());
         fs::create_dir_all(&plan.folder).map_err(in_folder)?;
+        if plan.is_control {
+            let nodes = vec![control::node(plan, free_ports(1)?[0])];
+            return Ok(Self { nodes, admin: None, application: None, authority: None });
+        }
         let count = plan.shards * NODES_PER_SHARD;
         let ports = free_ports(2 * count)?;
         let (client_ports, peer_ports) = ports.split_at(count);

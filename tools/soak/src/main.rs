@@ -6,6 +6,7 @@
 //! | [`plan`] | What the seed and the variables choose |
 //! | [`cluster`], [`node`], [`operator`] | The processes, and how they become a cluster |
 //! | [`phases`], [`faults`] | The course of a run |
+//! | [`control`] | The run on a real Redis, which checks the checks |
 //! | [`workloads`] | The application, with one file for each workload |
 //! | [`client`] | The connections of the workloads |
 //! | [`checkers`], [`watch`] | The checks of answers and histories, and those of the processes |
@@ -16,6 +17,7 @@
 mod checkers;
 mod client;
 mod cluster;
+mod control;
 mod faults;
 mod node;
 mod operator;
@@ -74,7 +76,13 @@ fn main() -> ExitCode {
 
 fn soak() -> Result<ExitCode> {
     let plan = Plan::new(|name| std::env::var(name).ok())?;
-    let selection = workloads::select(&plan.only)?;
+    let selection = workloads::select(&plan)?;
+    if plan.is_control
+        && let Some(reason) = control::reason_to_skip(!selection.steady.is_empty())?
+    {
+        say(&format!("The control is skipped: {reason}."));
+        return Ok(ExitCode::SUCCESS);
+    }
     let is_interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))
@@ -103,7 +111,11 @@ fn soak() -> Result<ExitCode> {
 
 /// Founds the cluster, and runs the workloads through all phases.
 fn exercise(run: &Run, selection: &Selection, ending: &mpsc::Sender<Result<()>>) -> Result<()> {
-    operator::found(run)?;
+    if run.plan.is_control {
+        control::start(run)?;
+    } else {
+        operator::found(run)?;
+    }
     let Selection { steady, surges } = selection;
     both(
         || {
@@ -112,8 +124,10 @@ fn exercise(run: &Run, selection: &Selection, ending: &mpsc::Sender<Result<()>>)
             })
         },
         || {
-            // The workloads can't do their last checks on a broken cluster, so they aren't awaited.
-            if let Err(error) = phases::conduct(run, surges) {
+            if run.plan.is_control {
+                control::conduct(run);
+            } else if let Err(error) = phases::conduct(run, surges) {
+                // The workloads can't do their last checks on a broken cluster, so they aren't awaited.
                 _ = ending.send(Err(error));
             }
             run.tell("the workloads check what they have seen");
@@ -161,18 +175,22 @@ fn conclude(run: &Run, is_complete: bool) -> ExitCode {
     report.close();
     cluster.nodes.iter().for_each(node::Node::retire);
     let summary = report.summary();
+    let name = if plan.is_control { "The control" } else { "The soak" };
     say(&format!("\n{summary}"));
     if !report.is_clean() {
         _ = fs::write(plan.folder.join("report.txt"), format!("{}\n\n{summary}", plan.command()));
-        say(&format!("The soak has failed. Logs and histories are in {}.", plan.folder.display()));
+        say(&format!("{name} has failed. Logs and histories are in {}.", plan.folder.display()));
+        if plan.is_control {
+            say("A check that Redis itself fails is wrong.");
+        }
         say(&format!("Repeat it with: {}", plan.command()));
         return ExitCode::FAILURE;
     }
     _ = fs::remove_dir_all(&plan.folder);
     if !is_complete {
-        say("The soak was interrupted before its histories were checked.");
+        say(&format!("{name} was interrupted before its histories were checked."));
         return ExitCode::from(130);
     }
-    say("The soak has passed.");
+    say(&format!("{name} has passed."));
     ExitCode::SUCCESS
 }

@@ -1,4 +1,4 @@
-//! One process of `cached`: starting it, sending it signals, and reading what it uses.
+//! One process of a server: starting it, sending it signals, and reading what it uses.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -54,7 +54,7 @@ impl Node {
         let log = log.map_err(|error| format!("cannot open {}: {error}", self.log.display()))?;
         let mut command = without_settings(&self.program);
         command.args(&self.flags).stdout(Stdio::null()).stderr(log);
-        // The node ends with this program even if that is killed. Ctrl-C reaches only this program.
+        // `cached` ends with this program even if that is killed. Ctrl-C reaches only this program.
         command.env("CACHED_EXIT_WITH_STDIN", "1").stdin(Stdio::piped()).process_group(0);
         let failed = |error| format!("cannot start {}: {error}", self.program.display());
         process.child = Some(command.spawn().map_err(failed)?);

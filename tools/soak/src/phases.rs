@@ -61,7 +61,7 @@ struct Phases<'a> {
 /// Runs phases for the planned time. Even the shortest run has every surge, and one fault.
 pub fn conduct(run: &Run, surges: &[Workload]) -> Result<()> {
     let plan = &run.plan;
-    let length = Duration::from_secs_f64(60.0 * plan.minutes);
+    let length = plan.length();
     let mut phases = Phases {
         run,
         end: run.timeline.now() + length,

@@ -19,6 +19,8 @@ const LARGEST_VALUE: u64 = 8 * MIB;
 pub struct Plan {
     pub seed: u64,
     pub minutes: f64,
+    /// Whether the patterns run on a real Redis, without faults, TLS or a memory limit.
+    pub is_control: bool,
     pub shards: usize,
     /// Whether the cluster requires TLS and a password, and the application has a restricted user.
     pub is_secure: bool,
@@ -45,20 +47,24 @@ impl Plan {
 
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         let seed = number("SEED", text("SEED"), now)?;
-        let minutes = number("MINUTES", text("MINUTES"), 20.0)?;
+        let is_control = choice("CONTROL", "0", "1", false)?;
+        let minutes = number("MINUTES", text("MINUTES"), if is_control { 0.25 } else { 20.0 })?;
         if !(0.0..=1440.0).contains(&minutes) {
             return Err(format!("MINUTES={minutes}: use 0 to 1440"));
         }
         // Every choice is drawn even if it is forced, so that forcing one leaves the others alone.
         let mut rng = Rng::with_seed(seed);
         let has_two_shards = choice("SHARDS", "1", "2", rng.bool())?;
+        let is_secure = choice("TLS", "0", "1", rng.bool())?;
+        let is_full = choice("FULL", "0", "1", rng.bool())?;
         let only = text("ONLY").unwrap_or_default().replace(',', " ");
         Ok(Self {
             seed,
             minutes,
-            shards: if has_two_shards { 2 } else { 1 },
-            is_secure: choice("TLS", "0", "1", rng.bool())?,
-            is_full: choice("FULL", "0", "1", rng.bool())?,
+            is_control,
+            shards: if has_two_shards && !is_control { 2 } else { 1 },
+            is_secure: is_secure && !is_control,
+            is_full: is_full && !is_control,
             only: only.split_whitespace().map(str::to_owned).collect(),
             cached: path("CACHED", "target/release/cached"),
             cachecli: path("CACHECLI", "target/release/cachecli"),
@@ -70,9 +76,12 @@ impl Plan {
     pub fn command(&self) -> String {
         let Self { seed, minutes, shards, .. } = self;
         let (tls, full) = (u8::from(self.is_secure), u8::from(self.is_full));
-        let mut command = format!(
-            "make soak SEED={seed} MINUTES={minutes} SHARDS={shards} TLS={tls} FULL={full}"
-        );
+        let mut command = format!("make soak SEED={seed} MINUTES={minutes}");
+        if self.is_control {
+            command += " CONTROL=1";
+        } else {
+            command += &format!(" SHARDS={shards} TLS={tls} FULL={full}");
+        }
         if !self.only.is_empty() {
             command += &format!(" ONLY={}", self.only.join(","));
         }
@@ -84,6 +93,10 @@ impl Plan {
         let mix = |seed: u64, part: u64| Rng::with_seed(seed ^ part).u64(..);
         let parts = purpose.bytes().map(u64::from).chain([number as u64]);
         Rng::with_seed(parts.fold(self.seed, mix))
+    }
+
+    pub fn length(&self) -> Duration {
+        Duration::from_secs_f64(60.0 * self.minutes)
     }
 
     /// Returns `maxmemory` of each shard.
@@ -134,6 +147,13 @@ mod tests {
         let command = plan("SEED=7 SHARDS=2 TLS= ONLY=locks,cache").unwrap().command();
         assert!(command.contains("SHARDS=2") && command.ends_with("ONLY=locks,cache"), "{command}");
         assert_eq!(plan(&command).unwrap().command(), command);
+    }
+
+    #[test]
+    fn the_control_ignores_the_settings_of_the_cluster() {
+        let control = plan("SEED=7 CONTROL=1 SHARDS=2 TLS=1 FULL=1").unwrap();
+        assert!(control.shards == 1 && !control.is_secure && !control.is_full);
+        assert_eq!(control.command(), "make soak SEED=7 MINUTES=0.25 CONTROL=1");
     }
 
     #[test]

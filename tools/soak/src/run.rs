@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::Result;
 use crate::cluster::Cluster;
-use crate::plan::Plan;
+use crate::plan::{NODES_PER_SHARD, Plan};
 use crate::report::{Check, Report};
 use crate::timeline::Timeline;
 
@@ -45,9 +45,15 @@ impl Run {
         !self.is_ending.load(Ordering::Relaxed)
     }
 
+    /// Returns the number of nodes for which the application has clients. In the control, one Redis
+    /// serves the clients of a whole shard.
+    pub fn node_count(&self) -> usize {
+        self.plan.shards * NODES_PER_SHARD
+    }
+
     /// Runs `work` with the number of each node, on a thread for each.
     pub fn at_each_node<T: Send>(&self, work: impl Fn(usize) -> T + Sync) -> Vec<T> {
-        in_parallel(self.cluster.nodes.len(), work)
+        in_parallel(self.node_count(), work)
     }
 
     /// Reports a failure, and keeps the history that shows it as a file in the run's folder.

@@ -13,8 +13,10 @@ const SLACK: Duration = Duration::from_secs(4);
 pub enum Kind {
     Read,
     Write,
-    /// A blocking command with a timeout of a second.
+    /// A blocking command with a timeout of a few seconds at most.
     Blocking,
+    /// Any command on a connection with tracking, which a follower that lags may close.
+    Tracking,
     /// Anything else that a client waits for: a login, a subscription, or the next message.
     Other,
 }
@@ -116,15 +118,17 @@ fn judge_time(kind: Kind, circumstances: Circumstances) -> Verdict {
 
 fn judge_trouble(kind: Kind, trouble: &Trouble, is_overloaded: bool) -> Verdict {
     let needs_fault = Verdict::WrongIfHealthy(Check::Errors);
+    let gets_pushes = matches!(kind, Kind::Other | Kind::Tracking);
+    let reads = matches!(kind, Kind::Read | Kind::Tracking);
     let error = match trouble {
         Trouble::Silent => return Verdict::Wrong(Check::InTime),
         // A follower that lags may refuse a login, and may close its subscribers to catch up.
         Trouble::Unreachable(_) if is_overloaded => return Verdict::Allowed,
-        Trouble::Closed(_) if is_overloaded && kind == Kind::Other => return Verdict::Allowed,
+        Trouble::Closed(_) if is_overloaded && gets_pushes => return Verdict::Allowed,
         Trouble::Unreachable(_) | Trouble::Closed(_) => return needs_fault,
         Trouble::Error(error) => error,
     };
-    let may_lag = is_overloaded && kind == Kind::Read && !error.contains("no leader");
+    let may_lag = is_overloaded && reads && !error.contains("no leader");
     match code(error) {
         "BUSY" if kind == Kind::Blocking => needs_fault,
         // The error of the queued command that has caused EXECABORT was judged before.
@@ -160,6 +164,13 @@ mod tests {
         assert_eq!(error(Kind::Write, "UNKNOWN timed out", SURGE), NEEDS_FAULT);
         assert_eq!(error(Kind::Blocking, "BUSY try later", SURGE), NEEDS_FAULT);
         assert_eq!(judge(Kind::Read, Some(&Trouble::Closed("reset".into())), SURGE), NEEDS_FAULT);
+    }
+
+    #[test]
+    fn only_overload_or_a_fault_closes_a_connection_with_tracking() {
+        let closed = Trouble::Closed("reset".into());
+        assert_eq!(judge(Kind::Tracking, Some(&closed), SURGE), Verdict::Allowed);
+        assert_eq!(judge(Kind::Tracking, Some(&closed), REST), NEEDS_FAULT);
     }
 
     #[test]

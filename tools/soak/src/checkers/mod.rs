@@ -3,3 +3,4 @@
 pub mod answers;
 pub mod jobs;
 pub mod linearizable;
+pub mod rates;

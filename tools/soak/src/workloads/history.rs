@@ -36,7 +36,7 @@ pub trait Subject: Object {
 pub fn perform<S: Subject>(run: &Run, name: &'static str) -> Result<()> {
     let key = |window: usize| format!("app:{name}:{window}");
     let windows: Mutex<Vec<Vec<Event<S>>>> = Mutex::new(vec![Vec::new()]);
-    let nodes = run.cluster.nodes.len() as u64;
+    let nodes = run.node_count() as u64;
     run.at_each_node(|node| {
         let mut rng = run.plan.rng(name, node);
         let mut client = Client::new(run, name, node);

@@ -82,7 +82,7 @@ fn work(run: &Run, queue: &Queue, node: usize, ledger: &Mutex<Ledger>) -> Vec<Sp
     let mut rng = run.plan.rng(queue.name, node);
     let mut client = Client::new(run, queue.name, node);
     let mut unknown = Vec::new();
-    while run.goes_on_after(rng.u64(..70 * run.cluster.nodes.len() as u64)) {
+    while run.goes_on_after(rng.u64(..70 * run.node_count() as u64)) {
         let answer = client.request(Kind::Blocking, (queue.take)(node));
         match answer.outcome {
             Outcome::Done(_) => {
