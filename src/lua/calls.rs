@@ -220,4 +220,8 @@ impl Host for Caller {
     fn tick(&self) -> Result<(), Stop> {
         self.run.tick()
     }
+
+    fn ticks_for_memory(&self) -> bool {
+        self.run.has_real_clock()
+    }
 }

@@ -53,6 +53,7 @@ pub struct Guard {
     /// garbage consists of large strings.
     collect_at_bytes: Cell<usize>,
     steps: Cell<u8>,
+    ticks_for_memory: Cell<bool>,
     main: *mut lua_State,
     /// The allocator of `mlua`, with its argument.
     inner: (ffi::lua_Alloc, *mut c_void),
@@ -83,6 +84,7 @@ impl Guarded {
                 large_bytes: 0.into(),
                 collect_at_bytes: (MAX_MEMORY_BYTES / 2).into(),
                 steps: 0.into(),
+                ticks_for_memory: true.into(),
                 main,
                 inner: (ffi::lua_getallocf(main, &mut argument), argument),
             });
@@ -95,6 +97,7 @@ impl Guarded {
     pub fn begin(&self, host: &Rc<dyn Host>) {
         self.guard.host.replace(Some(host.clone()));
         self.guard.logged_lines.set(0);
+        self.guard.ticks_for_memory.set(host.ticks_for_memory());
         self.guard.collect_at_bytes.set(MAX_MEMORY_BYTES / 2);
         // SAFETY: The state is alive.
         unsafe { set_interval(self.guard.main, self.guard.interval()) }
@@ -213,7 +216,9 @@ unsafe extern "C" fn allocate(
     // SAFETY: `Guarded::new` has set the guard as the argument, and `drop` removes the allocator
     // first.
     let guard: &Guard = unsafe { &*guard.cast() };
-    guard.step();
+    if guard.ticks_for_memory.get() {
+        guard.step();
+    }
     let used = (guard.used_bytes.get() - old).saturating_add(new);
     if new > old && used > MAX_MEMORY_BYTES {
         guard.halt(NO_MEMORY);
@@ -234,7 +239,9 @@ unsafe extern "C" fn allocate(
             if guard.interval() < ffi::lua_gethookcount(guard.main) {
                 set_interval(guard.main, guard.interval());
             }
-            guard.tick();
+            if guard.ticks_for_memory.get() {
+                guard.tick();
+            }
         }
         guard.inner.0(guard.inner.1, block, old, new)
     }

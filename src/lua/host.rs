@@ -50,4 +50,10 @@ pub trait Host {
 
     /// Reads the clock, and lets the node take a turn if one is due.
     fn tick(&self) -> Result<(), Stop>;
+
+    /// Whether the allocator may tick too. The moments at which Lua frees memory depend on addresses,
+    /// so a simulated clock that counted them would make two runs of one seed differ.
+    fn ticks_for_memory(&self) -> bool {
+        true
+    }
 }

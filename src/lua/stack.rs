@@ -127,6 +127,10 @@ impl Run {
         self.slice.read_at.get()
     }
 
+    pub fn has_real_clock(&self) -> bool {
+        self.slice.clock.is_some()
+    }
+
     /// Pauses if the time of this turn is over.
     pub fn tick(&self) -> Result<(), Stop> {
         if self.slice.is_over() { self.suspend(Need::Turn).map(drop) } else { Ok(()) }
