@@ -1,9 +1,6 @@
 //! Measures a cluster that grows from one shard to two and to four. One machine can't show more
 //! throughput, so these rows show what each node has to store and to do.
 
-#[path = "../../../src/request/shards/crc16.rs"]
-mod crc16;
-
 use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;
 use std::process::Command;
@@ -28,6 +25,9 @@ const TAIL: &str = "shards: a rebalance under load, p99.9";
 const LONGEST: &str = "shards: a rebalance under load, longest wait";
 
 const SLOTS: usize = 16_384;
+
+/// The checksum that determines a key's slot.
+static CRC16: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
 /// The time between two requests of a client.
 const INTERVAL: Duration = Duration::from_millis(20);
 
@@ -111,7 +111,7 @@ impl Client {
 
     /// Sends a command whose second word is its key. A missing key is an error.
     fn call(&mut self, words: &[&str]) -> Outcome<String> {
-        let slot = usize::from(crc16::crc16(words[1].as_bytes())) % SLOTS;
+        let slot = usize::from(CRC16.checksum(words[1].as_bytes())) % SLOTS;
         // Common libraries follow this many redirections.
         for _ in 0..16 {
             let address = self.owners[slot];
