@@ -56,6 +56,7 @@ mod tests;
 mod transaction;
 mod unknown;
 
+#[cfg(feature = "server")]
 pub(crate) use connection::clients::client_line;
 pub use session::{Action, Input, Session};
 

@@ -1,5 +1,6 @@
 //! What a node tells the clients that use it as a sentinel of Redis.
 
+#[cfg(feature = "server")]
 pub use crate::types::hidden::subscriptions::SWITCH_CHANNEL;
 
 /// The name under which clients ask for the cluster, unless `--sentinel-name` gives another.

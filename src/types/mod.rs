@@ -40,11 +40,14 @@ use std::sync::LazyLock;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-pub use base::data::{Budget, Content, Context, Object, Slot};
+pub use base::data::Content;
+#[cfg(feature = "server")]
+pub use base::data::{Budget, Context, Object, Slot};
 pub use base::definition::{Definition, Script};
 pub(crate) use base::facts::commands;
 pub use base::facts::{Facts, Flags, Route};
 pub use base::words::{Span, Spans, Words};
+#[cfg(feature = "server")]
 pub(crate) use blocking::Pinned;
 pub use blocking::Unblock;
 pub use call::Call;

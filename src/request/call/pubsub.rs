@@ -1,9 +1,11 @@
 //! The requests by which a connection subscribes to channels, and unsubscribes from them.
 
 use crate::request::{Command, Request};
+#[cfg(feature = "server")]
+pub(crate) use crate::types::hidden::subscriptions::runs;
 use crate::types::hidden::subscriptions::{self, changes_in, is_change};
 pub use crate::types::hidden::subscriptions::{Changes, Topic, TopicKind};
-pub(crate) use crate::types::hidden::subscriptions::{Owner, is_replicated, runs};
+pub(crate) use crate::types::hidden::subscriptions::{Owner, is_replicated};
 
 impl Owner {
     /// The request that puts changes into the log.
