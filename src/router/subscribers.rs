@@ -218,6 +218,11 @@ impl Subscribers {
     /// Makes a request take effect here, and replies. After an error, it adds no subscription.
     fn finish(&mut self, pending: Pending, reply: Reply) {
         self.release_leaving(&pending);
+        self.apply(pending, reply);
+    }
+
+    /// The rest of [`Self::finish`], once the messages on the removed topics are sent.
+    fn apply(&mut self, pending: Pending, reply: Reply) {
         let Pending { ticket, changes, is_collecting, .. } = pending;
         let connection = ticket.connection;
         let topics = self.topics.entry(connection).or_default();
@@ -270,7 +275,7 @@ impl Subscribers {
         let Ticket { connection, number } = pending.ticket;
         let (to, confirms) = ([connection].into(), Some(number));
         self.pushes.push(SharedPush { to, confirms, ..SharedPush::default() });
-        self.finish(pending, Reply::Done);
+        self.apply(pending, Reply::Done);
     }
 
     /// Ends a request whose event will not come, or whose outcome is unknown if there is no error.

@@ -36,19 +36,26 @@ pub struct Waiter {
     pub was_busy: bool,
 }
 
+/// Moves a waiter in a schedule. `own` is the waiter's copy of its time there.
+fn reschedule(
+    schedule: &mut BTreeSet<(Time, Place)>,
+    place: Place,
+    own: &mut Option<Time>,
+    at: Option<Time>,
+) {
+    if let Some(old) = std::mem::replace(own, at) {
+        schedule.remove(&(old, place));
+    }
+    schedule.extend(at.map(|at| (at, place)));
+}
+
 impl Waiter {
     pub fn set_timer(&mut self, timers: &mut BTreeSet<(Time, Place)>, at: Option<Time>) {
-        if let Some(old) = std::mem::replace(&mut self.timer, at) {
-            timers.remove(&(old, self.place));
-        }
-        timers.extend(at.map(|at| (at, self.place)));
+        reschedule(timers, self.place, &mut self.timer, at);
     }
 
     pub fn set_look(&mut self, looks: &mut BTreeSet<(Time, Place)>, at: Option<Time>) {
-        if let Some(old) = std::mem::replace(&mut self.looks_at, at) {
-            looks.remove(&(old, self.place));
-        }
-        looks.extend(at.map(|at| (at, self.place)));
+        reschedule(looks, self.place, &mut self.looks_at, at);
     }
 
     /// Makes it attempt in this turn, unless it is about to anyway.

@@ -352,7 +352,7 @@ impl Waiters {
         }
         for _ in 0..STEPS_PER_TURN {
             let Some(&(_, Place { connection, .. })) =
-                self.timers.first().filter(|it| it.0 <= self.now)
+                self.timers.first().filter(|(at, _)| *at <= self.now)
             else {
                 break;
             };

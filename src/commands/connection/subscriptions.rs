@@ -59,7 +59,10 @@ fn change(call: &mut Invocation<'_>, kind: TopicKind, is_on: bool) -> PlanResult
     }
     let State { subscriptions, subscription_counts: counts, dialect, .. } = &mut *call.state;
     let names: Vec<Bytes> = match call.words.len() {
-        1 => subscriptions.iter().filter(|it| it.0 == kind).map(|it| it.1.clone()).collect(),
+        1 => {
+            let of_kind = subscriptions.iter().filter(|(other, _)| *other == kind);
+            of_kind.map(|(_, name)| name.clone()).collect()
+        }
         count => (1..count).map(|i| Bytes::copy_from_slice(&call.words[i])).collect(),
     };
     if is_on {

@@ -147,8 +147,10 @@ impl Owner {
     /// The call that makes these changes.
     pub fn call(self, changes: &Changes) -> Call {
         let owner = self.encoded();
-        let marks: Vec<_> = changes.iter().map(|(it, &is_on)| [it.0 as u8, is_on.into()]).collect();
-        let topics = marks.iter().zip(changes.keys()).flat_map(|(mark, it)| [&mark[..], &it.1[..]]);
+        let marks: Vec<_> =
+            changes.iter().map(|((kind, _), &is_on)| [*kind as u8, is_on.into()]).collect();
+        let topics =
+            marks.iter().zip(changes.keys()).flat_map(|(mark, (_, name))| [&mark[..], &name[..]]);
         Call::internal([&b"_subscriptions"[..], &owner].into_iter().chain(topics))
     }
 }
@@ -216,7 +218,7 @@ fn change(words: &Words, data: &mut Data) -> Outcome {
     data.spend(2 * words.len())?;
     let rows = data.get(KEY, Kind::Set)?;
     let mut patterns = rows.section(PATTERNS).len();
-    for (kind, name, _) in topics(words).filter(|it| it.2) {
+    for (kind, name, _) in topics(words).filter(|&(_, _, is_on)| is_on) {
         patterns += usize::from(kind == TopicKind::Pattern && rows.get(kind.row(name)).is_none());
         if patterns > MAX_PATTERNS {
             return Err(format!("ERR a cluster has at most {MAX_PATTERNS} patterns").into());
