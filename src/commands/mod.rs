@@ -59,6 +59,7 @@ mod unknown;
 #[cfg(feature = "server")]
 pub(crate) use connection::clients::client_line;
 pub use session::{Action, Input, Session};
+pub use unknown::advice_for_command;
 
 use crate::request::Declaration;
 use crate::types::Facts;

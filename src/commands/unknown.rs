@@ -5,7 +5,7 @@ use crate::types::Words;
 
 /// The commands and subcommands that only Redis has, without those of modules, and the advice for
 /// a client that sends one.
-const MISSING_COMMANDS: [(&str, &str); 13] = [
+const MISSING_COMMANDS: [(&str, &str); 17] = [
     (
         "sync psync replconf",
         "raftcache has no replicas of Redis: `cachecli export` writes an RDB file, and `cachecli \
@@ -37,6 +37,13 @@ const MISSING_COMMANDS: [(&str, &str); 13] = [
     ("module|load module|loadex module|unload", NO_MODULES),
     ("latency|graph", "use LATENCY HISTORY"),
     ("script|debug", "use redis.log in the script, with CONFIG SET loglevel debug"),
+    ("debug|object", "use OBJECT ENCODING and MEMORY USAGE"),
+    ("debug|reload debug|loadaof debug|restart", "restart the node; it keeps its data"),
+    ("xnack", "use XCLAIM with IDLE to hand an entry to another consumer"),
+    (
+        "vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrem vsetattr vsim",
+        NO_MODULES,
+    ),
     ("pfdebug pfselftest", "it tests the internals of Redis; use PFCOUNT to see a count"),
 ];
 
@@ -46,6 +53,16 @@ const NO_MODULES: &str = "raftcache has no modules: use its own types, or FUNCTI
 fn advice_for(name: &str) -> Option<&'static str> {
     let has_name = |names: &str| names.split(' ').any(|known| known == name);
     MISSING_COMMANDS.iter().find(|(names, _)| has_name(names)).map(|(_, advice)| *advice)
+}
+
+/// Returns the advice for a command that only Redis or one of its modules has.
+pub fn advice_for_command(word: &[u8]) -> Option<&'static str> {
+    let name = str::from_utf8(word).ok()?.to_ascii_lowercase();
+    // Modules name their commands like JSON.SET.
+    let is_of_module = name.split_once('.').is_some_and(|(module, command)| {
+        [module, command].iter().all(|part| part.starts_with(char::is_alphabetic))
+    });
+    if is_of_module { Some(NO_MODULES) } else { advice_for(&name) }
 }
 
 /// Whether only Redis has this command, or the command that this subcommand belongs to.
@@ -84,9 +101,5 @@ pub fn unknown_command(words: &Words) -> CommandError {
     }
     let name = shown(&words[0], SHOWN_BYTES);
     let error = format!("ERR unknown command '{name}', with args beginning with: {arguments}");
-    // Modules name their commands like JSON.SET.
-    let is_of_module = name.split_once('.').is_some_and(|(module, command)| {
-        [module, command].iter().all(|part| part.starts_with(char::is_alphabetic))
-    });
-    with_advice(error, if is_of_module { Some(NO_MODULES) } else { advice_for(&words.name()) })
+    with_advice(error, advice_for_command(&words[0][..words[0].len().min(SHOWN_BYTES)]))
 }

@@ -12,6 +12,7 @@ use super::node_context::NodeContext;
 use super::resp::check_limits;
 use super::{Decoded, Limits};
 use crate::acl::Calls;
+pub use crate::commands::advice_for_command;
 pub use crate::commands::effect::Effect;
 use crate::commands::effect::facts_of_words;
 pub(crate) use crate::commands::effect::wait_of;

@@ -547,6 +547,13 @@ fn share(text: &str) -> Result<f64, String> {
 /// Adds a tip to some errors. Most arguments too many come from values with spaces, or are written
 /// as Redis' commands have them.
 pub fn with_tip(mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+        && let Some(advice) = raftcache::protocol::calls::advice_for_command(name.as_bytes())
+    {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![advice.into()]));
+        return error;
+    }
     let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };

@@ -129,7 +129,9 @@ impl Route {
             }
             ["v1", "commands", name, ..] => {
                 if find_declaration(name.as_bytes()).is_none() {
-                    return Err(Response::error(404, "no such command; see GET /v1/commands"));
+                    let advice = crate::commands::advice_for_command(name.as_bytes());
+                    let advice = advice.unwrap_or("see GET /v1/commands");
+                    return Err(Response::error(404, &format!("no such command; {advice}")));
                 }
                 allow("POST")?;
                 reject_options(head, "")?;
