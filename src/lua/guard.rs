@@ -28,7 +28,7 @@ const TOO_LARGE: &str = "ERR the script needs a string or a table over 16 MiB, a
 const SMALL_BYTES: usize = 256;
 
 /// An instruction is slow only on a large string or table. So the instructions between two hooks,
-/// times the bytes of all large blocks, are at most `INTERVAL_BYTES`.
+/// times the bytes of the largest block, are at most `INTERVAL_BYTES`.
 const LARGE_BYTES: usize = 64 << 10;
 const INTERVAL_BYTES: usize = 4 << 20;
 const MAX_INTERVAL: usize = 100;
@@ -48,7 +48,9 @@ pub struct Guard {
     pub error_line: Cell<Option<c_int>>,
     pub logged_lines: Cell<usize>,
     pub used_bytes: Cell<usize>,
+    /// The size of all large blocks, and an upper bound for that of the largest.
     large_bytes: Cell<usize>,
+    largest_bytes: Cell<usize>,
     /// Beyond this memory, the hook collects all garbage. Lua's own collector falls behind if the
     /// garbage consists of large strings.
     collect_at_bytes: Cell<usize>,
@@ -82,6 +84,7 @@ impl Guarded {
                 logged_lines: 0.into(),
                 used_bytes: lua.used_memory().into(),
                 large_bytes: 0.into(),
+                largest_bytes: 0.into(),
                 collect_at_bytes: (MAX_MEMORY_BYTES / 2).into(),
                 steps: 0.into(),
                 ticks_for_memory: true.into(),
@@ -174,7 +177,7 @@ impl Guard {
     }
 
     fn interval(&self) -> c_int {
-        (INTERVAL_BYTES / self.large_bytes.get().max(1)).clamp(1, MAX_INTERVAL) as c_int
+        (INTERVAL_BYTES / self.largest_bytes.get().max(1)).clamp(1, MAX_INTERVAL) as c_int
     }
 }
 
@@ -236,6 +239,7 @@ unsafe extern "C" fn allocate(
         if old.max(new) >= LARGE_BYTES {
             let large = |bytes| if bytes >= LARGE_BYTES { bytes } else { 0 };
             guard.large_bytes.update(|bytes| bytes + large(new) - large(old));
+            guard.largest_bytes.update(|bytes| bytes.max(new).min(guard.large_bytes.get()));
             if guard.interval() < ffi::lua_gethookcount(guard.main) {
                 set_interval(guard.main, guard.interval());
             }

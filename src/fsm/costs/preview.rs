@@ -30,7 +30,7 @@ use crate::fsm::execution::job::{Job, LongCall};
 use crate::fsm::execution::view::{Use, Uses, View};
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::{Answer, Batch, Command, Condition, Key, MAX_PARTS, Reply};
+use crate::request::{Answer, Batch, Command, Condition, Expected, Key, MAX_PARTS, Reply};
 use crate::types::base::key::HIDDEN;
 
 /// The preview starts anew after this many entries. Otherwise it would come to hold a second copy
@@ -270,6 +270,11 @@ impl Preview {
     fn open_for_script(&mut self, fsm: &Fsm, batch: &Batch) {
         self.new_keys = 0;
         let only_deletes = batch.commands.iter().all(|it| matches!(it, Command::Delete(_)));
+        let deleted = batch.commands.iter().filter_map(|command| match command {
+            Command::Delete(key) => Some((key.db, &*key.name)),
+            _ => None,
+        });
+        fsm.store.prefetch(&Expected::new(deleted));
         each_key(batch, |key| {
             let is_new = !self.keys.contains_key(key);
             // A cleanup names many keys that don't exist. Deleting them can't change anything.
