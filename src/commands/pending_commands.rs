@@ -3,8 +3,6 @@
 //! All commands are in one buffer, so adding one costs a copy and no allocation. Keeping slices of
 //! the words instead would keep whole input buffers in memory.
 
-use bytes::BufMut;
-
 use crate::types::{Facts, Words};
 
 /// The maximum number of words that SLOWLOG shows, and of bytes per word, as in Redis.
@@ -37,7 +35,9 @@ impl PendingCommands {
         let before = self.bytes.len();
         let public = command.shown_words.map_or(words.len(), |shown_words| shown_words(words));
         let fitting = if words.len() > MAX_WORDS { MAX_WORDS - 1 } else { words.len() };
-        (0..public.min(fitting)).for_each(|i| self.push_word(&words[i]));
+        for i in 0..public.min(fitting) {
+            self.push_word(&words[i]);
+        }
         if public < words.len() {
             self.push_word(b"(redacted)");
         } else if fitting < words.len() {
@@ -65,8 +65,8 @@ impl PendingCommands {
     fn push_word(&mut self, word: &[u8]) {
         let (start, rest) = word.split_at(word.len().min(MAX_WORD_BYTES));
         let [a, b, c, d] = u32::try_from(rest.len()).unwrap_or(u32::MAX).to_le_bytes();
-        self.bytes.put_slice(&[a, b, c, d, start.len() as u8]);
-        self.bytes.put_slice(start);
+        self.bytes.extend_from_slice(&[a, b, c, d, start.len() as u8]);
+        self.bytes.extend_from_slice(start);
     }
 
     /// Returns the oldest command, of this size, in the form that [`shown_words`] reads.

@@ -183,6 +183,7 @@ impl Invocation<'_> {
     }
 
     /// Returns word `i` as a key of the selected database.
+    #[inline(always)]
     pub fn key(&self, i: usize) -> Key {
         Key { db: self.state.settings.db, name: self.bytes(i) }
     }

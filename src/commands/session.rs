@@ -103,7 +103,7 @@ impl Session {
 
     /// Executes a command that needs no request, or returns its request. Returns `None` if the
     /// command has to wait, as for its verdict. The session then holds it.
-    #[inline]
+    #[inline(always)]
     pub fn begin(&mut self, input: Input, node: &mut dyn NodeContext) -> Option<Action> {
         let action = self.try_command(&input, node);
         if action.is_none() {
@@ -261,7 +261,7 @@ impl Session {
 
     /// Appends the reply to the oldest command, given the reply to its request. A command such as
     /// KEYS may return its next request instead.
-    #[inline]
+    #[inline(always)]
     pub fn finish(
         &mut self,
         reply: &Reply,

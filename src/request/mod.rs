@@ -362,7 +362,10 @@ impl Reply {
         // An encoded status or list of members has a few kilobytes.
         const OTHERS: usize = 4 << 10;
         match self {
-            Self::Answers(answers) => answers.iter().map(Answer::size_bytes).sum(),
+            Self::Answers(answers) => match &answers[..] {
+                [only] => only.size_bytes(),
+                all => all.iter().map(Answer::size_bytes).sum(),
+            },
             Self::Pong | Self::Done | Self::GuardFailed | Self::SessionOpened { .. } => 0,
             Self::Error(_, reason) => reason.len(),
             Self::Backup(chunk) => chunk.bytes.len(),
