@@ -92,11 +92,12 @@ fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     let is_fixed = |keys: &&KeySpec| {
         matches!(keys.extent, Extent::Fixed(_) | Extent::Rest { .. } | Extent::AllButLast)
     };
-    let moves = !spec.keys.iter().all(|keys| is_fixed(&keys));
+    let key_specs = if spec.keys.is_empty() { spec.shard_channels.as_slice() } else { spec.keys };
+    let moves = !key_specs.iter().all(|keys| is_fixed(&keys));
     let (first, last, step) =
-        match spec.keys.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
-            Some((at, Extent::Fixed(count))) => (spec.keys[0].first, (at + count) as i64 - 1, 1),
-            Some((_, Extent::Rest { step })) => (spec.keys[0].first, -1, step),
+        match key_specs.iter().rfind(is_fixed).map(|keys| (keys.first, keys.extent)) {
+            Some((at, Extent::Fixed(count))) => (key_specs[0].first, (at + count) as i64 - 1, 1),
+            Some((_, Extent::Rest { step })) => (key_specs[0].first, -1, step),
             Some((at, Extent::AllButLast)) => (at, -2, 1),
             _ => (0, 0, 0),
         };
@@ -109,8 +110,8 @@ fn write_info(spec: Option<&Spec>, out: &mut Writer<'_>) {
     write_flags(Category::ALL.iter().filter_map(|&(category, name)| flag(category, name)), out);
     // There are no tips, which are meant for clients of Redis Cluster.
     out.array(0);
-    out.array(spec.keys.len());
-    spec.keys.iter().for_each(|keys| write_key_spec(keys, out));
+    out.array(key_specs.len());
+    key_specs.iter().for_each(|keys| write_key_spec(keys, out));
     out.array(spec.subcommands.len());
     spec.subcommands.iter().for_each(|spec| write_info(Some(spec), out));
 }

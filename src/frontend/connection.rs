@@ -387,6 +387,7 @@ impl Connection {
             return;
         }
         cx.common.info.evicted_clients += 1;
+        cx.common.info.slow_readers += 1;
         self.has_ended = true;
     }
 

@@ -177,13 +177,23 @@ impl NodeContext for Context<'_> {
             evicted: counts.evicted.saturating_sub(common.counts_at_reset.evicted),
             subscribers: counts.subscribers,
             expired: counts.expired.saturating_sub(common.counts_at_reset.expired),
+            expired_members: counts
+                .expired_members
+                .saturating_sub(common.counts_at_reset.expired_members),
+            expiring_collections: counts.expiring_collections,
         }
     }
 
     fn client_counts(&mut self) -> ClientCounts {
         let Counts { waiters: blocked_clients, blocking_keys, .. } = self.host.counts();
         let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
-        self.visit_all(|common| counts.add(&common.client_counts()));
+        self.visit_all(|common| {
+            counts.add(&common.client_counts());
+            for client in common.clients.values() {
+                counts.watching_clients += u64::from(client.description.watched > 0);
+                counts.watched_keys += client.description.watched as u64;
+            }
+        });
         counts
     }
 

@@ -192,6 +192,7 @@ impl Fsm {
     pub fn apply_non_command(&mut self, index: u64) {
         assert_eq!(index, self.applied + 1, "entries are applied in order, without gaps");
         (self.applied, self.last_work_bytes, self.last_expired_count) = (index, 0, 0);
+        self.last_expired_members = 0;
     }
 
     /// Applies the entry that sets the cluster format and, in a new cluster, its secret. Panics if
@@ -239,6 +240,7 @@ impl Fsm {
         self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
         let version = self.version_at(self.applied + 1);
         let members = self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY);
+        self.last_expired_members = members;
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {
             self.store.events.emit(|| Event::Writer(writer));

@@ -71,6 +71,7 @@ pub struct Fsm {
     pub(super) unfinished: Option<Unfinished>,
     pub(super) last_work_bytes: usize,
     pub(super) last_expired_count: usize,
+    pub(super) last_expired_members: usize,
 }
 
 impl Fsm {
@@ -90,6 +91,7 @@ impl Fsm {
             unfinished: None,
             last_work_bytes: 0,
             last_expired_count: 0,
+            last_expired_members: 0,
         }
     }
 
@@ -113,6 +115,16 @@ impl Fsm {
     /// The number of expired keys that the last entry removed.
     pub fn last_expired_count(&self) -> usize {
         self.last_expired_count
+    }
+
+    /// The number of expired members of collections that the last entry removed.
+    pub(crate) fn last_expired_members(&self) -> usize {
+        self.last_expired_members
+    }
+
+    /// For each database, the number of collections that have a member with a deadline.
+    pub(crate) fn expiring_collections(&self) -> [u64; crate::request::DATABASES as usize] {
+        std::array::from_fn(|db| self.store.count_expiring_collections(db as u8))
     }
 
     /// Loads keys that will be used next into the processor's caches; see [`Expected`].

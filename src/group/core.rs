@@ -53,6 +53,10 @@ pub struct Counts {
     pub peak_memory_bytes: u64,
     /// Number of expired keys that it has deleted.
     pub expired: u64,
+    /// Number of expired fields of hashes that it has deleted.
+    pub expired_members: u64,
+    /// For each database, the number of hashes that have a field with a deadline.
+    pub expiring_collections: [u64; crate::request::DATABASES as usize],
     /// Number of keys that were evicted by its choice, to free memory.
     pub evicted: u64,
     /// Number of requests that it has forwarded to a leader.

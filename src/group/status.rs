@@ -160,6 +160,7 @@ impl Group {
             serves: self.serves(),
             loads_snapshot: self.core.raft.is_loading(),
             notified: self.core.fsm.notified_classes(),
+            expiring_collections: self.core.fsm.expiring_collections(),
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
             shards: self.core.fsm.standing().map_or(0, |it| it.map.shards.len()),
@@ -298,6 +299,7 @@ impl Group {
         warnings.extend(self.memory.warnings(&self.core));
         warnings.extend(self.passwords.warning(&self.core));
         warnings.extend(key_rotation::warning(&self.core));
+        warnings.extend(self.core.fsm.notified_classes().warning());
         warnings
     }
 

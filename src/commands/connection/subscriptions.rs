@@ -13,6 +13,7 @@ use crate::commands::reply::writer::Writer;
 use crate::commands::state::State;
 use crate::request::Reply;
 use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
+use crate::request::declaration::Access;
 use crate::request::syntax::CommandError;
 use crate::types::{Flags, commands};
 
@@ -30,7 +31,8 @@ commands! {
         |call| change(call, TopicKind::Pattern, false);
     /// Subscribes to shard channels.
     "SSUBSCRIBE shardchannel [shardchannel ...]"
-    "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "ssubscribe" -2 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
+        shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
         |call| change(call, TopicKind::Shard, true);
     /// Subscribes to channels.
     "SUBSCRIBE channel [channel ...]"
@@ -38,7 +40,8 @@ commands! {
         |call| change(call, TopicKind::Channel, true);
     /// Unsubscribes from some shard channels, or from all.
     "SUNSUBSCRIBE [shardchannel ...]"
-    "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub] =>
+    "sunsubscribe" -1 [LOCAL AT_EXEC NO_SCRIPT NEEDS_RESP SUBSCRIBES] [PubSub],
+        shard_channels: Some(Access::CHANNEL.rest(1, 1)) =>
         |call| change(call, TopicKind::Shard, false);
     /// Unsubscribes from some channels, or from all.
     "UNSUBSCRIBE [channel ...]"

@@ -23,7 +23,7 @@ use crate::request::notification::Classes;
 use crate::request::security::{PasswordHash, Security};
 use crate::request::sentinel::Directory;
 use crate::request::tracking::{Note, Tracked};
-use crate::request::{Availability, Health, MemoryLimit, Status};
+use crate::request::{Availability, DATABASES, Health, MemoryLimit, Status};
 use crate::types::Unblock;
 
 /// The maximum number of connections of a node that have sent MONITOR.
@@ -66,6 +66,10 @@ pub struct NodeInfo {
     pub evicted: u64,
     /// Number of expired keys that were removed.
     pub expired: u64,
+    /// Number of expired fields of hashes that were removed.
+    pub expired_members: u64,
+    /// For each database, the number of hashes that have a field with a deadline.
+    pub expiring_collections: [u64; DATABASES as usize],
     /// The counts about the subscribers of this node.
     pub subscribers: SubscriberCounts,
 }
@@ -80,12 +84,18 @@ pub struct ClientCounts {
     pub blocked_clients: u64,
     /// Number of keys on which clients are blocked.
     pub blocking_keys: u64,
+    /// Number of connected clients that watch keys.
+    pub watching_clients: u64,
+    /// Number of these keys. A key counts once for each client that watches it.
+    pub watched_keys: u64,
     /// Number of connections accepted since the start or the last reset.
     pub connections: u64,
     /// Number of connections that were refused, because there were too many.
     pub refused_connections: u64,
     /// Number of connections that were closed, because their buffers took too much memory.
     pub evicted_clients: u64,
+    /// Number of those among them that had too many unread replies or messages.
+    pub slow_readers: u64,
     /// Number of requests received since the start or the last reset.
     pub requests: u64,
     /// Number of requests in the last second.
@@ -108,6 +118,9 @@ impl ClientCounts {
         self.connections += other.connections;
         self.refused_connections += other.refused_connections;
         self.evicted_clients += other.evicted_clients;
+        self.slow_readers += other.slow_readers;
+        self.watching_clients += other.watching_clients;
+        self.watched_keys += other.watched_keys;
         self.requests += other.requests;
         self.requests_per_s += other.requests_per_s;
         self.received_bytes += other.received_bytes;

@@ -163,6 +163,8 @@ fn clients(Facts { node, counts, .. }: &Facts<'_>, text: &mut String) {
         ("maxclients", &node.clients_limit),
         ("tracking_clients", &node.tracked.clients),
         ("pubsub_clients", &node.subscribers.clients),
+        ("watching_clients", &counts.watching_clients),
+        ("total_watched_keys", &counts.watched_keys),
         ("total_blocking_keys", &counts.blocking_keys),
         ("blocked_clients", &counts.blocked_clients),
     ];
@@ -221,8 +223,10 @@ fn stats(Facts { node, counts, errors, .. }: &Facts<'_>, text: &mut String) {
         ("keyspace_hits", &counts.hits),
         ("keyspace_misses", &counts.misses),
         ("expired_keys", &node.expired),
+        ("expired_subkeys", &node.expired_members),
         ("evicted_keys", &node.evicted),
         ("evicted_clients", &counts.evicted_clients),
+        ("client_output_buffer_limit_disconnections", &counts.slow_readers),
         ("tracking_total_keys", &node.tracked.keys),
         ("tracking_total_items", &node.tracked.items),
         ("tracking_total_prefixes", &node.tracked.prefixes),
@@ -300,7 +304,11 @@ fn keyspace(facts: &Facts<'_>, text: &mut String) {
     for (db, pair) in facts.key_counts.chunks_exact(2).enumerate() {
         let (keys, expiring) = (integer(&pair[0]), integer(&pair[1]));
         if keys > 0 {
-            let _ = write!(text, "db{db}:keys={keys},expires={expiring},avg_ttl=0\r\n");
+            let hashes = facts.node.expiring_collections[db];
+            let _ = write!(
+                text,
+                "db{db}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={hashes}\r\n"
+            );
         }
     }
 }

@@ -76,6 +76,7 @@ impl Applier {
             core.applied = entry.id;
             core.early_users.take_if(|early| early.are_outdated(&core.raft));
             core.counts.expired += core.fsm.last_expired_count() as u64;
+            core.counts.expired_members += core.fsm.last_expired_members() as u64;
             core.evictions.on_applied(entry.id, &reply);
             if let Payload::Membership(membership) = &entry.payload {
                 agreement.note_membership(membership);

@@ -223,6 +223,8 @@ impl Access {
     pub const DELETE_IF: Self = Self(&["RW", "delete"]);
     /// Changes a value and deletes parts of it, without revealing it.
     pub(crate) const UPDATE_AND_DELETE: Self = Self(&["RW", "update", "delete"]);
+    /// Names a shard channel, which has a slot like a key.
+    pub(crate) const CHANNEL: Self = Self(&["not_key"]);
 
     /// Whether the command reveals the key's content.
     pub fn reads(self) -> bool {

@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use super::declaration::Declaration;
+use super::declaration::{Declaration, KeySpec};
 use super::words::Words;
 use crate::format::Format;
 
@@ -125,6 +125,8 @@ pub struct Facts {
     /// The first cluster format that has the command. A cluster in an earlier one refuses it.
     pub since: Format,
     pub route: Route,
+    /// The positions of its shard channels, by which clients of Redis Cluster choose a shard.
+    pub shard_channels: Option<KeySpec>,
     /// The number of words that SLOWLOG and MONITOR may show, if the others can be passwords.
     pub shown_words: Option<fn(&Words) -> usize>,
 }
@@ -138,7 +140,16 @@ impl Facts {
         since: Format,
     ) -> Self {
         let (flags, route) = (Flags::empty(), Route::ByKeys);
-        Self { declaration, syntax, group, flags, since, route, shown_words: None }
+        Self {
+            declaration,
+            syntax,
+            group,
+            flags,
+            since,
+            route,
+            shard_channels: None,
+            shown_words: None,
+        }
     }
 
     /// Whether the command has any of these flags.

@@ -20,6 +20,10 @@ const LETTERS: &str = "g$lshzxetdanocKEmSTIV";
 /// The letters that `A` stands for.
 const ALL: &str = "g$lshzxetda";
 
+/// The letters of events that nodes never send: reads that miss, and changes of single fields.
+#[cfg(feature = "server")]
+const NEVER_SENT: &str = "mSTIV";
+
 /// A value of the setting, with one bit for each letter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Classes(u32);
@@ -38,6 +42,19 @@ impl Classes {
     #[inline]
     pub fn are_wanted(self, events: &Events) -> bool {
         self.0 != 0 && events.0.is_some()
+    }
+
+    /// Returns a warning if a subscriber would wait for events that never come.
+    #[cfg(feature = "server")]
+    pub(crate) fn warning(self) -> Option<String> {
+        let letters: String = NEVER_SENT.chars().filter(|&letter| self.has(letter)).collect();
+        if letters.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "{SETTING} has the letters {letters}, whose events are never sent: subscribe to the \
+             events of whole keys instead"
+        ))
     }
 
     fn has(self, letter: char) -> bool {

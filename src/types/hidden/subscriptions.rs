@@ -19,6 +19,7 @@ use crate::collection::{Kind, Name, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_structs};
 use crate::types::Call;
 use crate::types::base::data::{Content, Data, Object, Outcome};
+use crate::types::base::declaration::Access;
 use crate::types::base::definition::Code::{Change, Query};
 use crate::types::base::definition::{ALL_ROWS, Definition};
 use crate::types::base::event::Event;
@@ -60,7 +61,7 @@ commands! {
         Query(|words, data| numsub(words, data, TopicKind::Shard)), hidden: KEYS;
     /// Sends a message to the subscribers of a shard channel, on all nodes.
     "SPUBLISH shardchannel message"
-    "spublish" 3 [PUBLISHES] [PubSub Fast] =>
+    "spublish" 3 [PUBLISHES] [PubSub Fast], shard_channels: Some(Access::CHANNEL.at(1)) =>
         Change(|words, data| publish(words, data, TopicKind::Shard)), hidden: &[KEYS[0], OUTBOX],
         visits: ALL_ROWS;
     /// Adds and removes subscriptions of a connection.

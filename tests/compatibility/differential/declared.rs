@@ -34,9 +34,8 @@ fn declarations_are_those_of_redis() {
         let name = &info[0].text()[1..];
         let reply = theirs.ask(&["COMMAND", "INFO", name]);
         // In Redis, DEBUG is one command. Here its subcommands have the categories.
-        // For its cluster, Redis declares shard channels like keys.
         if let [Reply::Many(_, expected)] = elements(&reply)
-            && !["debug", "spublish", "ssubscribe", "sunsubscribe"].contains(&name)
+            && name != "debug"
         {
             let (ours, theirs) = (facts(info), facts(expected));
             if ours != theirs {

@@ -1,9 +1,11 @@
 //! What a node says to an operator who tries a command or a setting of Redis.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::process::Command;
 
 use super::operators::ask;
-use crate::support::processes::Cluster;
+use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::{Reply, RespClient};
 
 fn help_of(program: &str) -> String {
@@ -30,6 +32,49 @@ fn a_command_that_is_missing_on_purpose_says_what_to_use() {
         assert!(reply.starts_with(start) && reply.contains(advice), "{reply}");
     }
     assert_eq!(ask(operator, "1.5"), "-ERR unknown command '1.5', with args beginning with: ");
+}
+
+#[test]
+fn http_and_cachecli_give_the_same_advice() {
+    let cluster = Cluster::one(&[]);
+    let address = &cluster.nodes[0].address;
+    let mut socket = TcpStream::connect(address).unwrap();
+    socket.write_all(b"POST /v1/commands/sync HTTP/1.0\r\nContent-Length: 0\r\n\r\n").unwrap();
+    let response = std::io::read_to_string(socket).unwrap();
+    assert!(response.contains(" 404 ") && response.contains("`cachecli export`"), "{response}");
+    let mut tool = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    let output = tool.args(["--addr", address, "REPLICAOF", "no", "one"]).output().unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(2) && error.contains("--join"), "{error}");
+}
+
+#[test]
+fn a_class_of_notifications_that_sends_nothing_is_a_warning() {
+    let cluster = Cluster::one(&[]);
+    let (node, operator) = (&cluster.nodes[0], &mut RespClient::to(&cluster.nodes[0].address));
+    assert_eq!(ask(operator, "CONFIG SET notify-keyspace-events KEAmS"), "+OK");
+    node.wait_warning("notify-keyspace-events has the letters mS");
+    assert_eq!(ask(operator, "CONFIG SET notify-keyspace-events KEA"), "+OK");
+    assert_eq!(node.user().status().unwrap().warnings, [""; 0]);
+}
+
+#[test]
+fn info_counts_watched_keys_and_fields_that_expire() {
+    let cluster = Cluster::one(&[]);
+    let operator = &mut RespClient::to(&cluster.nodes[0].address);
+    for command in ["SELECT 3", "WATCH a b", "HSET h f 1 g 2", "HEXPIRE h 1000 FIELDS 1 f"] {
+        ask(operator, command);
+    }
+    let info = ask(operator, "INFO");
+    for field in ["watching_clients:1", "total_watched_keys:2", "avg_ttl=0,subexpiry=1"] {
+        assert!(info.contains(field), "{field}: {info}");
+    }
+    ask(operator, "HPEXPIRE h 1 FIELDS 1 f");
+    eventually("the removal of the field", || {
+        let info = ask(operator, "INFO");
+        let is_counted = info.contains("expired_subkeys:1") && info.contains("subexpiry=0");
+        if is_counted { Ok(()) } else { Err(info) }
+    });
 }
 
 #[test]

@@ -386,7 +386,7 @@ fn commands_about_the_node_work_in_a_transaction() {
     assert_eq!(replies[..3], ["+OK", "+OK", "*[$slowlog-max-len $7]"]);
     assert!(replies[3].starts_with("-ERR CONFIG SET failed"), "{replies:?}");
     assert!(replies[4].starts_with("*[$1"), "{replies:?}");
-    assert_eq!(replies[5], "$# Keyspace\\r\\ndb0:keys=1,expires=0,avg_ttl=0\\r\\n");
+    assert_eq!(replies[5], "$# Keyspace\\r\\ndb0:keys=1,expires=0,avg_ttl=0,subexpiry=0\\r\\n");
     assert!(replies[6].starts_with("*[$master "), "{replies:?}");
     assert_eq!(replies[7..], ["+OK", "$v"]);
     assert!(ask(&mut client, "CLIENT INFO").contains("lib-name=some"));

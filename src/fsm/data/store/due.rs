@@ -16,7 +16,12 @@ impl Store {
         self.databases.iter().flatten().map(|database| database.expiry.count_due(now_ms)).sum()
     }
 
-    /// About the same for the members of collections. Only the first few collections are looked at.
+    /// The number of collections in a database that have a member with a deadline.
+    pub(in crate::fsm) fn count_expiring_collections(&self, db: u8) -> u64 {
+        self.database(db).map_or(0, |database| database.member_expiry.count() as u64)
+    }
+
+    /// Like [`Self::count_due_keys`] for the members of collections. It looks only at the first few.
     pub(in crate::fsm) fn estimate_due_members(&self, now_ms: u64) -> usize {
         let estimate = |database: &Database| {
             let collections = database.member_expiry.count_due(now_ms);
