@@ -36,6 +36,7 @@ pub use subscription::Subscription;
 
 use crate::protocol::Limits;
 use crate::request::security::Password;
+use crate::request::shards::UNREACHABLE;
 use crate::request::{ErrorKind, Failure, Reply, Request, SessionStamp};
 pub use crate::tls::{TlsError, Trust};
 
@@ -236,7 +237,13 @@ impl Client {
     async fn stamp(&mut self, calls: &mut [PendingCall]) -> Result<(), Error> {
         for call in unsettled(calls) {
             if self.needs_stamp(call) {
-                call.set_stamp(Some(self.next_stamp().await?));
+                match self.next_stamp().await {
+                    Ok(stamp) => call.set_stamp(Some(stamp)),
+                    // Only the first shard opens sessions, and the write's own shard may work. Without
+                    // a stamp, the write is sent only once.
+                    Err(Error::Refused(_, reason)) if reason == UNREACHABLE => {}
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

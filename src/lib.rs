@@ -39,7 +39,7 @@
 //! | [`fsm`] | the data: applies commands, expires keys, counts memory, makes snapshots | `request` `encoding` |
 //! | [`wal`] | the files: the write-ahead log, called the journal, and snapshots | `raft` `encoding` |
 //! | [`group`] | what the cluster decides: `raft`, `fsm`, log time, snapshots, admission and eviction | `raft` `fsm` `lua` `request` `encoding` |
-//! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `encoding` |
+//! | `shards` | several clusters as one: routing by slot, tunnels, and the coordinator of moves | `group` `fsm` `raft` `commands` `request` `collection` `encoding` |
 //! | [`router`] | what a client hears, and when: queued and forwarded requests, deadlines | `shards` `group` `raft` `request` |
 //! | [`protocol`] | a codec for each protocol of clients, and one for messages between nodes | `commands` `request` `encoding`; `peer` also `raft` `group` |
 //! | [`storage`] | the work of the disk threads: writes the journal and snapshots, opens them at the start | `raft` `fsm` `wal` `group` `request` `encoding` |
@@ -166,7 +166,7 @@
 //! | When is a snapshot due? | `group/snapshots/take.rs`, `group/snapshots/replay.rs` |
 //! | How are snapshots made, sent and installed? | `group/snapshots/transfer.rs` decides, `storage/snapshots.rs` does the work; `fsm/snapshot.rs` has the encoding |
 //! | How is a backup made and restored? | `group/snapshots/backups.rs`; `server/commands/restore.rs`, `storage/backup.rs` |
-//! | How does a slot move to another shard? | `shards/coordinator.rs`, `fsm/sharding/shard.rs`, `fsm/sharding/moves.rs` |
+//! | How does a slot move to another shard? | `shards/duties/coordinator.rs`, `fsm/sharding/maps.rs`, `fsm/sharding/moves.rs` |
 //! | How does an import survive a failover? | `types/hidden/import.rs`, `fsm/execution/import.rs` |
 //! | How do nodes with the same list found one cluster? | [`server::lifecycle::founding`] |
 //! | How does a node join, move or leave? | `group/members/joining.rs`, `group/members/replacement.rs`, `group/members/removal.rs`, `raft/membership_change.rs`, `server/lifecycle/join.rs` |
@@ -202,6 +202,7 @@
 //! | seed | The file from which a node founds a new cluster, after `cached restore` or `cached recover`. In tests, a seed is the number from which all randomness follows. |
 //! | session | A client's numbered writes in the binary protocol. A write that is sent twice takes effect once. In `commands`, a session is the state of one connection. |
 //! | shard, map, tunnel | A shard is a cluster that owns some slots, as the map says. A tunnel is the connection on which a node is a client of another shard. |
+//! | receipt, testimony | A receipt lets a node learn the outcome of a write whose tunnel has broken. A testimony is what one shard's map says about another, and can prove that one out of date. |
 //! | slot | One of 16,384 parts of the key space, by a hash of the key, as in Redis Cluster. |
 //! | state hash | A checksum over all data. Nodes compare it to find out whether their states differ. |
 //! | stream | The requests of one connection, which take effect in order. The group knows no more about a client. The value type of this name is unrelated. |

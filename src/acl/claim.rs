@@ -81,7 +81,7 @@ impl Claim {
 
 macro_rules! native_commands {
     ($($constant:ident $name:literal [$($category:ident)*];)+) => {
-        $(const $constant: &Declaration = &Declaration {
+        $(pub(super) const $constant: &Declaration = &Declaration {
             name: $name,
             categories: &[$(Category::$category),*],
             arity: -1,
@@ -221,7 +221,9 @@ impl User {
             (Request::Ping, _) => PING,
             (Request::Status | Request::Security | Request::Usage(_), _) => INFO,
             (Request::Problems, _) => INFO,
-            (Request::Shards(order), _) if **order == Order::Layout => INFO,
+            (Request::Shards(order), _) if matches!(**order, Order::Layout | Order::Overview) => {
+                INFO
+            }
             (Request::Members, _) => LEADER,
             (Request::AwaitDurable { .. }, _) => WAIT,
             (Request::Join { .. } | Request::Found { .. } | Request::Shards(_), _) => JOIN,

@@ -184,10 +184,15 @@ impl User {
         // A backup holds all keys, and rules that were written for Redis can't have forbidden it.
         let is_in_all =
             || command.name != "backup" || self.has_keys_with_prefix(b"", KeyAccess::READ);
-        // With the map, the tools that list members or upgrade them find those of all shards.
-        let needs_map = |it: &&Declaration| matches!(it.name, "leader" | "upgrade");
+        // With the map, the tools that list, back up or upgrade members find those of all shards.
+        let needs_map = |it: &&Declaration| matches!(it.name, "backup" | "leader" | "upgrade");
         let mut tools = super::claim::NATIVE_COMMANDS.iter().copied().filter(needs_map);
-        let is_implied = command.name == "shards|map" && tools.any(|it| self.may_run(it));
+        let is_implied = match command.name {
+            "shards|map" | "shards|overview" => tools.any(|it| self.may_run(it)),
+            // A backup needs the slots to stay where they are.
+            "shards|hold" => self.may_run(super::claim::BACKUP),
+            _ => false,
+        };
         last.map_or_else(|| is_implied || (self.permits_all && is_in_all()), |it| it.0)
     }
 

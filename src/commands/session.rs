@@ -20,6 +20,7 @@ use super::reply::writer::{Dialect, Writer};
 use super::state::State;
 use super::{continuation, exec, rights, table, transaction};
 use crate::acl::{Calls, User};
+use crate::request::shards::Slots;
 use crate::request::syntax::CommandError;
 use crate::request::tracking::Note;
 use crate::request::{Answer, ErrorKind, Many, Reply, Request, Value};
@@ -110,6 +111,17 @@ impl Session {
             self.hold(input);
         }
         action
+    }
+
+    /// Returns the request that ends the subscriptions to the shard channels of these slots, if there
+    /// are any. The client is told as if it had asked for that, as in Redis Cluster.
+    pub fn leave_slots(&mut self, slots: &Slots, node: &mut dyn NodeContext) -> Option<Request> {
+        let (spec, words) = subscriptions::leaving(&self.state, slots)?;
+        let (state, limits) = (&mut self.state, &self.limits);
+        let mut call = Invocation { spec, words: &words, packed: None, state, node, limits };
+        let Ok(Plan::Request(step)) = call.plan() else { return None };
+        let Action::Request(request) = self.send(spec, &words, step, None) else { return None };
+        Some(request)
     }
 
     /// Keeps a command for a later [`Self::begin`].

@@ -333,7 +333,7 @@ impl Connection {
     }
 
     fn decode(&mut self, cx: &mut Context) {
-        if self.pipeline.has_requests && !cx.is_paused() && self.pipeline.decode(cx) {
+        if self.pipeline.has_work() && !cx.is_paused() && self.pipeline.decode(cx) {
             (self.waits.input, self.waits.stalled) = (None, None);
             let is_http = matches!(self.pipeline.codec, Some((Protocol::Http, _)));
             self.waits.login.take_if(|_| is_http && !cx.client().gate.was_refused);

@@ -158,6 +158,7 @@ impl NodeContext for Context<'_> {
             process_id: std::process::id(),
             format: counts.format,
             notified: counts.notified,
+            notifies_all_shards: counts.notifies_all_shards,
             tracked: counts.tracked,
             shards: counts.shards,
             election_timeout: counts.election_timeout,
@@ -247,7 +248,7 @@ impl NodeContext for Context<'_> {
     }
 
     fn has_shards(&self) -> bool {
-        self.host.counts().shards > 0
+        self.host.counts().is_sharded
     }
 
     fn users(&self) -> Arc<Users> {

@@ -375,6 +375,11 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     ] {
         registry.register(name, help, ConstCounter::new(value));
     }
+    gauge(registry, "shards", "Shards in this node's map", counts.shards.max(1) as u64);
+    let help = "Shards that haven't answered this node for the request timeout";
+    gauge(registry, "shards_down", help, counts.shards_down);
+    let help = "Slots that this node's clients can't use, because their shard is down or in doubt";
+    gauge(registry, "slots_unavailable", help, counts.slots_unavailable);
     let bytes = counts.last_snapshot_bytes;
     gauge(registry, "last_snapshot_bytes", "Size of the newest snapshot file", bytes);
     let took = counts.last_snapshot_took.as_secs_f64();

@@ -28,6 +28,7 @@ use crate::group::{ReadPermit, SharedPush, Ticket};
 use crate::protocol::node_context::NodeContext;
 use crate::protocol::plain_lines::LineScanner;
 use crate::protocol::{Codec, Decoded, Protocol, ProtocolError};
+use crate::request::shards::Slots;
 use crate::request::{Command, Reply, Request, expected};
 
 /// The size of the input and of the output buffer that an idle client keeps.
@@ -74,6 +75,8 @@ pub struct Pipeline {
     blocking: Option<u64>,
     /// The request whose verdict is pending, unless the codec keeps it.
     held: Option<Box<Request>>,
+    /// The slots that have left this shard, and whose shard channels the client may still have.
+    lost_slots: Slots,
     /// The label of the last decoded request.
     label: Label,
     /// An error that ends the connection. The client gets it after all replies.
@@ -83,11 +86,20 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
+    /// Whether [`Self::decode`] may have anything to do.
+    #[inline]
+    pub fn has_work(&self) -> bool {
+        self.has_requests || !self.lost_slots.is_empty()
+    }
+
     /// Decodes and handles requests, as far as the limits and the budget allow. Returns whether
     /// there was a complete one.
     pub fn decode(&mut self, cx: &mut Context) -> bool {
         if self.has_requests && self.codec.is_none() && !self.is_closing {
             self.recognise(cx);
+        }
+        if !self.lost_slots.is_empty() && self.has_room(&cx.common.limits) {
+            self.leave_lost_slots(cx);
         }
         let was_large = self.input.len() > BUFFER_BYTES;
         // Nothing arrives and no turn is taken during this call, so its reads can share a permit.
@@ -118,6 +130,15 @@ impl Pipeline {
             self.input = BytesMut::from(&self.input[..]);
         }
         count > 0
+    }
+
+    /// Ends the subscriptions to the shard channels of the slots that have left this shard.
+    #[cold]
+    fn leave_lost_slots(&mut self, cx: &mut Context) {
+        let slots = std::mem::take(&mut self.lost_slots);
+        if let Some(request) = self.codec.as_mut().and_then(|(_, it)| it.leave_slots(&slots, cx)) {
+            self.submit(request, Label::default(), &mut ReadPermit::Denied, cx);
+        }
     }
 
     /// Waits for a verdict, or for the rest of a request.
@@ -261,6 +282,9 @@ impl Pipeline {
     /// invalidation names a reply that it has to precede.
     pub fn push(&mut self, push: &SharedPush, is_blocked: impl FnOnce() -> bool) {
         let Some(resp3) = self.codec.as_ref().and_then(|it| it.1.pushes_resp3()) else { return };
+        if !push.lost_slots.is_empty() {
+            self.lost_slots = self.lost_slots.with(&push.lost_slots);
+        }
         let message = if resp3 { &push.resp3 } else { &push.resp2 };
         while self.replies.removals.pop_front_if(|it| Some(*it) <= push.confirms).is_some() {}
         if self.is_closing || message.is_empty() {

@@ -23,7 +23,7 @@ use crate::format::{Format, Secret};
 use crate::mutants::{self, Mutant};
 use crate::request::bytes::decode_reply;
 use crate::request::event::Event;
-use crate::request::shards::{Change, elsewhere};
+use crate::request::shards::{Change, UNREACHABLE, elsewhere};
 use crate::request::{
     Answer, Batch, Command, ErrorKind, Reply, SecurityChange, SessionStamp, SettingsChange,
     TOO_LARGE_TO_SEND,
@@ -112,6 +112,13 @@ impl Fsm {
             Action::OpenSession(_) if self.standing().is_some_and(|it| !it.is_first()) => {
                 self.advance_log_time(proposal.stamp_ms);
                 elsewhere()
+            }
+            // A first shard that was put back would give out ids that other shards still know.
+            Action::OpenSession(_)
+                if self.standing().is_some_and(|it| it.marks.doubt.is_some()) =>
+            {
+                self.advance_log_time(proposal.stamp_ms);
+                Reply::Error(ErrorKind::Refused, UNREACHABLE.to_owned())
             }
             Action::OpenSession(user) => {
                 self.advance_log_time(proposal.stamp_ms);

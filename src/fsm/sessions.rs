@@ -28,19 +28,21 @@
 //! this depends only on the log. It is part of snapshots, of the state hash and of the data set's
 //! memory.
 
+mod books;
 mod moves;
 pub mod reply;
+mod stored;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 
 use super::data::hash;
 use super::entries::limits::SessionLimits;
-use crate::encoding::{Malformed, Reader, Wire, put_bytes};
 use crate::format::Format;
 use crate::mutants::{self, Mutant};
+use crate::request::shards::receipts::{FIRST_BOOK, Receipt};
 use crate::request::{Reply, SessionStamp};
 
 pub(super) use moves::Summary;
@@ -252,25 +254,15 @@ impl Sessions {
     /// Whether a write may have been executed already.
     pub fn knows(&self, SessionStamp { session, sequence }: SessionStamp) -> bool {
         let knows = |it: &Session| sequence <= it.floor || it.executed.contains_key(&sequence);
+        if session >= FIRST_BOOK {
+            return false;
+        }
         self.sessions.get(&session).is_some_and(|session| knows(session))
     }
 
     /// The id of the user who has opened a session.
     pub fn owner_of(&self, id: u64) -> Option<u64> {
         self.sessions.get(&id).map(|session| session.owner)
-    }
-
-    /// Appends `count u32 | (session u64, user u64) …`, without the sessions of `default`.
-    pub fn encode_owners(&self, buffer: &mut Vec<u8>) {
-        let owners = self.sessions.iter().map(|(&id, session)| (id, session.owner));
-        owners.filter(|&(_, owner)| owner != 0).collect::<Vec<_>>().encode(buffer);
-    }
-
-    /// Reads what [`Sessions::encode_owners`] wrote.
-    pub fn decode_owners(&mut self, reader: &mut Reader) -> Result<(), Malformed> {
-        Vec::<(u64, u64)>::decode(reader)?.into_iter().try_for_each(|(id, owner)| {
-            self.update(id, |session| session.owner = owner).ok_or(Malformed("unknown session"))
-        })
     }
 
     /// Decides what to do with a write. This counts as a use of the session.
@@ -288,7 +280,10 @@ impl Sessions {
         self.update(stamp.session, |session| {
             session.last_used_index = index;
             session.last_used_ms = now_ms;
-            session.decide(stamp.sequence)
+            match Receipt::of(stamp) {
+                Some((receipt, _)) => session.decide_in_book(receipt.number),
+                None => session.decide(stamp.sequence),
+            }
         })
         .unwrap_or(SessionDecision::Expired)
     }
@@ -308,6 +303,9 @@ impl Sessions {
         let may_fit = reply.size_bytes() as u64 <= 16 * limits.replies_bytes;
         let bytes = may_fit.then(|| reply::encode(reply)).flatten().filter(fits);
         self.update(id, |session| {
+            if let Some((receipt, oldest)) = Receipt::of(stamp) {
+                return session.record_in_book(receipt, oldest, bytes);
+            }
             session.extend_window(id, sequence, limits.window);
             session.insert(id, sequence, bytes);
             if format >= Format::V2 {
@@ -388,7 +386,9 @@ impl Sessions {
 
     fn end(&mut self, id: u64) {
         self.remove(id);
-        self.ended = self.ended.max(id);
+        if id < FIRST_BOOK {
+            self.ended = self.ended.max(id);
+        }
     }
 
     fn remove(&mut self, id: u64) -> Option<Arc<Session>> {
@@ -412,76 +412,6 @@ impl Sessions {
         self.insert(id, session);
         Some(result)
     }
-
-    /// Appends the encoding of all sessions:
-    ///
-    /// ```text
-    /// sessions | count u32 | session …
-    /// session  | id u64 | floor u64 | highest u64 | last_used_ms u64 | last_used_index u64 |
-    ///          | count u32 | (sequence u64, kept u8, and if kept: length u32, reply …) …
-    /// ```
-    pub fn encode(&self, buffer: &mut Vec<u8>) {
-        put_count(buffer, self.sessions.len());
-        for (&id, session) in &self.sessions {
-            for word in
-                [id, session.floor, session.highest, session.last_used_ms, session.last_used_index]
-            {
-                buffer.put_u64_le(word);
-            }
-            put_count(buffer, session.executed.len());
-            for (&sequence, reply) in &session.executed {
-                buffer.put_u64_le(sequence);
-                buffer.put_u8(u8::from(reply.is_some()));
-                if let Some(bytes) = reply {
-                    put_bytes(buffer, bytes);
-                }
-            }
-        }
-    }
-
-    /// Reads what [`Sessions::encode`] wrote, and computes the sums again.
-    pub fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
-        let mut sessions = Self::default();
-        for _ in 0..reader.count(5 * 8 + 4)? {
-            let id = reader.u64()?;
-            let session = decode_session(id, reader)?;
-            if sessions.sessions.contains_key(&id) {
-                return Err(Malformed("two sessions have the same id"));
-            }
-            sessions.insert(id, Arc::new(session));
-        }
-        Ok(sessions)
-    }
-}
-
-fn decode_session(id: u64, reader: &mut Reader) -> Result<Session, Malformed> {
-    let mut session = Session::new(0, 0);
-    session.floor = reader.u64()?;
-    session.highest = reader.u64()?;
-    session.last_used_ms = reader.u64()?;
-    session.last_used_index = reader.u64()?;
-    for _ in 0..reader.count(8 + 1)? {
-        let sequence = reader.u64()?;
-        let reply = if reader.bool()? { Some(decode_kept_reply(reader.bytes()?)?) } else { None };
-        if sequence <= session.floor || sequence > session.highest {
-            return Err(Malformed("a sequence number is outside the window"));
-        }
-        if session.executed.contains_key(&sequence) {
-            return Err(Malformed("a sequence number appears twice"));
-        }
-        session.insert(id, sequence, reply);
-    }
-    Ok(session)
-}
-
-/// Checks a kept reply and copies it. Without the copy, it would keep all of the input in memory.
-fn decode_kept_reply(bytes: Bytes) -> Result<Bytes, Malformed> {
-    reply::decode(bytes.clone())?;
-    Ok(Bytes::copy_from_slice(&bytes))
-}
-
-fn put_count(buffer: &mut Vec<u8>, count: usize) {
-    buffer.put_u32_le(u32::try_from(count).expect("the limits on sessions are far below 2^32"));
 }
 
 fn is_idle(session: &Session, now_ms: u64, limits: &SessionLimits) -> bool {

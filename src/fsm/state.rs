@@ -252,6 +252,11 @@ impl Fsm {
         self.store.classes
     }
 
+    /// Whether a subscriber gets the keyspace notifications of all shards.
+    pub(crate) fn notifies_all_shards(&self) -> bool {
+        self.store.notifies_all_shards
+    }
+
     /// Notes in the events that the entry with this index is next.
     pub(crate) fn mark_entry(&mut self, index: u64) {
         self.store.events.emit(|| Event::Entry(index));

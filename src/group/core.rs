@@ -41,6 +41,14 @@ pub struct Counts {
     pub loads_snapshot: bool,
     /// The number of shards in its map, or 0 without one.
     pub shards: usize,
+    /// Whether its keys are divided by their slots.
+    pub is_sharded: bool,
+    /// Number of shards that don't answer it.
+    pub shards_down: u64,
+    /// Number of slots that its clients can't use, because their shards are down or in doubt.
+    pub slots_unavailable: u64,
+    /// The value of `notify-all-shards`.
+    pub notifies_all_shards: bool,
     /// The cluster format at the last entry that it has applied.
     pub format: Format,
     /// The shortest election timeout that it uses.

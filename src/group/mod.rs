@@ -74,4 +74,4 @@ pub use requests::pending::Ticket;
 pub use snapshots::jobs::{SnapshotInfo, SnapshotJob, SnapshotMessage, SnapshotReport};
 pub use time::clock_note::ClockNote;
 pub use time::log_clock::Now;
-pub use tunnels::Tunnel;
+pub use tunnels::{Tunnel, TunnelEnd};

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::request::event::Push;
+use crate::request::shards::Slots;
 
 /// A [`Push`] whose bytes may end with a part that it shares with others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,6 +25,9 @@ pub struct SharedPush {
     /// The request whose reply must not be sent before this push; 0 for all that have none yet.
     /// Without one, the push follows the replies to all requests so far.
     pub precedes: Option<u64>,
+    /// The slots that have left this shard. The receivers speak Redis Cluster, and lose their
+    /// subscriptions to the shard channels of these slots.
+    pub lost_slots: Slots,
 }
 
 impl SharedPush {
@@ -46,6 +50,6 @@ impl From<&SharedPush> for Push {
 
 impl From<Push> for SharedPush {
     fn from(Push { to, resp2, resp3, confirms }: Push) -> Self {
-        Self { to, resp2, resp3, tail: Bytes::new(), confirms, precedes: None }
+        Self { to, resp2, resp3, confirms, ..Self::default() }
     }
 }

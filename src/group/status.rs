@@ -164,6 +164,8 @@ impl Group {
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
             shards: self.core.fsm.standing().map_or(0, |it| it.map.shards.len()),
+            is_sharded: self.core.fsm.is_sharded(),
+            notifies_all_shards: self.core.fsm.notifies_all_shards(),
             forwarded,
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),

@@ -3,14 +3,13 @@
 use super::pushes::SharedPush;
 use super::requests::pending::Ticket;
 use crate::acl::Claim;
-use crate::request::shards::ShardId;
+use crate::format::Format;
+use crate::request::shards::{ShardId, Testimony};
 use crate::request::{Reply, Request};
 use crate::types::Unblock;
 
 /// An event of a tunnel: a connection on which a node, the *guest*, is a client of a node in another
 /// shard, the *host*. Events arrive in order and at most once, and none is lost before its end.
-///
-/// The guest gives its tunnels even numbers. The caller gives odd ones to those that it accepts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Tunnel {
     /// As an effect, the caller has to connect to this shard at this address. As an input, a node of
@@ -32,9 +31,41 @@ pub enum Tunnel {
     Reply(Ticket, Reply),
     /// Messages for subscribers.
     Push(SharedPush),
-    /// This request waits until its client has taken the replies before it. The caller answers this
-    /// itself for a guest whose program doesn't read format 4.
+    /// This request waits until its client has taken the replies before it. This needs a guest whose
+    /// program reads format 4.
     Paused(Ticket),
     /// The client has taken them. Only a `Paused` is answered with this.
     Resume(Ticket),
+    /// The other side's program reads this format. The caller tells the host after `Open`, and the
+    /// host tells a guest that reads format 4. Without this, it is format 3.
+    Reads(Format),
+    /// The caller tells the guest that the connection stands.
+    Connected {
+        /// Whether it is encrypted.
+        has_tls: bool,
+    },
+    /// The caller tells the guest that the host has refused it, with this signed testimony.
+    Dismissed(Testimony),
+}
+
+/// The part that a node has in a tunnel. Each end numbers its tunnels itself: the replica those that
+/// it opens, and the caller those that it accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TunnelEnd {
+    /// The node has opened the tunnel.
+    Guest = 0,
+    /// The node has accepted it.
+    Host = 1,
+}
+
+impl TunnelEnd {
+    /// Returns a number for a tunnel. The other end's numbers differ from it, whatever their serial.
+    pub fn number(self, serial: u64) -> u64 {
+        2 * serial + self as u64
+    }
+
+    /// The end that has chosen a number.
+    pub fn of(number: u64) -> Self {
+        if number % 2 == Self::Guest as u64 { Self::Guest } else { Self::Host }
+    }
 }

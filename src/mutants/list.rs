@@ -284,6 +284,24 @@ mutants! {
     MapReplacesAnyRevision,
     /// A script begins although a map in the log before it isn't applied.
     ScriptIgnoresPendingMap,
+    /// A shard takes slots that a map gives it, although their keys never arrived.
+    UnreceivedSlotsServed,
+    /// A shard goes on serving although another one has proved that it was replaced or put back.
+    ProofIgnored,
+    /// A shard takes a map that knows of fewer moves than its own.
+    OlderMapTaken,
+    /// `relink` takes a cluster of another origin for a shard.
+    ForeignShardRelinked,
+    /// A write that arrives after its book was sealed is executed, although it is also sent again.
+    SealedBookTakesWrites,
+    /// The writes of a broken tunnel are sent again without asking which of them were executed.
+    ReceiptsIgnored,
+    /// A move begins although a backup holds the slots.
+    HoldIgnored,
+    /// The time between the copy and the decision of a move is added to deadlines.
+    OutageAddedToDeadlines,
+    /// A message overtakes one that a script of the same client has left in an outbox.
+    OutboxOvertaken,
     /// The source of a move keeps the keys, so they return with their slot.
     MovedKeysStay,
     /// The target of a move gives out versions below those of the source.

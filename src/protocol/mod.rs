@@ -47,6 +47,7 @@ pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
 pub use crate::commands::context::{denial_log, node_context, slow_log};
 use crate::encoding::Malformed;
+use crate::request::shards::Slots;
 use crate::request::{Expected, Reply, Request};
 use node_context::{NoNode, NodeContext};
 
@@ -184,6 +185,12 @@ pub trait Codec {
 
     /// Whether pushed messages have to be in RESP3; `None` if the protocol has none.
     fn pushes_resp3(&self) -> Option<bool> {
+        None
+    }
+
+    /// Returns the request that ends the subscriptions to the shard channels of these slots, if the
+    /// connection has any. Its reply has to be encoded like that to a decoded request.
+    fn leave_slots(&mut self, _slots: &Slots, _node: &mut dyn NodeContext) -> Option<Request> {
         None
     }
 

@@ -19,6 +19,7 @@ use crate::commands::{Session, table};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use crate::old_paths::resp::*;
+use crate::request::shards::Slots;
 use crate::request::{Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 pub(super) use parse::check_limits;
@@ -108,6 +109,10 @@ impl Codec for RespCodec {
 
     fn pushes_resp3(&self) -> Option<bool> {
         Some(self.session.dialect_of_pushes() == Dialect::Resp3)
+    }
+
+    fn leave_slots(&mut self, slots: &Slots, node: &mut dyn NodeContext) -> Option<Request> {
+        self.session.leave_slots(slots, node)
     }
 
     fn may_listen(&self, user: Option<&User>) -> bool {

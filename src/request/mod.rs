@@ -292,7 +292,7 @@ impl Request {
             Self::Secure(_) | Self::Replace { .. } | Self::Rebuild { .. } | Self::Configure(_) => {
                 Format::V2
             }
-            Self::Shards(_) => Format::V3,
+            Self::Shards(order) => order.format(),
             _ => Format::V1,
         }
     }

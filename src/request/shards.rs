@@ -1,16 +1,23 @@
 //! What shards and `cachecli shards` ask of a node. It is no promised API.
 
+mod facts;
 mod place;
+#[cfg(feature = "server")]
+pub(crate) mod receipts;
+pub mod relink;
 
 use bytes::Bytes;
 
+pub use facts::{Details, Health, Overview, Settings, SlotSize, Survey};
 #[cfg(feature = "server")]
 pub(crate) use place::Place;
 
 use super::{Answer, ErrorKind, Reply, Request, Value};
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::format::Format;
 pub use crate::slots::{
-    MAX_SHARDS, Map, Move, Node, SLOTS, Shard, ShardId, Slots, Stage, Standing, slot_of,
+    Doubt, Hold, MAX_SHARDS, Map, Marks, Move, Node, SLOTS, Shard, ShardId, Slots, Stage, Standing,
+    Testimony, slot_of,
 };
 
 /// The name of the first shard.
@@ -21,6 +28,15 @@ pub const ELSEWHERE: &str = "TRYAGAIN the slot is moving to another shard, not a
 
 /// The reason why a request can't be atomic.
 pub const CROSSSLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// The reason with which a node refuses a request for another shard that it doesn't reach.
+pub const UNREACHABLE: &str = "a shard doesn't serve, not applied: retry later";
+
+/// The size of the largest slot that moves, unless its shard is removed by force.
+pub const MAX_SLOT_BYTES: u64 = 64 << 20;
+
+/// The log time for which moves wait after a [`Change::Hold`].
+pub const HOLD_MS: u64 = 10_000;
 
 /// The error with the reason [`ELSEWHERE`].
 pub fn elsewhere() -> Reply {
@@ -44,6 +60,20 @@ pub enum Order {
     Pick(u32),
     /// Copies the slots of the open move with this id and size to its target.
     Copy(u64, u64),
+    /// Returns the node's [`Survey`], for the shard with this id.
+    Survey(ShardId),
+    /// Returns the node's [`Overview`].
+    Overview,
+    /// Returns linearizable [`Details`].
+    Details,
+    /// Ends once the first shard has published the messages that are in the outbox now.
+    Relayed,
+    /// Has the first shard apply a [`Change::Hold`], and waits for the end of the present move.
+    Hold(u64, bool),
+    /// Returns the number of keys in a slot, as an integer.
+    CountKeys(u32),
+    /// Returns at most this many names of keys in a slot, as a list.
+    Keys(u32, u64),
 }
 
 /// An entry of the log that concerns shards.
@@ -79,6 +109,14 @@ pub enum Change {
     Session(u64, u64),
     /// Stores a node's port for clients of Redis Cluster.
     Port(u128, u32),
+    /// Makes the shard stop serving the slots that a testimony puts in doubt, if there are any.
+    Doubt(Testimony),
+    /// Pauses the moves, or resumes them.
+    Pause(bool),
+    /// Begins or renews the hold of the tool with this number, or ends it.
+    Hold(u64, bool),
+    /// Opens the book of receipts with this id, and seals those with these ids.
+    Receipts(u64, Vec<u64>),
 }
 
 /// The state of a shard, or of a cluster that may become one.
@@ -115,7 +153,36 @@ impl Order {
 
     /// Whether an administrator may give it. The others are for nodes.
     pub fn is_for_operators(&self) -> bool {
-        matches!(self, Self::Report | Self::Change(Change::Link { .. } | Change::Map(..)))
+        matches!(
+            self,
+            Self::Report
+                | Self::Details
+                | Self::Change(Change::Link { .. } | Change::Map(..) | Change::Pause(_))
+        )
+    }
+
+    /// The first format that has it.
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::Change(change) => change.format(),
+            Self::Report | Self::Layout | Self::Common => Format::V3,
+            Self::Owner(_) | Self::Pick(_) | Self::Copy(..) => Format::V3,
+            // A node answers this only for its own clients, and stores nothing.
+            Self::Overview => Format::V3,
+            Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
+            Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) => Format::V4,
+        }
+    }
+}
+
+impl Change {
+    /// The first format that has it.
+    pub(crate) fn format(&self) -> Format {
+        match self {
+            Self::Link { .. } | Self::Map(..) | Self::Common(..) => Format::V3,
+            Self::Piece { .. } | Self::Session(..) | Self::Port(..) => Format::V3,
+            Self::Doubt(_) | Self::Pause(_) | Self::Hold(..) | Self::Receipts(..) => Format::V4,
+        }
     }
 }
 
@@ -150,6 +217,13 @@ wire_enum! { Order, "unknown order";
     4 (Order::Owner(session)) session;
     5 (Order::Pick(count)) count;
     6 (Order::Copy(id, bytes)) id, bytes;
+    7 (Order::Survey(asker)) asker;
+    8 (Order::Overview);
+    9 (Order::Details);
+    10 (Order::Relayed);
+    11 (Order::Hold(holder, is_on)) holder, is_on;
+    12 (Order::CountKeys(slot)) slot;
+    13 (Order::Keys(slot, count)) slot, count;
 }
 
 wire_enum! { Change, "unknown change of a shard";
@@ -159,6 +233,10 @@ wire_enum! { Change, "unknown change of a shard";
     3 (Change::Piece { id, number, growth_bytes, records }) id, number, growth_bytes, records;
     4 (Change::Session(id, owner)) id, owner;
     5 (Change::Port(node, port)) node, port;
+    6 (Change::Doubt(testimony)) testimony;
+    7 (Change::Pause(is_on)) is_on;
+    8 (Change::Hold(holder, is_on)) holder, is_on;
+    9 (Change::Receipts(opened, sealed)) opened, sealed;
 }
 
 wire_structs! {

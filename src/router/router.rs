@@ -35,7 +35,7 @@ use crate::request::sentinel::Directory;
 use crate::request::{
     Availability, Batch, Consistency, ErrorKind, Health, Problem, Reply, Request, Status,
 };
-use crate::shards::Shards;
+use crate::shards::{self, Shards};
 
 /// How long a connection waits for its node to catch up. After that, it is judged by the users that
 /// the node has, so that operators can log in to a node without a leader.
@@ -85,7 +85,8 @@ impl Router {
 
     /// The counters since the start.
     pub fn counts(&self) -> Counts {
-        let counts = self.group.counts(self.forwarding.total);
+        let mut counts = self.group.counts(self.forwarding.total);
+        self.shards.count(&mut counts);
         let (waiters, blocking_keys) = self.clients.waiters.counts();
         let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
@@ -94,7 +95,7 @@ impl Router {
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
         let own = || self.monitor.availability(&self.group, now);
-        Shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
+        shards::unlisted(&self.group).map_or_else(own, |_| Availability::Unlisted)
     }
 
     /// What this node knows about the other members.
@@ -116,7 +117,7 @@ impl Router {
         let mut status = self.group.status(now);
         let warning = monitor::warning(self.group.raft(), self.path(), &self.health(now.time));
         status.warnings.extend(warning);
-        status.warnings.extend(Shards::warning(&self.group));
+        status.warnings.extend(self.shards.warnings(&self.group));
         status.warnings.extend(self.monitor.warnings(&self.group, &self.clients.peers, now.time));
         status
     }
@@ -138,7 +139,11 @@ impl Router {
         self.clients.seniority.wake_at = None;
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
         self.subscribers.known_commit = self.monitor.has_caught_up.then_some(commit);
-        if self.shards.begin_turn(&self.group, now.time) {
+        let news = self.shards.begin_turn(&self.group, now);
+        if news.has_more_notifiers {
+            self.subscribers.disconnect_notified(&mut self.clients);
+        }
+        if news.begins_routing {
             let Clients { waiters, trackers, closed, .. } = &mut self.clients;
             waiters.requests().for_each(|pending| self.shards.adopt(pending));
             trackers.on_events(&[Event::Gap], closed);

@@ -22,7 +22,9 @@ use super::topics::{Stage, Standing, Topics, standing_in};
 use crate::group::{Group, SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, Index, Time};
-use crate::request::call::pubsub::{Changes, Owner, Topic, is_replicated, request_to_end};
+use crate::request::call::pubsub::{
+    Changes, Owner, Topic, is_replicated, may_get_notifications, request_to_end,
+};
 use crate::request::event::{Event, SubscriberCounts};
 use crate::request::{Answer, ErrorKind, Reply, Request, Value};
 
@@ -439,6 +441,13 @@ impl Subscribers {
                 _ => {}
             }
         }
+    }
+
+    /// Closes the subscribers to keyspace notifications, which would miss those of a further shard.
+    pub fn disconnect_notified(&mut self, clients: &mut Clients) {
+        let all = self.topics.iter().filter(|(_, topics)| topics.keys().any(may_get_notifications));
+        let all: Vec<u64> = all.map(|(&connection, _)| connection).collect();
+        all.into_iter().for_each(|connection| self.disconnect(clients, connection));
     }
 
     fn disconnect_all(&mut self, group: &Group, clients: &mut Clients) {

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::net::{Net, Pulse};
+use super::net::Net;
+use super::pulse::{Beat, Pulse};
+use crate::format::Format;
 use crate::group::{Input, SharedPush, Ticket, Tunnel};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
@@ -11,9 +13,12 @@ use crate::request::Reply;
 use crate::request::event::MAX_PUSHED_BYTES;
 use crate::types::Unblock;
 
+/// A node of another shard that has a tunnel to this one.
 #[derive(Debug, Default)]
 struct Guest {
     pulse: Pulse,
+    /// Whether its program reads format 4, and so knows of pauses.
+    is_current: bool,
     is_leaving: bool,
     /// The connection of each of its streams.
     connections: BTreeMap<u64, u64>,
@@ -21,16 +26,24 @@ struct Guest {
     pauses: BTreeMap<u64, Ticket>,
 }
 
+/// The stream of a guest that a connection stands for.
+#[derive(Debug, Clone, Copy)]
+struct Origin {
+    tunnel: u64,
+    stream: u64,
+}
+
 /// All guests.
 #[derive(Debug, Default)]
 pub struct Host {
     /// Whether this node can serve guests.
     pub serves: bool,
-    /// Whether it reaches a leader, so that the writes of guests that leave will get their replies.
-    pub has_leader: bool,
+    /// The highest format that its program reads.
+    pub reads: Format,
+    /// The guests, by the numbers of their tunnels.
     guests: BTreeMap<u64, Guest>,
-    /// The tunnel and the stream of each connection.
-    origins: BTreeMap<u64, (u64, u64)>,
+    /// The origin of each connection.
+    origins: BTreeMap<u64, Origin>,
     /// The size of the messages for each connection since the last call of [`Self::advance`].
     pushed_bytes: BTreeMap<u64, usize>,
 }
@@ -43,70 +56,100 @@ impl Host {
     /// Handles an event of a tunnel that this node has accepted.
     pub fn on_tunnel(&mut self, net: &mut Net, tunnel: u64, event: Tunnel) {
         if let Tunnel::Open(..) = event {
-            match self.serves {
-                true => _ = self.guests.insert(tunnel, Guest::default()),
-                false => net.tunnels.push((tunnel, Tunnel::Closed)),
+            if !self.serves {
+                return net.traffic.events.push((tunnel, Tunnel::Closed));
             }
+            self.guests.insert(tunnel, Guest::default());
         }
         let Some(guest) = self.guests.get_mut(&tunnel) else { return };
         guest.pulse.heard_at = net.now;
-        let mut close = |connection| {
-            self.origins.remove(&connection);
-            Input::ConnectionClosed { connection }
-        };
         match event {
+            Tunnel::Reads(format) if format.min(self.reads) >= Format::V4 => {
+                guest.is_current = true;
+                net.traffic.events.push((tunnel, Tunnel::Reads(self.reads)));
+            }
             Tunnel::Request(Ticket { connection: stream, number }, request, claim) => {
                 let connection = *guest.connections.entry(stream).or_insert(net.next_number());
-                self.origins.insert(connection, (tunnel, stream));
+                self.origins.insert(connection, Origin { tunnel, stream });
                 let ticket = Ticket { connection, number };
                 net.local.push(Input::Request { ticket, request, claim });
-                net.local
-                    .extend(guest.is_leaving.then(|| Input::Unblock(connection, Unblock::Close)));
+                // The guest has sent this before it heard that it has to leave.
+                if guest.is_leaving {
+                    net.local.push(Input::Unblock(connection, Unblock::Close));
+                }
             }
             Tunnel::Unblock(stream, how) => {
-                net.local.extend(guest.connections.get(&stream).map(|&it| Input::Unblock(it, how)));
+                if let Some(&connection) = guest.connections.get(&stream) {
+                    net.local.push(Input::Unblock(connection, how));
+                }
             }
             Tunnel::Resume(ticket) => {
                 if let Some(&connection) = guest.connections.get(&ticket.connection) {
                     net.local.push(Input::Resume(Ticket { connection, ..ticket }));
                 }
             }
-            Tunnel::Leaving if !guest.is_leaving => {
-                guest.is_leaving = true;
-                net.tunnels.push((tunnel, Tunnel::Leaving));
-                let all = guest.connections.values();
-                net.local.extend(all.map(|&it| Input::Unblock(it, Unblock::Close)));
-                let pauses = std::mem::take(&mut guest.pauses);
-                net.local.extend(pauses.into_values().map(Input::Resume));
-            }
             Tunnel::End(stream) => {
                 guest.pauses.remove(&stream);
-                net.local.extend(guest.connections.remove(&stream).map(close));
+                if let Some(connection) = guest.connections.remove(&stream) {
+                    self.end_connection(net, connection);
+                }
             }
-            Tunnel::Closed => {
-                net.local.extend(guest.connections.values().map(|&it| close(it)));
-                self.guests.remove(&tunnel);
-            }
+            Tunnel::Leaving => self.send_away(net, tunnel),
+            Tunnel::Closed => self.remove(net, tunnel),
             _ => {}
         }
+    }
+
+    /// Asks a guest to leave, and lets none of its requests wait any longer.
+    fn send_away(&mut self, net: &mut Net, tunnel: u64) {
+        let Some(guest) = self.guests.get_mut(&tunnel).filter(|guest| !guest.is_leaving) else {
+            return;
+        };
+        guest.is_leaving = true;
+        net.traffic.events.push((tunnel, Tunnel::Leaving));
+        for &connection in guest.connections.values() {
+            net.local.push(Input::Unblock(connection, Unblock::Close));
+        }
+        net.local.extend(std::mem::take(&mut guest.pauses).into_values().map(Input::Resume));
+    }
+
+    fn remove(&mut self, net: &mut Net, tunnel: u64) {
+        let Some(guest) = self.guests.remove(&tunnel) else { return };
+        for connection in guest.connections.into_values() {
+            self.end_connection(net, connection);
+        }
+    }
+
+    fn end_connection(&mut self, net: &mut Net, connection: u64) {
+        self.origins.remove(&connection);
+        net.local.push(Input::ConnectionClosed { connection });
     }
 
     /// Sends signs of life, and sends the guests away if this node can't serve them.
     pub fn advance(&mut self, net: &mut Net) {
         self.pushed_bytes.clear();
-        let mut events = Vec::new();
+        let mut silent = Vec::new();
         for (&tunnel, guest) in &mut self.guests {
-            let beat = guest.pulse.beat(net.now, net.timeout);
-            if beat == Some(Tunnel::Closed) {
-                events.push((tunnel, Tunnel::Closed));
-            } else if !self.serves && !guest.is_leaving {
-                events.push((tunnel, Tunnel::Leaving));
-            }
-            let asks_to_wait = beat == Some(Tunnel::Alive) && guest.is_leaving && self.has_leader;
-            let beat = if asks_to_wait { Some(Tunnel::Leaving) } else { beat };
-            net.tunnels.extend(beat.map(|event| (tunnel, event)));
+            let event = match guest.pulse.beat(net.now, net.timeout) {
+                None => continue,
+                Some(Beat::Silence) => {
+                    silent.push(tunnel);
+                    Tunnel::Closed
+                }
+                // This asks the guest to wait for its last writes, which a leader can still answer.
+                Some(Beat::Alive) if guest.is_leaving && net.own.has_leader => Tunnel::Leaving,
+                Some(Beat::Alive) => Tunnel::Alive,
+            };
+            net.traffic.events.push((tunnel, event));
         }
-        events.into_iter().for_each(|(tunnel, event)| self.on_tunnel(net, tunnel, event));
+        for tunnel in silent {
+            self.remove(net, tunnel);
+        }
+        if !self.serves {
+            for tunnel in Vec::from_iter(self.guests.keys().copied()) {
+                self.send_away(net, tunnel);
+            }
+        }
     }
 
     pub fn wake_at(&self) -> Option<Time> {
@@ -115,10 +158,11 @@ impl Host {
 
     /// Sends a reply to its guest, or returns it if it isn't for one.
     pub fn reply(&self, net: &mut Net, ticket: Ticket, reply: Reply) -> Option<Reply> {
-        let Some(&(tunnel, connection)) = self.origins.get(&ticket.connection) else {
+        let Some(&Origin { tunnel, stream }) = self.origins.get(&ticket.connection) else {
             return Some(reply);
         };
-        net.tunnels.push((tunnel, Tunnel::Reply(Ticket { connection, ..ticket }, reply)));
+        let ticket = Ticket { connection: stream, ..ticket };
+        net.traffic.events.push((tunnel, Tunnel::Reply(ticket, reply)));
         None
     }
 
@@ -127,13 +171,16 @@ impl Host {
     /// A guest that leaves opens no other tunnel before its writes have ended. So its requests go on
     /// at once, or one slow client would cut all others of that node off from this shard.
     pub fn pause(&mut self, net: &mut Net, ticket: Ticket) -> bool {
-        let Some(&(tunnel, stream)) = self.origins.get(&ticket.connection) else { return false };
-        match self.guests.get_mut(&tunnel).filter(|guest| !guest.is_leaving) {
-            Some(guest) => {
+        let Some(&Origin { tunnel, stream }) = self.origins.get(&ticket.connection) else {
+            return false;
+        };
+        match self.guests.get_mut(&tunnel) {
+            Some(guest) if guest.is_current && !guest.is_leaving => {
                 guest.pauses.insert(stream, ticket);
-                net.tunnels.push((tunnel, Tunnel::Paused(Ticket { connection: stream, ..ticket })));
+                let ticket = Ticket { connection: stream, ..ticket };
+                net.traffic.events.push((tunnel, Tunnel::Paused(ticket)));
             }
-            None => net.local.push(Input::Resume(ticket)),
+            _ => net.local.push(Input::Resume(ticket)),
         }
         true
     }
@@ -141,9 +188,9 @@ impl Host {
     /// Sends messages once to each guest that has a receiver. A tunnel carries copies, so a receiver
     /// that gets more at once than its node would keep for it is closed here already.
     pub fn push(&mut self, net: &mut Net, push: &SharedPush) {
-        let mut streams = BTreeMap::<_, Vec<_>>::new();
+        let mut receivers = BTreeMap::<u64, Vec<u64>>::new();
         for connection in push.to.iter() {
-            let Some(&(tunnel, stream)) = self.origins.get(connection) else { continue };
+            let Some(&Origin { tunnel, stream }) = self.origins.get(connection) else { continue };
             let bytes = self.pushed_bytes.entry(*connection).or_default();
             if mutants::on(Mutant::TunnelMessagesUnlimited) {
                 *bytes = 0;
@@ -151,38 +198,53 @@ impl Host {
             let was_open = *bytes <= MAX_PUSHED_BYTES;
             *bytes += push.resp3.len() + push.tail.len();
             if *bytes <= MAX_PUSHED_BYTES {
-                streams.entry(tunnel).or_default().push(stream);
+                receivers.entry(tunnel).or_default().push(stream);
             } else if was_open {
-                net.tunnels.push((tunnel, Tunnel::End(stream)));
+                net.traffic.events.push((tunnel, Tunnel::End(stream)));
             }
         }
-        for (tunnel, to) in streams {
-            net.tunnels.push((tunnel, Tunnel::Push(SharedPush { to: to.into(), ..push.clone() })));
+        for (tunnel, streams) in receivers {
+            let push = SharedPush { to: streams.into(), ..push.clone() };
+            net.traffic.events.push((tunnel, Tunnel::Push(push)));
         }
     }
 
     /// Tells a guest that the router has closed one of its streams.
     pub fn close(&self, net: &mut Net, connection: u64) {
-        let origin = self.origins.get(&connection);
-        net.tunnels.extend(origin.map(|&(tunnel, stream)| (tunnel, Tunnel::End(stream))));
+        if let Some(&Origin { tunnel, stream }) = self.origins.get(&connection) {
+            net.traffic.events.push((tunnel, Tunnel::End(stream)));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::acl::Claim;
-    use crate::request::Request;
+    use crate::request::shards::{Node, Shard, Standing};
+    use crate::request::{Command, Key, Request};
+
+    /// Returns a host whose guest reads this format, and the ticket of the guest's one request.
+    fn with_guest(reads: Format) -> (Host, Net, Ticket) {
+        let mut host = Host { serves: true, reads: Format::NEWEST, ..Host::default() };
+        let mut net = Net::default();
+        let ticket = Ticket { connection: 7, number: 0 };
+        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
+        host.on_tunnel(&mut net, 1, Tunnel::Reads(reads));
+        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
+        let Some(Input::Request { ticket, .. }) = net.local.pop() else { panic!("no request") };
+        (host, net, ticket)
+    }
+
+    fn resumes(net: &Net) -> usize {
+        net.local.iter().filter(|input| matches!(input, Input::Resume(_))).count()
+    }
 
     #[test]
     fn the_requests_of_a_guest_that_leaves_wait_for_no_client() {
-        let (mut host, mut net) = (Host { serves: true, ..Host::default() }, Net::default());
-        let ticket = Ticket { connection: 7, number: 0 };
-        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
-        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
-        let Some(Input::Request { ticket, .. }) = net.local.pop() else { panic!("no request") };
-        let resumes =
-            |net: &Net| net.local.iter().filter(|it| matches!(it, Input::Resume(_))).count();
+        let (mut host, mut net, ticket) = with_guest(Format::V4);
         host.pause(&mut net, ticket);
         assert_eq!(resumes(&net), 0);
         host.on_tunnel(&mut net, 1, Tunnel::Leaving);
@@ -192,15 +254,64 @@ mod tests {
     }
 
     #[test]
+    fn a_guest_of_version_0_3_gets_nothing_that_it_cannot_read() {
+        let (mut host, mut net, ticket) = with_guest(Format::V3);
+        host.pause(&mut net, ticket);
+        assert_eq!(net.traffic.events, []);
+        assert_eq!(resumes(&net), 1);
+    }
+
+    #[test]
     fn a_subscriber_with_too_many_messages_ends_before_they_fill_its_tunnel() {
-        let (mut host, mut net) = (Host { serves: true, ..Host::default() }, Net::default());
-        let ticket = Ticket { connection: 7, number: 0 };
-        host.on_tunnel(&mut net, 1, Tunnel::Open(0, String::new()));
-        host.on_tunnel(&mut net, 1, Tunnel::Request(ticket, Request::Ping, Claim::default()));
-        let to = host.origins.keys().copied().collect();
+        let (mut host, mut net, ticket) = with_guest(Format::V3);
+        let to = [ticket.connection].into();
         let push = SharedPush { to, tail: vec![0; 10 << 20].into(), ..SharedPush::default() };
         (0..100).for_each(|_| host.push(&mut net, &push));
-        assert_eq!(net.tunnels.len(), 4);
-        assert!(net.tunnels[3] == (1, Tunnel::End(7)));
+        assert_eq!(net.traffic.events.len(), 4);
+        assert!(net.traffic.events[3] == (1, Tunnel::End(7)));
+    }
+
+    /// Sends a request through a tunnel whose host then stops serving, and never replies. Returns
+    /// whether the guest still waits after three timeouts.
+    fn still_waits(command: Command, has_leader: bool) -> bool {
+        const SHARD: u128 = 1;
+        let [mut guest, mut of_host] = [Net::default(), Net::default()];
+        let mut standing = Standing::default();
+        standing.map.shards.push(Shard {
+            id: SHARD,
+            nodes: vec![Node::default()],
+            ..Shard::default()
+        });
+        guest.own.standing = standing.into();
+        guest.timeout = Duration::from_secs(3);
+        of_host.timeout = guest.timeout;
+        of_host.own.has_leader = has_leader;
+        let mut host = Host { serves: true, ..Host::default() };
+        let request = Request::run(command);
+        for millis in (0..9000).step_by(100) {
+            guest.now = Time::from_millis(millis);
+            of_host.now = guest.now;
+            if host.serves && guest.can_send(SHARD, &request) {
+                guest.send(1, SHARD, request.clone(), Claim::default());
+                host.serves = false;
+            }
+            for (tunnel, event) in std::mem::take(&mut guest.traffic.events) {
+                host.on_tunnel(&mut of_host, tunnel, event);
+            }
+            host.advance(&mut of_host);
+            for (tunnel, event) in std::mem::take(&mut of_host.traffic.events) {
+                guest.on_tunnel(tunnel, event);
+            }
+            guest.advance();
+        }
+        assert!(!host.serves, "the request was never sent");
+        guest.traffic.replies.is_empty()
+    }
+
+    #[test]
+    fn a_tunnel_that_leaves_waits_only_for_writes_at_a_host_with_a_leader() {
+        assert!(still_waits(Command::Delete(Key::new("k")), true));
+        assert!(!still_waits(Command::Delete(Key::new("k")), false));
+        assert!(!still_waits(Command::Get(Key::new("k")), true));
     }
 }

@@ -1,42 +1,81 @@
 //! Shards: several clusters that divide database 0 by its slots, and look like one.
 //!
-//! This layer stands before the router, and does nothing in a cluster that never adds a shard.
-//! Towards every shard, its own included, it is a client. It reaches another shard through a *tunnel*
-//! to any of its nodes, whose router treats the requests like those of its own connections. So
-//! failovers, blocking commands, subscriptions and scripts need no second implementation.
+//! Each shard is a whole cluster with its own log. The first one also decides the *map*, which gives
+//! each slot to a shard. This layer stands before the router of each node, and does nothing in a
+//! cluster without other shards.
 //!
 //! ```text
 //!  clients --> connections --+--> net --> this node's router <-- host <-- tunnels of other shards
 //!                  tasks ----+       \--> tunnels to other shards
 //! ```
 //!
+//! # A request
+//!
+//! Towards every shard, its own included, this layer is a client. `route` finds the shard that owns
+//! the slot of a request, and `net` sends it there. Another shard is reached through a *tunnel* to any
+//! of its nodes. That node is the *host*, and this one is its *guest*. The host's router treats the
+//! requests like those of its own connections, so failovers, blocking commands, subscriptions and
+//! scripts need no second implementation.
+//!
+//! Nothing depends on the map being current. A shard refuses a slot that it doesn't serve, without
+//! effect, and `connection` then sends the request again. If a tunnel breaks, the guest learns from
+//! its *book of receipts* which writes were executed, and the others count as refused too.
+//!
 //! Whatever takes several requests is a *task*: an `async fn` that this layer polls itself, so it is
-//! as pure as the rest of a replica.
+//! as pure as the rest of a replica. The tasks of clients are in `compound`.
+//!
+//! # A move
+//!
+//! The first shard's leader is the *coordinator*. It sends each new map to all shards, and moves a few
+//! slots at a time until all have their share. `duties/coordinator.rs` has the three steps of a move.
+//!
+//! # A failure, and a mistake
+//!
+//! Every node probes every shard. The answers tell it which shards serve, so that it can report that
+//! and refuse the requests for a dead shard at once. Each answer also has the other shard's
+//! *testimony* on this one. If that proves that this shard was replaced or put back to an old copy, the
+//! shard stops serving the slots in doubt; `slots/standing.rs` has the rules.
 //!
 //! | file | content |
 //! |---|---|
-//! | `net`, `host` | the two ends of tunnels |
+//! | `errors` | the replies with which this layer refuses a request, and what those of a shard mean |
+//! | `pulse`, `book`, `link` | the guest's end of a tunnel: signs of life, receipts, requests |
+//! | `health` | what the probes have found |
+//! | `texts` | whether a script may send a message |
+//! | `net` | sending a request to any shard, and waking the streams that wait |
+//! | `messages` | the order of messages and subscriptions across shards |
+//! | `host` | the host's end of tunnels |
 //! | `task` | what a task can wait for |
-//! | `compound`, `import` | the requests of clients that take several steps or shards |
+//! | `compound` | the requests of clients that take several steps or shards |
 //! | `route` | the way of a request |
-//! | `connections` | the order of a client's requests, and their repetition after a move |
-//! | `orders` | what a node does for other shards: reports, copying slots, relaying messages |
-//! | `coordinator` | the first shard's leader spreads the map, and evens out the slots |
+//! | `ledger`, `connection` | the order of a client's requests, and their repetition |
+//! | `orders` | what a node answers to other shards and to `cachecli` |
+//! | `duties` | the node's own tasks: coordinating, probing, relaying messages |
+//! | `warnings` | what the status says about shards |
 //! | `turns` | the part of all this in a turn |
 //!
-//! `request/shards` has the map, and `fsm/sharding/shard.rs` and `fsm/sharding/moves.rs` apply it.
+//! `slots` has the map, `request/shards` the orders, and `fsm/sharding` applies them.
 //!
 #![doc = include_str!("../docs/shards.md")]
 
+mod book;
 mod compound;
-mod connections;
-mod coordinator;
+mod connection;
+mod duties;
+mod errors;
+mod health;
 mod host;
-mod import;
+mod ledger;
+mod link;
+mod messages;
 mod net;
 mod orders;
+mod pulse;
 mod route;
 mod task;
+mod texts;
 mod turns;
+mod warnings;
 
 pub(crate) use turns::Shards;
+pub(crate) use warnings::unlisted;

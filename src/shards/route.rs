@@ -1,30 +1,40 @@
-//! Finds the way of a client's request.
+//! Finds the way of a client's request: to one shard, through a task, or to an error.
 
 use std::collections::BTreeSet;
 
-use super::net::{Net, unreachable};
-use super::task::{Cx, Outcome, Task, refused};
-use super::{compound, import};
+use super::compound::{common, import, preparations, split, subscriptions, whole};
+use super::errors::{Outcome, refused, unreachable, withheld};
+use super::messages::{awaits_subscription, shard_to_await};
+use super::net::Net;
+use super::task::{Target, Task, TaskContext};
 use crate::acl::{Calls, Claim};
 use crate::commands;
 use crate::fsm::entries::import_step::step_of;
 use crate::fsm::sharding::moves::slot_at;
 use crate::group::requests::pending::PendingRequest;
-use crate::request::call::pubsub::{Changes, Topic, changes_of, is_replicated};
+use crate::raft::Time;
+use crate::request::call::pubsub::{Changes, changes_of};
 use crate::request::sentinel::host_and_port;
 use crate::request::shards::{CROSSSLOT, Place, SLOTS, ShardId};
 use crate::request::{Batch, Call, Command, Consistency, Reply, Request, SecurityChange};
 use crate::types::hidden::scripts::NewText;
 use crate::types::{Pinned, Route};
 
+/// A session, and the shards that know of it.
+#[derive(Debug, Default)]
+pub struct KnownSession {
+    pub id: u64,
+    pub shards: BTreeSet<ShardId>,
+}
+
 /// What the way of a request depends on, besides the map.
 #[derive(Debug, Default)]
 pub struct Client {
     /// Whether it speaks Redis Cluster.
     pub knows_slots: bool,
-    /// Its last session, and the shards that were told of it.
-    pub session: (u64, BTreeSet<ShardId>),
-    /// Whether the ids in its blocking command are resolved.
+    /// The session of its last stamped write.
+    pub session: KnownSession,
+    /// Whether the ids in its blocking command are pinned.
     pub has_ids: bool,
 }
 
@@ -32,36 +42,297 @@ pub struct Client {
 pub enum Finish {
     /// The reply for the client.
     Reply(Reply),
-    /// The request has to be routed again, now that this shard knows this session.
-    Introduced(u64, ShardId),
+    /// The request has to be routed again.
+    Again,
+    /// The same, now that this shard knows this session.
+    Introduced { session: u64, shard: ShardId },
     /// This call has to be routed in place of the request.
-    Resolved(Call),
+    Pinned(Call),
 }
 
+/// The next step of a request.
 pub enum Way {
-    /// The request goes to this shard, as the owner of the slot if there is one.
-    To(ShardId, Option<usize>),
+    /// It goes to this shard, which is where its target is now.
+    To(ShardId, Target),
     /// It needs a task, which this function starts.
-    Task(Box<dyn FnOnce(Cx) -> Task<Outcome<Finish>>>),
+    Task(Box<dyn FnOnce(TaskContext) -> Task<Outcome<Finish>>>),
     /// It has to wait for the end of a move.
     Held,
+    /// It has to wait for a subscription, but only until this time.
+    After(Time),
     /// It gets this error.
     Refused(Reply),
     /// It needs data, but this node's cluster is no shard of its map.
     Unlisted,
 }
 
-fn task(work: impl AsyncFnOnce(&Cx) -> Outcome<Finish> + 'static) -> Way {
-    Way::Task(Box::new(|cx| Box::pin(async move { work(&cx).await })))
+impl Way {
+    fn to_shard(shard: ShardId) -> Self {
+        Self::To(shard, Target::Shard(shard))
+    }
+
+    fn task(work: impl AsyncFnOnce(&TaskContext) -> Outcome<Finish> + 'static) -> Self {
+        Self::Task(Box::new(|cx| Box::pin(async move { work(&cx).await })))
+    }
+
+    /// The way of a task that makes the reply.
+    fn reply_by(work: impl AsyncFnOnce(&TaskContext) -> Outcome + 'static) -> Self {
+        Self::task(async |cx| work(cx).await.map(Finish::Reply))
+    }
 }
 
-/// The way of a task that gets a copy of something, and makes the reply.
-fn reply_to<T: Clone + 'static>(
-    it: &T,
-    work: impl AsyncFnOnce(&Cx, T) -> Outcome + 'static,
-) -> Way {
-    let copy = it.clone();
-    task(async |cx| work(cx, copy).await.map(Finish::Reply))
+impl Client {
+    pub fn way(&self, net: &Net, pending: &PendingRequest) -> Way {
+        let PendingRequest { ticket, request, claim, .. } = pending;
+        let own = Way::to_shard(net.own.id);
+        if !net.own.is_sharded {
+            return own;
+        }
+        if let Request::Run { batch, consistency, .. } = request
+            && self.counts_own_keys(batch, *consistency, claim)
+        {
+            return own;
+        }
+        if !net.is_listed() {
+            return self.way_while_unlisted(net, request);
+        }
+        match request {
+            Request::Run { batch, .. } => self.way_of_batch(net, pending, batch),
+            Request::OpenSession => Way::to_shard(net.standing().first),
+            Request::Secure(SecurityChange::NewNodeKey) => own,
+            Request::Secure(SecurityChange::RequireTls(false)) => {
+                let request = request.clone();
+                Way::reply_by(async |cx| common::allow_plain(cx, request).await)
+            }
+            Request::Secure(_) => {
+                let request = request.clone();
+                Way::reply_by(async |cx| common::change(cx, request, false).await)
+            }
+            Request::Usage(key) => self.way_to(net, Place::of_key(key.db, &key.name)),
+            Request::AwaitDurable { .. } => match net.written.get(&ticket.connection) {
+                Some(&shard) if net.standing().map.get(shard).is_some() => Way::to_shard(shard),
+                _ => own,
+            },
+            _ => own,
+        }
+    }
+
+    /// Whether a batch only counts the keys of this shard, as INFO and `/ready` do.
+    fn counts_own_keys(&self, batch: &Batch, consistency: Consistency, claim: &Claim) -> bool {
+        let counts = |command: &Command| {
+            matches!(command, Command::Count { .. } | Command::CountExpiring { .. })
+        };
+        if !batch.guards.is_empty() || !batch.commands.iter().all(counts) {
+            return false;
+        }
+        if self.knows_slots || batch.commands.is_empty() {
+            return true;
+        }
+        match claim.calls {
+            Calls::One(_) => route_of(claim) != Route::Count,
+            Calls::Many(_) => false,
+            _ => consistency == Consistency::Stale && batch.commands[0].database() == Some(0),
+        }
+    }
+
+    fn way_while_unlisted(&self, net: &Net, request: &Request) -> Way {
+        let was_removed = net.standing().id == net.own.id && net.standing().marks.doubt.is_none();
+        match request {
+            // A removed shard redirects by its last map, because some clients give up at CLUSTERDOWN.
+            Request::Run { batch, .. } if self.knows_slots && was_removed => {
+                match self.way_to(net, Place::of(batch)) {
+                    moved @ Way::Refused(_) => moved,
+                    _ => Way::Unlisted,
+                }
+            }
+            Request::Run { .. } | Request::OpenSession => Way::Unlisted,
+            _ => Way::to_shard(net.own.id),
+        }
+    }
+
+    fn way_to(&self, net: &Net, place: Place) -> Way {
+        let slot = match place {
+            Place::Slot(slot) => slot,
+            Place::Anywhere | Place::First => return Way::to_shard(net.standing().first),
+            Place::Several => return Way::Refused(refused(CROSSSLOT)),
+        };
+        let Some(owner) = net.owner(slot) else { return Way::Held };
+        if net.is_withheld(owner, slot) {
+            return Way::Refused(withheld());
+        }
+        if self.knows_slots
+            && owner != net.own.id
+            && let Some(moved) = redirection(net, owner, slot)
+        {
+            return Way::Refused(moved);
+        }
+        Way::To(owner, Target::Slot(slot))
+    }
+
+    fn way_of_batch(&self, net: &Net, pending: &PendingRequest, batch: &Batch) -> Way {
+        let PendingRequest { ticket, request, claim, .. } = pending;
+        if let Some([old, _]) = batch.commands.first().and_then(step_of) {
+            let (batch, old) = (batch.clone(), old.to_vec().into());
+            return Way::reply_by(async |cx| import::step(cx, batch, old).await);
+        }
+        if let Some(changes) = changes_of(request) {
+            return self.way_of_subscriptions(net, ticket.connection, changes);
+        }
+        let route = route_of(claim);
+        if route == Route::ImportState {
+            return Way::reply_by(import::state);
+        }
+        if route == Route::OwnShard {
+            let request = request.clone();
+            return Way::reply_by(async |cx| common::configure_notifications(cx, request).await);
+        }
+        // By then, the subscription has either reached the first shard, or has failed.
+        let patience_ends = pending.arrived_at + net.timeout;
+        if net.now < patience_ends && awaits_subscription(net, pending, batch) {
+            return Way::After(patience_ends);
+        }
+        let place = Place::of(batch);
+        if place == Place::Several {
+            return self.way_of_several(net, request, batch, claim);
+        }
+        let way = if route == Route::AnyShard && net.is_down(net.standing().first) {
+            Way::to_shard(net.own.id)
+        } else {
+            self.way_to(net, place)
+        };
+        let Way::To(shard, target) = way else { return way };
+        let detour = self.preparation(net, pending, batch, shard, target);
+        detour.or_else(|| self.way_of_common(net, request, batch, target)).unwrap_or(way)
+    }
+
+    fn way_of_subscriptions(&self, net: &Net, stream: u64, changes: Changes) -> Way {
+        let adds = changes.values().any(|&is_on| is_on);
+        let hears_all = net.own.notifies_all_shards && !self.knows_slots;
+        let parts = subscriptions::divide(net, stream, changes, hears_all);
+        // Otherwise some shards would confirm, and the client could only be closed.
+        if adds && parts.keys().any(|&shard| net.is_down(shard)) {
+            return Way::Refused(unreachable());
+        }
+        let catches_up = adds && net.own.has_users && !parts.contains_key(&net.own.id);
+        if parts.len() > 1 || catches_up {
+            return Way::reply_by(async move |cx| {
+                subscriptions::change(cx, parts, catches_up).await
+            });
+        }
+        Way::to_shard(parts.into_keys().next().unwrap_or(net.own.id))
+    }
+
+    /// The task that has to run before a request can be sent to its shard, if there is one.
+    fn preparation(
+        &self,
+        net: &Net,
+        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
+        batch: &Batch,
+        shard: ShardId,
+        target: Target,
+    ) -> Option<Way> {
+        if let Some(introduction) = self.introduction(net, request, shard) {
+            return Some(introduction);
+        }
+        if let Some(earlier) = shard_to_await(net, ticket.connection, batch, shard) {
+            return Some(Way::task(async move |cx| {
+                // The request itself hasn't been sent, whatever became of this one.
+                preparations::await_messages(cx, earlier).await.or(Err(unreachable()))?;
+                Ok(Finish::Again)
+            }));
+        }
+        if self.has_ids {
+            return None;
+        }
+        let (call, _) = claim.blocking_call(request)?;
+        let query = call.last_ids(Pinned::BeforeAttempt)?;
+        let call = call.clone();
+        Some(Way::task(async move |cx| {
+            preparations::pin_ids(cx, target, call, query).await.map(Finish::Pinned)
+        }))
+    }
+
+    /// The task that tells a shard of the session of a write, if that is still to be done.
+    fn introduction(&self, net: &Net, request: &Request, shard: ShardId) -> Option<Way> {
+        let Request::Run { session: Some(stamp), .. } = request else { return None };
+        let session = stamp.session;
+        let is_known = self.session.id == session && self.session.shards.contains(&shard);
+        if is_known || shard == net.standing().first {
+            return None;
+        }
+        Some(Way::task(async move |cx| {
+            // The write itself hasn't been sent, whatever became of these requests.
+            preparations::introduce(cx, session, shard).await.or(Err(unreachable()))?;
+            Ok(Finish::Introduced { session, shard })
+        }))
+    }
+
+    /// The task for a batch that changes the functions or the stored scripts, which all shards have.
+    fn way_of_common(
+        &self,
+        net: &Net,
+        request: &Request,
+        batch: &Batch,
+        target: Target,
+    ) -> Option<Way> {
+        if calls_of(batch).any(|call| call.definition().route == Route::EveryShard) {
+            let (request, knows_slots) = (request.clone(), self.knows_slots);
+            return Some(Way::reply_by(async move |cx| {
+                common::change(cx, request, knows_slots).await
+            }));
+        }
+        let calls =
+            Vec::from_iter(calls_of(batch).filter(|call| changes_scripts(net, call)).cloned());
+        if calls.is_empty() {
+            return None;
+        }
+        let request = request.clone();
+        Some(Way::reply_by(async move |cx| {
+            common::spread_scripts(cx, request, target, calls).await
+        }))
+    }
+
+    /// The way of a batch that needs more than one slot.
+    fn way_of_several(&self, net: &Net, request: &Request, batch: &Batch, claim: &Claim) -> Way {
+        let cross_slot = Way::Refused(refused(CROSSSLOT));
+        if !batch.guards.is_empty() {
+            return cross_slot;
+        }
+        let is_transaction = matches!(claim.calls, Calls::Many(_));
+        match batch.commands[..] {
+            [Command::Scan { cursor, .. } | Command::ScanKind { cursor, .. }]
+                if !is_transaction =>
+            {
+                let request = request.clone();
+                if self.knows_slots || slot_at(cursor) >= SLOTS {
+                    return Way::reply_by(async |cx| whole::scan_own(cx, request).await);
+                }
+                return Way::reply_by(async move |cx| whole::scan(cx, request, cursor).await);
+            }
+            [Command::Count { .. } | Command::CountExpiring { .. } | Command::Clear { .. }] => {
+                let mut owners =
+                    net.standing().map.shards.iter().filter(|shard| !shard.slots.is_empty());
+                if let Some(way) =
+                    owners.find_map(|shard| self.introduction(net, request, shard.id))
+                {
+                    return way;
+                }
+                let (request, is_flush) = (request.clone(), batch.is_write());
+                return Way::reply_by(async move |cx| {
+                    whole::count_or_flush(cx, request, is_flush).await
+                });
+            }
+            _ => {}
+        }
+        // One stamp can't cover several parts.
+        let is_stamped =
+            matches!(request, Request::Run { session: Some(_), .. }) && batch.is_write();
+        if route_of(claim) != Route::Split || is_stamped || self.knows_slots {
+            return cross_slot;
+        }
+        let batch = batch.clone();
+        Way::reply_by(async |cx| split::run(cx, batch).await)
+    }
 }
 
 /// The route in the row of the one command of Redis that a client has called. A transaction, and a
@@ -69,6 +340,13 @@ fn reply_to<T: Clone + 'static>(
 fn route_of(claim: &Claim) -> Route {
     let Calls::One(command) = claim.calls else { return Route::ByKeys };
     commands::facts_of(command).map_or(Route::ByKeys, |facts| facts.route)
+}
+
+fn calls_of(batch: &Batch) -> impl Iterator<Item = &Call> {
+    batch.commands.iter().filter_map(|command| match command {
+        Command::Call(call) => Some(call),
+        _ => None,
+    })
 }
 
 /// Whether the other shards have to repeat what a call does to the stored scripts.
@@ -79,188 +357,9 @@ fn changes_scripts(net: &Net, call: &Call) -> bool {
     }
 }
 
-/// Whether a topic concerns the node's own shard, as keyspace notifications do.
-fn is_own(topic: &Topic) -> bool {
-    let prefixes = ["__keyspace@", "__keyevent@", "__keyspace*", "__keyevent*", "__key*"];
-    !is_replicated(topic) || prefixes.iter().any(|it| topic.1.starts_with(it.as_bytes()))
-}
-
-impl Client {
-    pub fn way(
-        &self,
-        net: &Net,
-        PendingRequest { ticket, request, claim, .. }: &PendingRequest,
-    ) -> Way {
-        let own = Way::To(net.own, None);
-        match request {
-            Request::Run { batch, consistency, .. }
-                if self.asks_own(batch, *consistency, claim) =>
-            {
-                own
-            }
-            // A removed shard redirects by its last map, because some clients give up at CLUSTERDOWN.
-            Request::Run { batch, .. }
-                if self.knows_slots && net.standing.id == net.own && !net.is_listed() =>
-            {
-                match self.way_to(net, Place::of(batch)) {
-                    moved @ Way::Refused(_) => moved,
-                    _ => Way::Unlisted,
-                }
-            }
-            Request::Run { .. } | Request::OpenSession if !net.is_listed() => Way::Unlisted,
-            _ if !net.is_listed() => own,
-            Request::Run { batch, .. } => self.way_of_batch(net, request, batch, claim),
-            Request::OpenSession => Way::To(net.standing.first, None),
-            Request::Secure(SecurityChange::NewNodeKey) => own,
-            Request::Secure(_) => {
-                reply_to(request, async |cx, it| compound::change_common(cx, it, false).await)
-            }
-            Request::Usage(key) => self.way_to(net, Place::of_key(key.db, &key.name)),
-            Request::AwaitDurable { .. } => {
-                let written = net
-                    .written
-                    .get(&ticket.connection)
-                    .copied()
-                    .filter(|&it| net.standing.map.get(it).is_some());
-                Way::To(written.unwrap_or(net.own), None)
-            }
-            _ => own,
-        }
-    }
-
-    /// Whether a batch only counts the keys of this shard, as INFO and `/ready` do.
-    fn asks_own(&self, batch: &Batch, consistency: Consistency, claim: &Claim) -> bool {
-        let counts = |it: &_| matches!(it, &Command::Count { .. } | &Command::CountExpiring { .. });
-        batch.guards.is_empty()
-            && batch.commands.iter().all(counts)
-            && match claim.calls {
-                _ if self.knows_slots || batch.commands.is_empty() => true,
-                Calls::One(_) => route_of(claim) != Route::Count,
-                Calls::Many(_) => false,
-                _ => consistency == Consistency::Stale && batch.commands[0].database() == Some(0),
-            }
-    }
-
-    fn way_to(&self, net: &Net, place: Place) -> Way {
-        let slot = match place {
-            Place::Slot(slot) => slot,
-            Place::Anywhere | Place::First => return Way::To(net.standing.first, None),
-            Place::Several => return Way::Refused(refused(CROSSSLOT)),
-        };
-        let Some(shard) = net.owner(slot) else { return Way::Held };
-        if self.knows_slots
-            && shard != net.own
-            && let Some(owner) = net.standing.map.get(shard)
-            && let Some(node) = owner.nodes.iter().find(|it| it.cluster_port > 0)
-        {
-            let host = host_and_port(&node.client_address).0;
-            return Way::Refused(refused(format!("MOVED {slot} {host}:{}", node.cluster_port)));
-        }
-        Way::To(shard, Some(slot))
-    }
-
-    fn way_of_batch(&self, net: &Net, request: &Request, batch: &Batch, claim: &Claim) -> Way {
-        let calls = batch.commands.iter().filter_map(|it| match it {
-            Command::Call(call) => Some(call),
-            _ => None,
-        });
-        if let Some([old, _]) = batch.commands.first().and_then(step_of) {
-            let old = old.to_vec().into();
-            return reply_to(batch, async |cx, it| import::step(cx, it, old).await);
-        }
-        match route_of(claim) {
-            Route::ImportState => return reply_to(&(), async |cx, ()| import::state(cx).await),
-            Route::OwnShard => return Way::To(net.own, None),
-            _ => {}
-        }
-        if let Some(changes) = changes_of(request).filter(|_| !net.standing.is_first()) {
-            return match changes.into_iter().partition::<Changes, _>(|it| is_own(&it.0)) {
-                (_, others) if others.is_empty() => Way::To(net.own, None),
-                (own, _) if own.is_empty() => Way::To(net.standing.first, None),
-                both => reply_to(&both, async |cx, it| compound::subscribe(cx, it.0, it.1).await),
-            };
-        }
-        let place = Place::of(batch);
-        let (shard, slot) = match self.way_to(net, place) {
-            _ if place == Place::Several => return self.way_of_several(net, request, batch, claim),
-            Way::To(shard, slot) => (shard, slot),
-            way => return way,
-        };
-        let scripts = calls.clone().filter(|call| changes_scripts(net, call));
-        let scripts = Vec::from_iter(scripts.cloned());
-        let changes_functions = |call: &Call| call.definition().route == Route::EveryShard;
-        if let Some(way) = self.introduction(net, request, shard) {
-            way
-        } else if let Some((call, _)) = claim.blocking_call(request).filter(|_| !self.has_ids)
-            && let Some(query) = call.last_ids(Pinned::BeforeAttempt)
-        {
-            let call = call.clone();
-            task(async move |cx| {
-                compound::resolve_ids(cx, slot, call, query).await.map(Finish::Resolved)
-            })
-        } else if calls.clone().any(changes_functions) {
-            let knows_slots = self.knows_slots;
-            reply_to(request, async move |cx, it| {
-                compound::change_common(cx, it, knows_slots).await
-            })
-        } else if !scripts.is_empty() {
-            reply_to(request, async move |cx, it| {
-                compound::spread_scripts(cx, it, place, scripts).await
-            })
-        } else {
-            Way::To(shard, slot)
-        }
-    }
-
-    fn way_of_several(&self, net: &Net, request: &Request, batch: &Batch, claim: &Claim) -> Way {
-        let is_stamped =
-            matches!(request, Request::Run { session: Some(_), .. }) && batch.is_write();
-        match (&batch.commands[..], &claim.calls) {
-            _ if !batch.guards.is_empty() => Way::Refused(refused(CROSSSLOT)),
-            (&[Command::Scan { cursor, .. } | Command::ScanKind { cursor, .. }], calls)
-                if !matches!(calls, Calls::Many(_)) =>
-            {
-                match self.knows_slots || slot_at(cursor) >= SLOTS {
-                    true => reply_to(request, compound::scan_own),
-                    false => {
-                        reply_to(request, async move |cx, it| compound::scan(cx, it, cursor).await)
-                    }
-                }
-            }
-            (
-                [
-                    command @ (Command::Count { .. }
-                    | Command::CountExpiring { .. }
-                    | Command::Clear { .. }),
-                ],
-                _,
-            ) => {
-                let mut owners = net.standing.map.shards.iter().filter(|it| it.slots.count() > 0);
-                let is_write = command.is_write();
-                owners.find_map(|it| self.introduction(net, request, it.id)).unwrap_or_else(|| {
-                    reply_to(request, async move |cx, it| {
-                        compound::everywhere(cx, it, is_write).await
-                    })
-                })
-            }
-            _ if route_of(claim) == Route::Split && !is_stamped && !self.knows_slots => {
-                reply_to(batch, compound::split)
-            }
-            _ => Way::Refused(refused(CROSSSLOT)),
-        }
-    }
-
-    /// The task that tells a shard of the session of a write, if that is still to be done.
-    fn introduction(&self, net: &Net, request: &Request, shard: ShardId) -> Option<Way> {
-        let Request::Run { session: Some(stamp), .. } = request else { return None };
-        let id = stamp.session;
-        let is_told = self.session.0 == id && self.session.1.contains(&shard);
-        (!is_told && shard != net.standing.first).then(|| {
-            task(async move |cx| {
-                // The write itself hasn't been sent, whatever became of these requests.
-                let told = compound::introduce(cx, id, shard).await.or(Err(unreachable()));
-                told.map(|()| Finish::Introduced(id, shard))
-            })
-        })
-    }
+/// The error that sends a client of Redis Cluster to the owner of a slot, if that has a port for it.
+fn redirection(net: &Net, owner: ShardId, slot: usize) -> Option<Reply> {
+    let node = net.standing().map.get(owner)?.nodes.iter().find(|node| node.cluster_port > 0)?;
+    let (host, _) = host_and_port(&node.client_address);
+    Some(refused(format!("MOVED {slot} {host}:{}", node.cluster_port)))
 }

@@ -8,18 +8,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::net::{Net, RETRY_AFTER, is_elsewhere, is_unserved, unknown, unreachable};
+use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unknown, unreachable};
+use super::net::{Net, RETRY_AFTER};
 use crate::acl::Claim;
 use crate::encoding::Wire;
 use crate::group::Group;
 use crate::raft::Time;
-use crate::request::shards::{ShardId, Standing, elsewhere, result_of};
-use crate::request::{Answer, Batch, Command, Consistency, ErrorKind, Reply, Request};
+use crate::request::shards::{ShardId, Stage, Standing, elsewhere, result_of};
+use crate::request::{Answer, Batch, Call, Command, Consistency, ErrorKind, Reply, Request};
 
 pub type Task<T> = Pin<Box<dyn Future<Output = T>>>;
-
-/// A result, or the reply that says why there is none.
-pub type Outcome<T = Reply> = Result<T, Reply>;
 
 /// Runs a task as far as it gets.
 pub fn poll<T>(task: &mut Task<T>) -> Poll<T> {
@@ -27,48 +25,60 @@ pub fn poll<T>(task: &mut Task<T>) -> Poll<T> {
 }
 
 /// Runs futures side by side, and returns their results in order.
-pub async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let mut all = Vec::from_iter(futures.into_iter().map(|it| (Box::pin(it), None)));
+pub async fn side_by_side<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let mut futures: Vec<Pin<Box<F>>> = futures.into_iter().map(Box::pin).collect();
+    let mut results: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();
     let step = |context: &mut Context| {
-        for (future, result) in all.iter_mut().filter(|it| it.1.is_none()) {
-            if let Poll::Ready(value) = future.as_mut().poll(context) {
+        for (future, result) in futures.iter_mut().zip(&mut results) {
+            if result.is_none()
+                && let Poll::Ready(value) = future.as_mut().poll(context)
+            {
                 *result = Some(value);
             }
         }
-        if all.iter().all(|it| it.1.is_some()) { Poll::Ready(()) } else { Poll::Pending }
+        if results.iter().all(Option::is_some) { Poll::Ready(()) } else { Poll::Pending }
     };
     poll_fn(step).await;
-    all.into_iter().flat_map(|(_, result)| result).collect()
+    results.into_iter().flatten().collect()
 }
 
-pub fn refused(reason: impl Into<String>) -> Reply {
-    Reply::Error(ErrorKind::Refused, reason.into())
-}
-
+/// The request for a linearizable batch of these commands.
 pub fn run_all(commands: Vec<Command>) -> Request {
-    Request::Run {
-        batch: Batch::all(commands),
-        consistency: Consistency::Linearizable,
-        session: None,
-    }
+    let batch = Batch::all(commands);
+    Request::Run { batch, consistency: Consistency::Linearizable, session: None }
+}
+
+/// The request for one call.
+pub fn run_call(call: Call) -> Request {
+    Request::run(Command::Call(call))
 }
 
 pub fn answers_of(reply: Reply) -> Outcome<Vec<Answer>> {
     if let Reply::Answers(answers) = reply { Ok(answers) } else { Err(reply) }
 }
 
+/// The one for whom a task works.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Principal {
+    /// A client, which shouldn't wait for a shard that is known to be down.
+    Client,
+    /// The node itself.
+    Node,
+}
+
 /// The surroundings of a task.
 #[derive(Clone)]
-pub struct Cx {
+pub struct TaskContext {
     pub shared: Rc<RefCell<Net>>,
     pub stream: u64,
-    /// The client for which it works.
+    pub principal: Principal,
+    /// The rights with which it sends requests.
     pub claim: Claim,
     /// The time after which no request is sent. `None` gives each request its own timeout.
     pub deadline: Option<Time>,
 }
 
-impl Cx {
+impl TaskContext {
     pub fn net(&self) -> RefMut<'_, Net> {
         self.shared.borrow_mut()
     }
@@ -77,13 +87,35 @@ impl Cx {
         self.net().now
     }
 
-    pub fn standing(&self) -> Arc<Standing> {
-        Arc::clone(&self.net().standing)
+    /// The request timeout.
+    pub fn timeout(&self) -> Duration {
+        self.net().timeout
     }
 
+    /// The id of this node's cluster.
+    pub fn own(&self) -> ShardId {
+        self.net().own.id
+    }
+
+    /// The id of the first shard.
+    pub fn first(&self) -> ShardId {
+        self.net().standing().first
+    }
+
+    pub fn standing(&self) -> Arc<Standing> {
+        Arc::clone(&self.net().own.standing)
+    }
+
+    /// The ids of all shards that may serve, beginning with the first.
+    pub fn shards(&self) -> Vec<ShardId> {
+        let standing = self.standing();
+        let serving = standing.map.shards.iter().filter(|shard| shard.stage != Stage::Gone);
+        serving.map(|shard| shard.id).collect()
+    }
+
+    /// The time after which a request that begins now is no longer sent.
     pub fn deadline(&self) -> Time {
-        let net = self.net();
-        self.deadline.unwrap_or(net.now + net.timeout)
+        self.deadline.unwrap_or_else(|| self.now() + self.timeout())
     }
 
     /// The same task with the rights of a node.
@@ -91,7 +123,17 @@ impl Cx {
         Self { claim: Claim::OF_NODE, ..self.clone() }
     }
 
-    /// Waits until `find` has a result, which it may get after any change.
+    /// The same task, which sends requests only for this long.
+    pub fn within(&self, patience: Duration) -> Self {
+        Self { deadline: Some(self.now() + patience), ..self.clone() }
+    }
+
+    /// The same task, in which each request has its own timeout.
+    pub fn without_deadline(&self) -> Self {
+        Self { deadline: None, ..self.clone() }
+    }
+
+    /// Waits until `find` has a result, which it may get after any change. Returns `None` at `end`.
     pub async fn until<T>(
         &self,
         end: Time,
@@ -99,20 +141,21 @@ impl Cx {
     ) -> Option<T> {
         poll_fn(|_| {
             let net = &mut self.net();
-            match find(net) {
-                None if net.now < end => {
-                    net.watch(self.stream, end);
-                    Poll::Pending
-                }
-                found => Poll::Ready(found),
+            let found = find(net);
+            if found.is_some() || net.now >= end {
+                return Poll::Ready(found);
             }
+            net.watch(self.stream, end);
+            Poll::Pending
         })
         .await
     }
 
     /// Waits for some time, and at least until the next turn.
     pub async fn sleep(&self, duration: Duration) {
-        self.until(self.now() + duration.max(Duration::from_micros(1)), |_| None::<()>).await;
+        let end = self.now() + duration.max(Duration::from_micros(1));
+        self.net().wake_at_time(self.stream, end);
+        poll_fn(|_| if self.now() < end { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
     /// Pauses before another attempt, or fails with this error if it is too late for one.
@@ -129,53 +172,100 @@ impl Cx {
         poll_fn(|_| result.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
+    /// Waits until this node has applied all that its shard has committed so far.
+    pub async fn catch_up(&self) -> Outcome<()> {
+        let (stream, end) = (self.stream, self.deadline());
+        self.as_node().send(self.own(), run_all(Vec::new())).await?;
+        // A follower that lags or is cut off has let its leader serve that read.
+        while !self.look(move |group| group.has_applied_all_seen_by(stream)).await {
+            self.retry(end, unreachable()).await?;
+        }
+        Ok(())
+    }
+
     /// Checks the limits and the rights for a whole batch, before parts of it take effect.
     pub async fn checked(&self, batch: Batch) -> Outcome<Batch> {
         let claim = self.claim.clone();
         let check = move |group: &Group| {
             group.fsm().check(&batch).map_err(|reason| Reply::Error(ErrorKind::Invalid, reason))?;
-            Ok(claim.check_batch(group.users(), &batch).map(|()| batch)?)
+            claim.check_batch(group.users(), &batch)?;
+            Ok(batch)
         };
         self.look(check).await
     }
 
+    /// Waits until a request can be sent to a shard.
+    pub async fn reach(&self, to: ShardId, request: &Request, end: Time) -> Outcome<()> {
+        let find = |net: &mut Net| {
+            if self.principal == Principal::Client && net.is_down(to) {
+                return Some(Err(unreachable()));
+            }
+            net.can_send(to, request).then_some(Ok(()))
+        };
+        self.until(end, find).await.unwrap_or_else(|| Err(unreachable()))
+    }
+
     /// Sends a request to a shard, and again while it has no effect there for lack of a leader.
     pub async fn send(&self, to: ShardId, request: impl Into<Request>) -> Outcome {
-        let (request, end) = (request.into(), self.deadline());
+        let request = request.into();
+        let first_end = self.deadline();
+        let mut end = first_end;
         loop {
-            self.until(end, |net| net.reaches(to).then_some(())).await.ok_or_else(unreachable)?;
-            let ticket = self.net().send(self.stream, to, request.clone(), self.claim.clone());
-            self.net().mail.insert(ticket, None);
-            let take = || self.net().mail.get_mut(&ticket).and_then(Option::take);
-            let reply = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
-            self.net().mail.remove(&ticket);
+            self.reach(to, &request, end).await?;
+            let reply = self.send_once(to, request.clone()).await;
+            // Noticing a dead node can take most of the timeout, so a client's request gets one more.
+            if self.principal == Principal::Client && is_interrupted(&reply) {
+                end = first_end + self.timeout();
+            }
             match reply {
-                _ if is_unserved(&reply) => self.retry(end, reply).await?,
-                Reply::Error(..) => return Err(reply),
-                _ => return Ok(reply),
+                reply if is_unserved(&reply) => self.retry(end, reply).await?,
+                error @ Reply::Error(..) => return Err(error),
+                reply => return Ok(reply),
             }
         }
     }
 
-    /// Gives an order as a node, and returns its result.
-    pub async fn order<T: Wire>(&self, to: ShardId, order: impl Into<Request>) -> Outcome<T> {
-        result_of(&answers_of(self.as_node().send(to, order).await?)?).ok_or_else(unknown)
+    async fn send_once(&self, to: ShardId, request: Request) -> Reply {
+        let ticket = self.net().send(self.stream, to, request, self.claim.clone());
+        self.net().mail.insert(ticket, None);
+        let take = || self.net().mail.get_mut(&ticket).and_then(Option::take);
+        let reply = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
+        self.net().mail.remove(&ticket);
+        reply
     }
 
-    /// Runs `attempt` with the owner of a slot, or else with the first shard, and again if the slot
-    /// has moved.
+    /// Gives an order as a node, and returns its result.
+    pub async fn order<T: Wire>(&self, to: ShardId, order: impl Into<Request>) -> Outcome<T> {
+        let reply = self.as_node().send(to, order).await?;
+        result_of(&answers_of(reply)?).ok_or_else(unknown)
+    }
+
+    /// Runs `attempt` with a target's shard, and again if its slot has moved meanwhile.
     pub async fn at<T>(
         &self,
-        slot: Option<usize>,
+        target: Target,
         attempt: impl AsyncFn(ShardId) -> Outcome<T>,
     ) -> Outcome<T> {
         let end = self.deadline();
         loop {
-            let find = |net: &mut Net| slot.map_or(Some(net.standing.first), |it| net.owner(it));
-            match attempt(self.until(end, find).await.ok_or_else(elsewhere)?).await {
+            let find = |net: &mut Net| match target {
+                Target::Slot(slot) => net.owner(slot),
+                Target::Shard(shard) => Some(shard),
+            };
+            let shard = self.until(end, find).await.ok_or_else(elsewhere)?;
+            match attempt(shard).await {
                 Err(error) if is_elsewhere(&error) => self.retry(end, error).await?,
                 result => return result,
             }
         }
     }
+}
+
+/// The place to which a request has to go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Target {
+    /// The shard that serves this slot when the request arrives.
+    Slot(usize),
+    /// This shard.
+    Shard(ShardId),
 }

@@ -1,116 +1,187 @@
 //! Takes the inputs that concern shards out of a turn, runs the tasks, and adds to its effects.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::connections::{Connection, Ledger};
-use super::coordinator::{self, Reports};
+use super::connection::Connection;
+use super::duties::Duties;
+use super::errors::unreachable;
 use super::host::Host;
-use super::net::{FIRST_NUMBER, Net, unreachable};
-use super::orders;
-use super::task::{Cx, Task, poll};
+use super::ledger::Ledger;
+use super::net::{FIRST_NUMBER, Net, Paused};
+use super::orders::facts;
+use super::texts::Texts;
+use super::warnings;
 use crate::acl::Claim;
-use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
-use crate::group::{Effects, Group, Input, SharedPush, Ticket};
-use crate::raft::Time;
+use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Ticket, TunnelEnd};
 use crate::request::call::pubsub::changes_of;
-use crate::request::shards::{Order, Place, ShardId};
+use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
 use crate::types::Unblock;
 
-/// The purposes of the node's own tasks. Each has at most one task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Duty {
-    Coordinate,
-    Watch(ShardId),
-    Relay,
-    NamePort,
-    Execute(Ticket),
+/// What the router has to do at the beginning of a turn.
+#[derive(Debug, Default)]
+pub struct News {
+    /// All requests pass this layer from now on, so it has to adopt the blocked clients.
+    pub begins_routing: bool,
+    /// The subscribers to keyspace notifications have to subscribe again, in more shards.
+    pub has_more_notifiers: bool,
 }
 
 /// See the [module](super).
 #[derive(Default)]
 pub struct Shards {
-    /// Whether the layer has any work, and whether all requests of clients pass it.
+    /// Whether the layer has any work.
     is_active: bool,
+    /// Whether all requests of clients pass it, and whether any ever has.
     routes: bool,
-    /// Whether the node has caught up, and whether it is asked to stop.
-    is_ready: bool,
+    has_routed: bool,
+    /// Whether the node is asked to stop.
     is_stopping: bool,
-    has_named_port: bool,
     net: Rc<RefCell<Net>>,
     host: Host,
+    duties: Duties,
     connections: BTreeMap<u64, Connection>,
     ledger: Ledger,
+    /// The other shards whose keyspace notifications the subscribers of this node get.
+    notifiers: BTreeSet<ShardId>,
+    /// The messages for the front ends, and the inputs for the router.
     pushes: Vec<SharedPush>,
-    tasks: BTreeMap<u64, (Duty, Task<()>)>,
-    reports: Reports,
-    /// The inputs for the router.
     inputs: Vec<Input>,
 }
 
+/// Whether the requests of clients have to pass this layer.
+fn needs_routes(group: &Group) -> bool {
+    match group.fsm().standing() {
+        Some(_) => group.fsm().is_sharded(),
+        None => group.config().shard.is_some(),
+    }
+}
+
 impl Shards {
-    /// The reason why a node serves no keys, if its cluster should be a shard and isn't.
-    pub fn unlisted(group: &Group) -> Option<&'static str> {
-        const WAITS: &str = "this shard isn't added: run `cachecli shards add`, or stop its nodes";
-        const RESTORED: &str = "this shard was restored: run `cachecli shards relink`";
-        match group.fsm().standing() {
-            None => group.config().shard.as_ref().and(Some(WAITS)),
-            Some(own) if own.id != orders::id_of(group) => Some(RESTORED),
-            Some(own) if own.map.revision > 0 && own.map.get(own.id).is_none() => Some(RESTORED),
-            Some(own) => (!own.is_listed()).then_some(WAITS),
-        }
+    /// The warnings for the node's status.
+    pub fn warnings(&self, group: &Group) -> Vec<String> {
+        warnings::all(group, &self.net.borrow())
     }
 
-    /// The warning for the node's status, if there is one.
-    pub fn warning(group: &Group) -> Option<String> {
-        let problem =
-            group.fsm().standing().map(|own| &*own.map.problem).filter(|it| !it.is_empty());
-        Self::unlisted(group).filter(|_| group.is_current()).or(problem).map(str::to_owned)
+    /// Adds what the probes have found to the node's counts.
+    pub fn count(&self, counts: &mut Counts) {
+        let net = self.net.borrow();
+        for (&shard, probes) in &net.probes {
+            let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());
+            let withheld = probes.survey.as_ref().map_or(0, |survey| survey.withheld.count());
+            counts.shards_down += u64::from(probes.is_down());
+            counts.slots_unavailable += if probes.is_down() { slots } else { withheld } as u64;
+        }
     }
 
     /// Whether a read may skip this layer.
     #[inline]
     pub fn lets_pass(&self, connection: u64, batch: &Batch) -> bool {
-        !self.routes || {
-            let net = self.net.borrow();
-            self.connections.get(&connection).is_none_or(Connection::is_idle)
-                && matches!(Place::of(batch), Place::Slot(it) if net.standing.serves(it))
-                && net.is_listed()
+        if !self.has_routed {
+            return true;
+        }
+        let connection = self.connections.get(&connection);
+        if connection.is_some_and(|connection| !connection.is_idle()) {
+            return false;
+        }
+        if !self.routes {
+            return true;
+        }
+        let net = self.net.borrow();
+        // In another shard, a read may have to wait for a SUBSCRIBE that no turn has taken yet.
+        let knows_slots = connection.is_some_and(|connection| connection.client.knows_slots);
+        (knows_slots || net.standing().is_first())
+            && matches!(Place::of(batch), Place::Slot(slot) if net.standing().serves(slot))
+            && net.is_listed()
+    }
+
+    /// Begins a turn.
+    pub fn begin_turn(&mut self, group: &Group, now: Now) -> News {
+        let was_routing = std::mem::replace(&mut self.routes, needs_routes(group));
+        self.has_routed |= self.routes;
+        self.is_active = self.has_routed
+            || group.fsm().standing().is_some()
+            || self.duties.are_any()
+            || !self.connections.is_empty()
+            || !self.inputs.is_empty();
+        self.net.borrow_mut().now = now.time;
+        if !self.is_active {
+            return News::default();
+        }
+        self.net.borrow_mut().own.log_time_ms = group.log_time_ms(now);
+        self.observe(group);
+        News {
+            begins_routing: self.routes && !was_routing,
+            has_more_notifiers: self.follow_notifiers(),
         }
     }
 
-    /// Begins a turn. Returns whether all requests pass this layer from now on, and didn't before.
-    pub fn begin_turn(&mut self, group: &Group, now: Time) -> bool {
-        let begins =
-            !self.routes && (group.fsm().standing().is_some() || group.config().shard.is_some());
-        self.routes |= begins;
-        self.is_active = self.routes
-            || !self.has_named_port
-            || !(self.tasks.is_empty() && self.connections.is_empty() && self.inputs.is_empty());
-        self.net.borrow_mut().now = now;
-        if self.is_active {
-            self.observe(group);
+    /// Copies what tasks and routes need to know about the group.
+    fn observe(&mut self, group: &Group) {
+        let fsm = group.fsm();
+        let net = &mut *self.net.borrow_mut();
+        net.timeout = group.config().request_timeout;
+        net.own.id = facts::id_of(group);
+        net.own.is_sharded = needs_routes(group);
+        net.own.has_users = !group.users().is_initial();
+        net.own.notifies_all_shards = fsm.notifies_all_shards();
+        if !fsm.is_applying() {
+            net.own.texts = Texts::of(fsm);
         }
-        begins
+        net.own.has_leader = group.raft().leader().is_some() && group.serves();
+        self.host.reads = group.config().program.reads;
+        let Some(new) = fsm.standing().filter(|new| !Arc::ptr_eq(new, &net.own.standing)) else {
+            return;
+        };
+        let old = std::mem::replace(&mut net.own.standing, Arc::clone(new));
+        net.notify();
+
+        // Clients of Redis Cluster have to subscribe to a shard channel where its slot is.
+        let had = if old.map.shards.is_empty() { Slots::all() } else { old.map.slots_of(old.id) };
+        let lost_slots = had.without(&new.map.slots_of(new.id));
+        let cluster_clients = self.connections.iter().filter(|(_, it)| it.client.knows_slots);
+        if !lost_slots.is_empty() && cluster_clients.clone().next().is_some() {
+            let to = cluster_clients.map(|(&connection, _)| connection).collect();
+            self.pushes.push(SharedPush { to, lost_slots, ..SharedPush::default() });
+        }
     }
 
-    fn observe(&self, group: &Group) {
-        let net = &mut self.net.borrow_mut();
-        (net.own, net.timeout) = (orders::id_of(group), group.config().request_timeout);
-        if let Some(new) = group.fsm().standing().filter(|it| !Arc::ptr_eq(it, &net.standing)) {
-            net.standing = Arc::clone(new);
-            net.notify();
+    /// Returns whether a shard has joined those whose notifications the subscribers have to get.
+    fn follow_notifiers(&mut self) -> bool {
+        let net = self.net.borrow();
+        if !net.own.notifies_all_shards {
+            self.notifiers.clear();
+            return false;
         }
+        let map = &net.standing().map;
+        self.notifiers.retain(|&shard| map.get(shard).is_some());
+        let count_before = self.notifiers.len();
+        self.notifiers
+            .extend(map.shards.iter().map(|shard| shard.id).filter(|&id| id != net.own.id));
+        self.notifiers.len() > count_before
     }
 
-    /// Takes over a blocking command of the router. Its deadline is that of its timeout.
+    /// Takes over a blocking command of the router, unless it has come through this layer.
     pub fn adopt(&mut self, pending: PendingRequest) {
+        if pending.ticket.connection >= FIRST_NUMBER {
+            return;
+        }
         let connection = self.connections.entry(pending.ticket.connection).or_default();
-        connection.adopt(&mut self.ledger, &self.net.borrow(), pending);
+        if !connection.is_routed {
+            connection.adopt(&mut self.ledger, &mut self.net.borrow_mut(), pending);
+        }
+    }
+
+    /// Whether the requests of a connection pass this layer.
+    #[inline]
+    fn is_routed(&self, connection: u64) -> bool {
+        self.has_routed
+            && connection < FIRST_NUMBER
+            && (self.routes || self.connections.get(&connection).is_some_and(|it| it.is_routed))
     }
 
     /// Whether an input is for [`Self::take`], and not for the router.
@@ -118,10 +189,11 @@ impl Shards {
     pub fn wants(&self, input: &Input) -> bool {
         match input {
             Input::Request { ticket, request, .. } => {
-                (self.routes && ticket.connection < FIRST_NUMBER)
-                    || matches!(request, Request::Shards(_))
+                self.is_routed(ticket.connection) || matches!(request, Request::Shards(_))
             }
-            Input::Unblock(..) | Input::Resume(_) | Input::Stop => self.routes,
+            Input::Unblock(connection, _) => self.is_routed(*connection),
+            Input::Resume(ticket) => self.is_routed(ticket.connection),
+            Input::Stop => self.has_routed,
             Input::ConnectionClosed { connection } => self.connections.contains_key(connection),
             Input::ClusterClient(_) | Input::Tunnel(..) => true,
             _ => false,
@@ -129,53 +201,64 @@ impl Shards {
     }
 
     pub fn take(&mut self, group: &Group, input: Input) {
-        (self.is_active, self.ledger.limit_bytes) = (true, group.config().max_pending_bytes);
-        let mut net = self.net.borrow_mut();
+        self.is_active = true;
+        self.ledger.limit_bytes = group.config().max_pending_bytes;
         match input {
-            Input::Request { ticket, request: request @ Request::Run { .. }, .. }
-                if self.ledger.bytes >= self.ledger.limit_bytes
-                    && changes_of(&request).is_none() =>
-            {
-                let reason = "too many pending requests, not applied: retry later".to_owned();
-                self.ledger.replies.push((ticket, Reply::Error(ErrorKind::Busy, reason)));
+            Input::Request { ticket, request, claim } if self.is_routed(ticket.connection) => {
+                self.take_request(ticket, request, claim);
             }
-            Input::Request { ticket, request, claim } if self.routes => {
-                let pending = PendingRequest::new(ticket, request, claim, net.now + net.timeout);
-                let connection = self.connections.entry(ticket.connection).or_default();
-                connection.add(&mut self.ledger, net.now, pending);
-                net.woken.insert(ticket.connection);
-            }
-            Input::ClusterClient(id) => {
-                self.connections.entry(id).or_default().client.knows_slots = true
+            Input::ClusterClient(connection) => {
+                self.connections.entry(connection).or_default().client.knows_slots = true;
             }
             Input::Unblock(id, how) => {
                 self.connections.entry(id).and_modify(|connection| connection.unblock(how));
-                net.woken.insert(id);
+                self.net.borrow_mut().woken.insert(id);
             }
             Input::Resume(ticket) => {
+                let net = &mut self.net.borrow_mut();
                 if let Some(connection) = self.connections.get_mut(&ticket.connection) {
-                    connection.resume(&mut net, ticket);
+                    connection.resume(net, ticket);
                     net.woken.insert(ticket.connection);
                 }
                 // The router may have paused the request before there were shards.
                 net.local.push(input);
             }
-            Input::ConnectionClosed { connection: id } => {
-                // The last requests of a client that doesn't wait for replies are still sent, except
-                // for a blocking command.
-                drop(net);
-                self.connections.entry(id).and_modify(|it| it.unblock(Unblock::Close));
-                self.wake(group, id);
-                self.connections.entry(id).and_modify(|it| it.close(&mut self.ledger));
-                self.wake(group, id);
-            }
-            Input::Tunnel(id, event) if id.is_multiple_of(2) => net.on_tunnel(id, *event),
-            Input::Tunnel(id, event) => self.host.on_tunnel(&mut net, id, *event),
+            Input::ConnectionClosed { connection } => self.close(group, connection),
+            Input::Tunnel(tunnel, event) => match TunnelEnd::of(tunnel) {
+                TunnelEnd::Guest => self.net.borrow_mut().on_tunnel(tunnel, *event),
+                TunnelEnd::Host => self.host.on_tunnel(&mut self.net.borrow_mut(), tunnel, *event),
+            },
             _ => {
                 self.is_stopping |= matches!(input, Input::Stop);
-                net.local.push(input);
+                self.net.borrow_mut().local.push(input);
             }
         }
+    }
+
+    fn take_request(&mut self, ticket: Ticket, request: Request, claim: Claim) {
+        // UNSUBSCRIBE never fails, and the operator's requests have to work under any load.
+        let may_be_refused =
+            matches!(request, Request::Run { .. }) && changes_of(&request).is_none();
+        if self.ledger.bytes >= self.ledger.limit_bytes && may_be_refused {
+            let reason = "too many pending requests, not applied: retry later".to_owned();
+            return self.ledger.replies.push((ticket, Reply::Error(ErrorKind::Busy, reason)));
+        }
+        let net = &mut self.net.borrow_mut();
+        let mut pending = PendingRequest::new(ticket, request, claim, net.now + net.timeout);
+        pending.arrived_at = net.now;
+        self.connections.entry(ticket.connection).or_default().add(&mut self.ledger, net, pending);
+        net.woken.insert(ticket.connection);
+    }
+
+    /// Ends a connection. The last requests of a client that doesn't wait for replies are still sent,
+    /// except for a blocking command.
+    fn close(&mut self, group: &Group, id: u64) {
+        self.connections.entry(id).and_modify(|connection| connection.unblock(Unblock::Close));
+        self.wake(group, id);
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.close(&mut self.ledger, &mut self.net.borrow_mut());
+        }
+        self.wake(group, id);
     }
 
     /// Returns the inputs for the router.
@@ -194,60 +277,74 @@ impl Shards {
         self.host.advance(&mut self.net.borrow_mut());
         loop {
             let local = std::mem::take(&mut self.net.borrow_mut().local);
-            local.into_iter().for_each(|input| self.submit(group, input));
-            self.deliver();
-            let mut net = self.net.borrow_mut();
-            if !group.fsm().is_applying() && !group.raft().is_loading() {
-                for (stream, look) in std::mem::take(&mut net.looks) {
-                    look(group);
-                    net.woken.insert(stream);
-                }
+            for input in local {
+                self.submit(group, input);
             }
-            let woken = std::mem::take(&mut net.woken);
-            drop(net);
+            self.deliver_pushes();
+            self.deliver_pauses();
+            self.deliver_replies();
+            self.take_looks(group);
+            let woken = std::mem::take(&mut self.net.borrow_mut().woken);
             if woken.is_empty() {
                 return;
             }
-            woken.into_iter().for_each(|stream| self.wake(group, stream));
+            for stream in woken {
+                self.wake(group, stream);
+            }
         }
     }
 
+    /// Hands an input to the router, unless it is an order that this layer executes.
     fn submit(&mut self, group: &Group, input: Input) {
         match input {
             Input::Request { ticket, request: Request::Shards(_), .. }
                 if group.raft().is_loading() =>
             {
-                self.net.borrow_mut().replies.push((ticket, unreachable()));
+                self.net.borrow_mut().traffic.replies.push((ticket, unreachable()));
             }
             Input::Request { ticket, request: Request::Shards(order), .. }
                 if !matches!(*order, Order::Change(_)) =>
             {
-                self.start(Duty::Execute(ticket), async move |cx| {
-                    let (Ok(reply) | Err(reply)) = orders::execute(cx.clone(), *order).await;
-                    cx.net().replies.push((ticket, reply));
-                });
+                self.duties.execute(&self.net, ticket, *order);
             }
             _ => self.inputs.push(input),
         }
     }
 
-    /// Hands out the messages and replies that have arrived, from the router or from a tunnel.
-    fn deliver(&mut self) {
+    fn take_looks(&mut self, group: &Group) {
+        if group.fsm().is_applying() || group.raft().is_loading() {
+            return;
+        }
+        let net = &mut self.net.borrow_mut();
+        for (stream, look) in std::mem::take(&mut net.looks) {
+            look(group);
+            net.woken.insert(stream);
+        }
+    }
+
+    /// Hands out the messages that have come from the router or from a tunnel.
+    fn deliver_pushes(&mut self) {
         let net = &mut *self.net.borrow_mut();
         for mut push in std::mem::take(&mut net.pushes) {
-            if push.to.iter().any(|&it| it >= FIRST_NUMBER) {
+            if push.to.iter().any(|&connection| connection >= FIRST_NUMBER) {
                 self.host.push(net, &push);
-                push.to = push.to.iter().copied().filter(|&it| it < FIRST_NUMBER).collect();
+                push.to = push.to.iter().copied().filter(|&to| to < FIRST_NUMBER).collect();
             }
-            if let (Some(number @ FIRST_NUMBER..), Some(to)) = (push.confirms, push.to.first()) {
-                push.confirms = self.connections.get(to).and_then(|it| it.number_of(number));
-            }
-            if let (Some(number @ FIRST_NUMBER..), Some(to)) = (push.precedes, push.to.first()) {
-                push.precedes = self.connections.get(to).and_then(|it| it.number_of(number));
-            }
-            self.pushes.extend((!push.to.is_empty()).then_some(push));
+            let Some(receiver) = push.to.first() else { continue };
+            // The front end knows a request only by its client's number.
+            let own_number = |number: u64| match number {
+                FIRST_NUMBER.. => self.connections.get(receiver)?.number_of(number),
+                _ => Some(number),
+            };
+            push.confirms = push.confirms.and_then(own_number);
+            push.precedes = push.precedes.and_then(own_number);
+            self.pushes.push(push);
         }
-        for (shard, ticket) in std::mem::take(&mut net.paused) {
+    }
+
+    fn deliver_pauses(&mut self) {
+        let net = &mut *self.net.borrow_mut();
+        for paused @ Paused { ticket, .. } in std::mem::take(&mut net.paused) {
             if self.host.pause(net, ticket) {
                 continue;
             }
@@ -255,88 +352,44 @@ impl Shards {
             if connection.is_some_and(|it| it.on_paused(&mut self.ledger, ticket.number)) {
                 net.woken.insert(ticket.connection);
             } else if ticket.number < FIRST_NUMBER {
+                // This request hasn't passed this layer.
                 self.ledger.paused.push(ticket);
             } else {
                 // A task takes its replies at once.
-                net.resume(shard, ticket);
+                net.resume(paused);
             }
         }
-        for (ticket, reply) in std::mem::take(&mut net.replies) {
+    }
+
+    fn deliver_replies(&mut self) {
+        let net = &mut *self.net.borrow_mut();
+        for (ticket, reply) in std::mem::take(&mut net.traffic.replies) {
             let Some(reply) = self.host.reply(net, ticket, reply) else { continue };
-            let connection = self.connections.get_mut(&ticket.connection);
-            if let Some(it) = connection.filter(|it| it.number_of(ticket.number).is_some()) {
-                it.on_reply(&mut self.ledger, net, ticket.number, reply);
+            if let Some(connection) = self.connections.get_mut(&ticket.connection)
+                && connection.number_of(ticket.number).is_some()
+            {
+                connection.on_reply(&mut self.ledger, net, ticket.number, reply);
+                net.woken.insert(ticket.connection);
             } else if let Some(mail) = net.mail.get_mut(&ticket) {
                 *mail = Some(reply);
-            } else {
-                let is_foreign =
-                    ticket.number < FIRST_NUMBER || ticket.connection >= Ticket::CATCH_UP;
-                self.ledger.replies.extend(is_foreign.then_some((ticket, reply)));
-                continue;
+                net.woken.insert(ticket.connection);
+            } else if ticket.number < FIRST_NUMBER || ticket.connection >= Ticket::CATCH_UP {
+                // This request hasn't passed this layer. Any other reply is for a stream that has ended.
+                self.ledger.replies.push((ticket, reply));
             }
-            net.woken.insert(ticket.connection);
         }
     }
 
     fn wake(&mut self, group: &Group, stream: u64) {
-        if let Some(connection) = self.connections.get_mut(&stream) {
-            let unlisted = Self::unlisted(group).filter(|_| self.is_ready);
-            connection.advance(&mut self.ledger, &self.net, unlisted);
-            if connection.is_closed && connection.is_idle() {
-                self.connections.remove(&stream);
-                self.net.borrow_mut().end(stream);
-            }
-        } else if self.tasks.get_mut(&stream).is_some_and(|(_, task)| poll(task).is_ready()) {
-            self.tasks.remove(&stream);
+        let Some(connection) = self.connections.get_mut(&stream) else {
+            return self.duties.wake(&self.net, stream);
+        };
+        let unlisted = warnings::unlisted(group).filter(|_| self.net.borrow().own.is_ready);
+        connection.advance(&mut self.ledger, &self.net, unlisted);
+        if connection.is_closed && connection.is_idle() {
+            self.connections.remove(&stream);
             self.net.borrow_mut().end(stream);
         }
-    }
-
-    fn start(&mut self, duty: Duty, work: impl AsyncFnOnce(Cx) + 'static) {
-        if matches!(duty, Duty::Execute(_)) || self.tasks.values().all(|it| it.0 != duty) {
-            let stream = self.net.borrow_mut().next_number();
-            let cx =
-                Cx { shared: Rc::clone(&self.net), stream, claim: Claim::OF_NODE, deadline: None };
-            self.tasks.insert(stream, (duty, Box::pin(async { work(cx).await })));
-            self.net.borrow_mut().woken.insert(stream);
-        }
-    }
-
-    /// Starts and ends the tasks that depend on the node's role.
-    fn assign_duties(&mut self, group: &Group) {
-        let (fsm, raft, port) = (group.fsm(), group.raft(), group.config().cluster_port);
-        if fsm.is_applying() {
-            return;
-        }
-        if !self.has_named_port && self.is_ready && !raft.is_loading() {
-            let node = raft.id().0;
-            self.has_named_port = fsm.cluster_port(node) == u32::from(port);
-            if !self.has_named_port && fsm.format() >= Format::V3 {
-                self.start(Duty::NamePort, async move |cx| orders::name_port(cx, node, port).await);
-            }
-        }
-        let leads = raft.leader() == Some(raft.id()) && group.is_current() && group.serves();
-        let own = fsm.standing().filter(|_| leads && self.net.borrow().is_listed());
-        // Until the first map, `cachecli shards add` may link this cluster again.
-        if let Some(own) = own.filter(|it| it.is_first() && it.map.revision > 0) {
-            let (reports, slots) = (Rc::clone(&self.reports), group.config().slots_per_move);
-            self.start(Duty::Coordinate, async move |cx| {
-                coordinator::coordinate(cx, reports, slots).await
-            });
-            for id in own.map.shards.iter().map(|shard| shard.id) {
-                let reports = Rc::clone(&self.reports);
-                self.start(Duty::Watch(id), async move |cx| {
-                    coordinator::watch(cx, reports, id).await
-                });
-            }
-            return;
-        } else if own.is_some() && orders::has_messages(group) {
-            self.start(Duty::Relay, orders::relay);
-        }
-        let old =
-            self.tasks.extract_if(.., |_, it| matches!(it.0, Duty::Coordinate | Duty::Watch(_)));
-        old.for_each(|(stream, _)| self.net.borrow_mut().end(stream));
-        self.reports.borrow_mut().clear();
     }
 
     /// Whether [`Self::end_turn`] has to be called.
@@ -346,31 +399,38 @@ impl Shards {
 
     /// Takes what the router has for this layer out of the effects, and adds its own.
     pub fn end_turn(&mut self, group: &Group, availability: Availability, effects: &mut Effects) {
-        self.is_ready = availability.error().is_none() && !group.raft().is_loading();
-        self.host.serves = self.is_ready && !self.is_stopping;
-        self.host.has_leader = group.raft().leader().is_some() && group.serves();
-        self.observe(group);
-        let mut net = self.net.borrow_mut();
-        net.pushes.append(&mut effects.pushes);
-        let own = net.own;
-        net.paused.extend(effects.paused.drain(..).map(|ticket| (own, ticket)));
-        net.replies.append(&mut effects.replies);
-        let hosted = effects.closed.extract_if(.., |it| *it >= FIRST_NUMBER);
-        hosted.for_each(|connection| self.host.close(&mut net, connection));
-        effects.closed.drain(..).for_each(|connection| net.disconnect(connection));
-        drop(net);
+        let is_ready = availability.error().is_none() && !group.raft().is_loading();
+        self.net.borrow_mut().own.is_ready = is_ready;
+        self.host.serves = is_ready && !self.is_stopping;
+        self.take_effects(effects);
         self.run(group);
-        self.assign_duties(group);
+        self.duties.assign(&self.net, group, is_ready);
+
         let net = &mut self.net.borrow_mut();
         effects.pushes = std::mem::take(&mut self.pushes);
         effects.paused.append(&mut self.ledger.paused);
         effects.replies.append(&mut self.ledger.replies);
-        effects.closed.append(&mut net.closed);
-        effects.tunnels = std::mem::take(&mut net.tunnels);
+        effects.closed.append(&mut net.traffic.closed);
+        effects.tunnels = std::mem::take(&mut net.traffic.events);
         effects.drained &= self.host.is_empty() && self.ledger.bytes == 0;
-        let has_work = !(self.inputs.is_empty() && net.woken.is_empty() && net.local.is_empty());
+        let has_work = !self.inputs.is_empty() || !net.woken.is_empty() || !net.local.is_empty();
         let times =
             [effects.wake_at, net.wake_at(), self.host.wake_at(), has_work.then_some(net.now)];
         effects.wake_at = times.into_iter().flatten().min();
+    }
+
+    fn take_effects(&mut self, effects: &mut Effects) {
+        let net = &mut *self.net.borrow_mut();
+        let shard = net.own.id;
+        net.pushes.append(&mut effects.pushes);
+        net.paused.extend(effects.paused.drain(..).map(|ticket| Paused { shard, ticket }));
+        net.traffic.replies.append(&mut effects.replies);
+        for connection in effects.closed.drain(..) {
+            if connection >= FIRST_NUMBER {
+                self.host.close(net, connection);
+            } else {
+                net.disconnect(connection);
+            }
+        }
     }
 }

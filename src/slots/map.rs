@@ -110,9 +110,14 @@ impl Map {
         self.moving.as_ref().filter(|it| it.decided_at == 0)
     }
 
+    /// The slots of a shard. One that isn't in the map has none.
+    pub fn slots_of(&self, id: ShardId) -> Slots {
+        self.get(id).map(|shard| shard.slots.clone()).unwrap_or_default()
+    }
+
     /// Returns each shard with the number of slots that it has beyond its share, or lacks.
     pub fn excesses(&self) -> impl Iterator<Item = (&Shard, isize)> + Clone {
-        let active = self.shards.iter().filter(|it| it.stage == Stage::Active).count();
+        let active = self.shards.iter().filter(|shard| shard.stage == Stage::Active).count();
         self.shards.iter().scan(0, move |rank, shard| {
             let mut share = 0;
             if shard.stage == Stage::Active {
@@ -125,7 +130,9 @@ impl Map {
 
     /// Whether no slot has to move, and no shard to be dropped.
     pub fn is_balanced(&self) -> bool {
-        self.moving.is_none() && self.excesses().all(|it| it.0.stage == Stage::Active && it.1 == 0)
+        let has_share =
+            |(shard, excess): (&Shard, isize)| shard.stage == Stage::Active && excess == 0;
+        self.moving.is_none() && self.excesses().all(has_share)
     }
 
     /// Whether each slot has one owner, and each shard an id and a name of its own.
@@ -141,53 +148,6 @@ impl Map {
     }
 }
 
-/// What a shard stores about its place among the others.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Standing {
-    /// The id of its cluster when it was last linked. A restored cluster has another one.
-    pub id: ShardId,
-    /// Its name.
-    pub name: String,
-    /// The only shard whose maps it accepts.
-    pub first: ShardId,
-    /// The slots whose keys it stores.
-    pub slots: Slots,
-    /// A new version is the index of its entry plus this.
-    pub version_offset: u64,
-    /// The first shard's index at which the users and functions were copied.
-    pub common_index: u64,
-    /// Its copy of the map.
-    pub map: Map,
-}
-
-impl Standing {
-    /// The name of the hidden key.
-    pub(crate) const KEY: &str = "shard";
-
-    /// Whether this is the first shard.
-    pub fn is_first(&self) -> bool {
-        self.id == self.first
-    }
-
-    /// Whether the shard is a part of its map.
-    pub fn is_listed(&self) -> bool {
-        self.map.get(self.id).is_some_and(|it| it.stage != Stage::Gone)
-    }
-
-    /// Whether the shard executes commands on the keys of a slot.
-    pub fn serves(&self, slot: usize) -> bool {
-        self.slots.has(slot)
-            && self.is_listed()
-            && self.map.open_move().is_none_or(|it| !it.slots.has(slot))
-    }
-
-    /// All such slots.
-    pub fn served(&self) -> Slots {
-        let moving = self.map.open_move().map(|it| it.slots.clone()).unwrap_or_default();
-        if self.is_listed() { self.slots.without(&moving) } else { Slots::default() }
-    }
-}
-
 wire_enum! { Stage, "unknown stage of a shard";
     0 (Stage::Active);
     1 (Stage::Leaving);
@@ -195,12 +155,11 @@ wire_enum! { Stage, "unknown stage of a shard";
     3 (Stage::Gone);
 }
 
-wire_options!(Move Standing);
+wire_options!(Move);
 
 wire_structs! {
     Node { id, peer_address, client_address, cluster_port }
     Shard { id, name, stage, slots, nodes, keys, keys_are_spread }
     Move { id, source, target, slots, decided_at }
     Map { revision, moved_at, shards, moving, least_version, problem }
-    Standing { id, name, first, slots, version_offset, common_index, map }
 }

@@ -4,6 +4,8 @@
 
 mod map;
 mod set;
+mod standing;
 
-pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage, Standing};
+pub use map::{MAX_SHARDS, Map, Move, Node, Shard, ShardId, Stage};
 pub use set::{SLOTS, Slots, slot_of};
+pub use standing::{Doubt, Hold, Marks, Standing, Testimony};

@@ -35,6 +35,21 @@ impl Slots {
         Self(Vec::from_iter((!range.is_empty()).then_some(range)))
     }
 
+    /// All slots.
+    pub fn all() -> Self {
+        Self::of(0..SLOTS)
+    }
+
+    /// Whether the set has no slot.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Each slot, in ascending order.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = usize> {
+        self.0.iter().cloned().flatten()
+    }
+
     /// The ranges.
     pub fn ranges(&self) -> &[Range<usize>] {
         &self.0
@@ -58,6 +73,11 @@ impl Slots {
     /// The slots that are in either set.
     pub fn with(&self, other: &Self) -> Self {
         self.combined(other, |slot| self.has(slot) || other.has(slot))
+    }
+
+    /// The slots that are in both sets.
+    pub fn within(&self, other: &Self) -> Self {
+        self.combined(other, |slot| self.has(slot) && other.has(slot))
     }
 
     /// The slots that are only in this set.
@@ -115,6 +135,7 @@ mod tests {
         for (a, b) in (0..64).flat_map(|a| (0..64).map(move |b| (a, b))) {
             assert!((0..8).all(|slot| of(a).has(slot) == (a >> slot & 1 == 1)));
             assert_eq!((of(a).with(&of(b)), of(a).without(&of(b))), (of(a | b), of(a & !b)));
+            assert_eq!(of(a).within(&of(b)), of(a & b));
             assert_eq!(Slots::decode_all(of(a).encoded().into()), Ok(of(a)));
         }
     }

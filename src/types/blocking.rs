@@ -62,7 +62,15 @@ const ON_SOURCE: Option<Blocking> = in_seconds(|_, keys| lengths(b"llen", &keys[
 const ON_SORTED_SETS: Option<Blocking> = in_seconds(|_, keys| lengths(b"zcard", keys));
 
 const fn in_seconds(queries: fn(&Words, &[&[u8]]) -> Vec<Words>) -> Option<Blocking> {
-    Some(Blocking { timeout_ms: |words| timeout_ms(words, 0).ok(), queries })
+    Some(Blocking {
+        timeout_ms: |words| timeout_ms(words, 0).ok(),
+        timeout_word: |words, ms| Some((timeout_at(words), format!("{ms}e-3"))),
+        queries,
+    })
+}
+
+fn timeout_at(words: &Words) -> usize {
+    if words.keyword(0).ends_with(b"mpop") { 1 } else { words.len() - 1 }
 }
 
 fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Words> {
@@ -71,7 +79,7 @@ fn lengths(command: &[u8], keys: &[&[u8]]) -> Vec<Words> {
 
 /// Parses the timeout, which is in seconds.
 fn timeout_ms(words: &Words, unix_ms: u64) -> Outcome<u64> {
-    let word = &words[if words.keyword(0).ends_with(b"mpop") { 1 } else { words.len() - 1 }];
+    let word = &words[timeout_at(words)];
     // Unlike a score, a timeout may be rounded to zero or to infinity.
     let rounded = || str::from_utf8(word).ok()?.parse().ok().filter(|it: &f64| !it.is_nan());
     let seconds = parse_score(word).or_else(rounded);
@@ -128,6 +136,15 @@ impl Call {
     pub(crate) fn timeout(&self) -> Option<Duration> {
         let ms = (self.definition().blocking?.timeout_ms)(self.words())?;
         Some(if ms == 0 { Duration::MAX } else { Duration::from_millis(ms) })
+    }
+
+    /// The same call with another timeout, which is at least a millisecond.
+    pub(crate) fn with_timeout(&self, timeout: Duration) -> Option<Self> {
+        let ms = u64::try_from(timeout.as_micros().div_ceil(1000)).ok()?.max(1);
+        let (position, word) = (self.definition().blocking?.timeout_word)(self.words(), ms)?;
+        let mut words: Vec<&[u8]> = self.words().from(0).collect();
+        words[position] = word.as_bytes();
+        Self::new(self.db(), self.resp3(), Words::of(words.into_iter())).ok()
     }
 
     /// The queries that count how many such calls each key can serve.

@@ -7,7 +7,7 @@
  * @typedef {{me: Member, leader: Member | null, followers: Member[], role: string,
  *   warnings: string[], silent_members: string[], tolerated_failures: number | null,
  *   login: string, version: string, cluster: string, cluster_format: number, term: number}} Status
- * @typedef {{name: string, own: boolean, leaving: boolean, slots: number, leader: string | null}} Shard
+ * @typedef {{name: string, own: boolean, leaving: boolean, slots: number, leader: string | null, health: string, keys: number | null, memory_bytes: number | null, memory_limit_bytes: number | null}} Shard
  * @typedef {{shards: Shard[], slots_to_move: number, move: {from: string, to: string} | null, problem: string}} Layout
  * @typedef {[id: number, atSeconds: number, micros: number, words: (string | {hex: string})[],
  *   address: string, name: string]} SlowRequest
@@ -20,6 +20,8 @@ const TIMEOUT_MS = 3000;
 const HISTORY_MS = 120_000;
 /** The first format of a cluster that can have shards. */
 const SHARDS_FORMAT = 3;
+/** How the health of a shard is shown. @type {Record<string, [tone: string, text: string] | undefined>} */
+const SHARD_STATES = { serving: ["good", "Serving"], down: ["bad", "Doesn't answer"], "in doubt": ["bad", "Put back to an old copy"] };
 const SLOW_ROWS = 10;
 const SLOW_REQUEST_CHARS = 160;
 
@@ -128,14 +130,19 @@ function verdict(status, layout) {
   }
   const own = layout?.shards.find((shard) => shard.own && (shard.slots > 0 || !shard.leaving));
   if (layout && !own) return ["warn", "This shard isn't part of a cluster", "It gets keys after “cachecli shards add”."];
-  // A node knows the health of its own shard only.
-  const subject = own ? `Shard ${own.name}` : "The cluster";
+  const failed = layout?.shards.filter(({ health }) => SHARD_STATES[health]?.[0] === "bad") ?? [];
+  if (failed.length > 0) {
+    const subject = failed.length === 1 ? `Shard ${failed[0].name} doesn't` : `${failed.length} shards don't`;
+    return ["bad", `${subject} serve`, "Requests for those slots are refused. The other shards go on."];
+  }
   const margin = spare === null ? "It hasn't reported how many nodes may fail."
     : spare === 0 ? "No voter is to spare: the next failure may stop writes."
     : `${spare} of ${voters.length} voters may fail, and writes go on.`;
-  const headline = warnings.length > 0 ? `${subject} needs attention`
-    : spare === 0 ? `${subject} works, but no node may fail` : `${subject} is healthy`;
-  return [warnings.length > 0 || spare === 0 ? "warn" : "good", headline, `${leader.id} leads. ${margin}`];
+  const headline = warnings.length > 0 ? "The cluster needs attention"
+    : spare === 0 ? "The cluster works, but no node may fail" : "The cluster is healthy";
+  // Of the other shards, a node knows only whether they serve.
+  const lead = own ? `All shards serve. ${leader.id} leads shard ${own.name}.` : `${leader.id} leads.`;
+  return [warnings.length > 0 || spare === 0 ? "warn" : "good", headline, `${lead} ${margin}`];
 }
 
 /** @param {string} text */
@@ -193,11 +200,14 @@ async function readLayout(status) {
 function showShards({ shards, slots_to_move: left, move, problem }, status) {
   const detail = problem || (move && `now from ${move.from} to ${move.to}`);
   fill("balance", left > 0 ? `${count(left, "slot")} to move` : "balanced", detail ? ` · ${detail}` : "");
-  fill("shards", ...shards.map(({ name, own, leaving, slots, leader }) => {
+  fill("shards", ...shards.map(({ name, own, leaving, slots, leader, health, keys, memory_bytes: used, memory_limit_bytes: limit }) => {
     const address = own ? status.leader?.client_address : leader;
-    return element("li", "card",
+    const [tone, state] = SHARD_STATES[health] ?? ["", "Not asked yet"];
+    const size = keys === null ? "" : ` · ${count(keys, "key")} · ${bytes(used ?? 0)} of ${bytes(limit ?? 0)}`;
+    return element("li", `card ${tone}`,
       element("div", "row", element("b", "", name), element("span", "role", count(slots, "slot"), leaving ? ", leaving" : "")),
-      element("small", "", own ? "This shard · leader " : "Last known leader ", address ? linkTo(address) : "unknown"));
+      element("small", "", own ? "This shard · leader " : "Last known leader ", address ? linkTo(address) : "unknown"),
+      element("p", "state", state, size));
   }));
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use raftcache::format::{Format, Program};
-use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel};
+use raftcache::group::{Config, Group, Input, Now, Run, RunEvent, Ticket, Tunnel, TunnelEnd};
 use raftcache::protocol::resp::interpreter;
 use raftcache::raft::{self, ClusterId, Member, NodeId, Raft, Time};
 use raftcache::request::shards::{Map, SLOTS};
@@ -211,8 +211,8 @@ impl Nodes {
     fn use_tunnel(&mut self, from: End, mut event: Tunnel) {
         if let Tunnel::Open(_, address) = &event {
             let host = self.nodes.iter().find(|(_, node)| node.peer_address() == Some(address));
-            // A host's tunnels have odd numbers. The count of all ends is even.
-            let to = End { node: *host.unwrap().0, number: self.tunnels.len() as u64 + 1 };
+            let number = TunnelEnd::Host.number(self.tunnels.len() as u64);
+            let to = End { node: *host.unwrap().0, number };
             self.tunnels.extend([(from, to), (to, from)]);
             let guest = &self.nodes[&from.node];
             event = Tunnel::Open(guest.cluster.0, guest.peer_address().unwrap().to_owned());

@@ -65,7 +65,7 @@ const LAYERS: [(&str, &str); 19] = [
     ("fsm", "encoding format collection types request acl old_paths"),
     ("wal", "encoding format raft"),
     ("group", "encoding format types request acl lua raft fsm old_paths"),
-    ("shards", "encoding format types request acl commands raft fsm group"),
+    ("shards", "encoding format collection types request acl commands raft fsm group"),
     ("router", "format types request acl raft group shards"),
     ("protocol", "encoding format units collection types request acl commands old_paths"),
     ("storage", "encoding format types request raft fsm wal group"),
@@ -83,10 +83,14 @@ const FOLDERS: [(&str, &str); 7] = [
          entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state \
-         sharding/hidden sharding/moves sharding/shard apply query snapshot \
+         sharding/hidden sharding/moves sharding/maps sharding/shard apply query snapshot \
          costs/growth costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
     ),
-    ("shards", "net host task compound import route connections orders coordinator turns"),
+    (
+        "shards",
+        "errors pulse book link health texts net messages host task compound route ledger connection orders duties \
+         warnings turns",
+    ),
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::{DiskWrite, Entry, EntryId, NodeId, Payload, Raft, Recovered};
+use raftcache::request::shards;
 use raftcache::request::{Command, Expiry};
 
 use super::checkers::deadline::{self, Change};
@@ -32,6 +33,10 @@ pub struct Logs {
     votes: BTreeMap<(NodeId, u64), NodeId>,
     /// The history of the key with TTLs, up to the last committed entry.
     pub mortal: deadline::Key,
+    /// Whether the logs begin with a state from elsewhere, so that this history is unknown.
+    pub has_gap: bool,
+    /// Whether a node has found that a testimony puts its shard in doubt.
+    pub has_doubt: bool,
 }
 
 fn proposal(entry: &Entry) -> Option<Proposal> {
@@ -55,6 +60,10 @@ fn change(proposal: &Proposal) -> Option<Change> {
         _ => return None,
     };
     Some(Change { to, session: session.map(|stamp| (stamp.session, stamp.sequence)) })
+}
+
+fn is_doubt(proposal: &Proposal) -> bool {
+    matches!(&proposal.action, Action::Shard(change) if matches!(**change, shards::Change::Doubt(_)))
 }
 
 fn hash(entry: &Entry) -> u32 {
@@ -123,6 +132,7 @@ impl Logs {
             assert!(!is_new || goes_on, "log time decreases at {:?} of {node}", entry.id);
             let counted = proposal.as_ref().filter(|it| latest_ms > 0 || starts_log_time(it));
             latest_ms = latest_ms.max(counted.map_or(0, |it| it.stamp_ms));
+            self.has_doubt |= proposal.as_ref().is_some_and(is_doubt);
             let change = proposal.as_ref().and_then(change);
             let new = Known { hash: hash(entry), log_time_ms: latest_ms, change };
             let known = *self.known.entry(entry.id).or_insert(new);
@@ -138,6 +148,9 @@ impl Logs {
         let held = self.held.get(&node).and_then(|held| held.get(&index.0));
         if let Some(&durable) = held {
             self.acknowledged.insert(node, durable);
+        }
+        if self.has_gap {
+            return;
         }
         // The leader is the first node that knows of a commit, and it holds all committed entries.
         for index in self.mortal.next()..=raft.commit().0 {

@@ -21,6 +21,7 @@
 //!  shards     adds and removes shards         tunnels     the connections between shards
 //!  pipelines  the order within a slot         load        overload and full caches
 //!  costs      the time that applying takes    trackers    clients that cache a key
+//!  splits     commands on several slots
 //! ```
 //!
 //! `make sim SEEDS=1000` runs new seeds. `make sim SEED=7 VERBOSE=1` repeats one, and prints all
@@ -53,6 +54,7 @@ mod plan;
 mod queues;
 mod scenarios;
 mod shards;
+mod splits;
 mod subscribers;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/templates.rs"]
@@ -491,6 +493,11 @@ fn every_check_passes_for_all_seeds() {
 #[test]
 fn a_replacement_may_end_just_after_the_timeout_if_it_kept_advancing() {
     assert!(!run(1_798_458_585_639, false).failed);
+}
+
+#[test]
+fn a_follower_that_is_cut_off_from_its_leader_takes_no_testimony_for_a_proof() {
+    assert!(!run(2_001_798_577_700_048, false).failed);
 }
 
 #[test]

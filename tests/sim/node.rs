@@ -184,7 +184,7 @@ pub struct Process {
     pub reported_operations: usize,
 }
 
-fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::Config {
+pub fn wal_config(plan: &Plan, identity: &Identity, cluster: ClusterId) -> wal::Config {
     wal::Config {
         segment_bytes: plan.segment_bytes,
         zeros_bytes: 8 << 10,

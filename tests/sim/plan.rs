@@ -8,6 +8,7 @@ use rand::RngExt;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::load::Load;
+use super::shards::Disaster;
 
 pub const MS: u64 = 1000;
 pub const SECOND: u64 = 1_000_000;
@@ -216,6 +217,8 @@ pub struct Plan {
     starts_with_format_3: bool,
     /// Whether the cluster starts with an earlier release, and is upgraded while faults happen.
     pub mixes_versions: bool,
+    /// What happens to one shard after the other faults.
+    pub disaster: Option<Disaster>,
     /// The longest time between two faults.
     pub fault_every_ms: u64,
     /// The longest time until faults are healed.
@@ -356,6 +359,7 @@ impl Plan {
             sync_us: if rng.random_bool(0.3) { (500, 30 * MS) } else { (80, 800) },
             faults,
             load: None,
+            disaster: None,
             fault_every_ms: rng.random_range(800..5_000),
             heal_every_ms: rng.random_range(300..4_000),
             rest_ms: rng.random_range(500..4_000),
@@ -391,7 +395,13 @@ impl Plan {
             wants_collections: seed.is_multiple_of(3),
             wants_queues: seed.is_multiple_of(2),
             starts_with_format_2: false,
-            mixes_versions: false,
+            // Each shard is upgraded for itself, so their formats differ for a while.
+            mixes_versions: seed % 10 == 1,
+            disaster: match seed % 10 {
+                1 | 4 => Some(Disaster::Restored),
+                2 | 7 => Some(Disaster::PutBack),
+                _ => None,
+            },
             ..plan
         }
     }

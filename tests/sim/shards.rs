@@ -2,6 +2,7 @@
 //! of all. The operator adds and removes shards as `cachecli shards` does, but never waits for the
 //! slots, and begins anew after each step, like a tool that is killed.
 
+mod disasters;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use rand::seq::IndexedRandom;
 use super::TIMEOUT_US;
 use super::plan::{MS, SECOND};
 use super::world::{Event, World};
+pub use disasters::Disaster;
 
 /// For how long faults happen.
 const FAULTS_US: u64 = 15 * SECOND;
@@ -26,13 +28,16 @@ const FAULTS_US: u64 = 15 * SECOND;
 const TOOL: u64 = 2;
 
 /// The kinds of events that have to happen in ten seeds.
-pub const EVENT_KINDS: [&str; 6] = [
+pub const EVENT_KINDS: [&str; 9] = [
     "broken tunnels",
     "messages of scripts",
     "moves aborted",
     "moves during faults",
+    "shards put back",
     "shards removed",
+    "shards restored",
     "shards without maps",
+    "split reads",
 ];
 
 #[derive(Default)]
@@ -43,6 +48,10 @@ pub struct Shards {
     wanted: BTreeSet<usize>,
     /// The last reply of each shard that the operator hasn't used yet.
     replies: BTreeMap<usize, Reply>,
+    /// The replies that the operator waits for.
+    answers: BTreeMap<Ticket, Reply>,
+    /// Whether a shard runs on old data, and isn't relinked yet.
+    is_in_disaster: bool,
 }
 
 impl Shards {
@@ -78,9 +87,10 @@ impl World {
             let delay = world.within((1, world.plan.fault_every_ms * MS));
             world.after(delay, Event::Fault);
             world.after(1, Event::Heal);
+            world.after(1, Event::RollOut);
         });
         self.shards.wanted.insert(1);
-        [Event::Reshard, Event::PubSub, Event::Pipeline]
+        [Event::Reshard, Event::PubSub, Event::Pipeline, Event::Split]
             .into_iter()
             .for_each(|it| self.after(1, it));
         self.start_workers();
@@ -89,6 +99,7 @@ impl World {
         self.rest_all(true);
         // Stalled disks and tunnels, and the operator's last orders, may need this long to finish.
         self.run_until(self.now + 4 * SECOND, |_| false);
+        self.in_each_shard(Self::end_rollout);
         self.in_each_shard(Self::wait_until_healthy);
         self.rest_all(false);
         self.wake_clients(SECOND);
@@ -96,8 +107,18 @@ impl World {
         self.read_everywhere();
         self.check_queues();
         self.check_subscribers();
+        self.check_splits();
         self.pipelines.check();
         self.check();
+        self.in_each_shard(|world| {
+            assert!(!world.invariants.logs.has_doubt, "a node that lags has raised a false alarm");
+        });
+        if self.plan.mixes_versions {
+            self.in_each_shard(Self::finish_upgrade);
+        }
+        if let Some(disaster) = self.plan.disaster {
+            self.have_disaster(disaster);
+        }
     }
 
     fn wait_for_balance(&mut self) {
@@ -129,6 +150,10 @@ impl World {
         *index = fsm.applied();
         let old = std::mem::replace(known, Arc::clone(new));
         self.trace.log(self.now, || format!("{new:?}"));
+        if self.shards.is_in_disaster {
+            return;
+        }
+        assert_eq!(new.marks.doubt, None, "s{} is in doubt without a reason", self.shard);
         let served = new.served();
         for (shard, (_, other)) in self.shards.committed.iter().filter(|it| *it.0 != self.shard) {
             assert!(served.without(&other.served()) == served, "s{shard} serves slots of {new:?}");
@@ -175,7 +200,7 @@ impl World {
             let shard = self.rng.random_range(1..self.plan.shards);
             self.shards.wanted = &self.shards.wanted ^ &[shard].into();
         }
-        if !self.shards.is_balanced() {
+        if !self.shards.is_balanced() && !self.shards.is_in_disaster {
             self.edit_map();
         }
     }

@@ -145,7 +145,7 @@ impl World {
                 _ => {}
             }
         }
-        for push in &effects.pushes {
+        for push in effects.pushes.iter().filter(|push| push.lost_slots.is_empty()) {
             if push.confirms.is_some() {
                 // In a tunnel, this confirmation and the first messages are ahead of the reply.
                 let subscriber = all.get_mut(&push.to[0]).filter(|_| self.shard > 0);

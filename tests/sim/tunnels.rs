@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::BytesMut;
-use raftcache::group::{Input, Tunnel};
+use raftcache::format::Format;
+use raftcache::group::{Input, Tunnel, TunnelEnd};
 use raftcache::protocol::peer::{decode_tunnel, encode_tunnel};
 use raftcache::request::Request;
 use raftcache::request::shards::{Change, Order, ShardId};
@@ -43,6 +44,13 @@ pub struct Tunnels {
     troubles: BTreeMap<usize, (Trouble, u64)>,
 }
 
+impl Tunnels {
+    /// Lets nothing arrive in a shard, or leave it, until this time.
+    pub fn cut_off(&mut self, shard: usize, until: u64) {
+        self.troubles.insert(shard, (Trouble::CutOff, until));
+    }
+}
+
 impl World {
     pub fn disturb_tunnels(&mut self) {
         let (trouble, name) = match self.rng.random_range(0..3) {
@@ -72,6 +80,7 @@ impl World {
                 if matches!(event, Tunnel::Request(_, Request::Run { .. }, _)) {
                     self.trace.count("batches in tunnels");
                 }
+                self.check_format(from, &event);
                 let mut bytes = Vec::new();
                 encode_tunnel(&event, FRAME_BYTES, &mut bytes);
                 let decoded = decode_tunnel(&mut BytesMut::from(&bytes[..]), FRAME_BYTES);
@@ -81,24 +90,50 @@ impl World {
     }
 
     /// Connects to a node of this cluster, if its map has the guest's shard and thus its key.
+    /// Otherwise that node may testify against the guest.
     fn open_tunnel(&mut self, from: End, cluster: ShardId, address: &str) {
         let guest = &self.machines[from.machine];
         let Some(own) = guest.process.as_ref().and_then(|it| it.identity.cluster) else { return };
-        let (open, tunnel) =
-            (Tunnel::Open(own.0, guest.peer_address()), 2 * self.next_number() + 1);
+        let (open, reads) = (Tunnel::Open(own.0, guest.peer_address()), guest.program.reads);
+        let tunnel = TunnelEnd::Host.number(self.next_number());
         let host = (0..self.plan.shards).find_map(|shard| {
             let machines = self.machines_of(shard);
             let machine = machines.iter().position(|it| it.peer_address() == address)?;
             let process = machines[machine].process.as_ref()?;
-            process.router.group().fsm().standing()?.map.get(own.0)?;
+            let standing = process.router.group().fsm().standing()?.clone();
             let end = End { shard, machine, epoch: process.epoch, tunnel };
-            (process.identity.cluster?.0 == cluster).then_some(end)
+            (process.identity.cluster?.0 == cluster).then_some((end, standing))
         });
         self.tunnels.arrivals.insert(from, 0);
-        let Some(to) = host else { return self.deliver(from, Tunnel::Closed, 0) };
+        let Some((to, standing)) = host else { return self.deliver(from, Tunnel::Closed, 0) };
+        if standing.map.get(own.0).is_none() {
+            let are_current = reads.min(self.reads_at(to)) >= Format::V4;
+            if are_current && standing.id == cluster && standing.is_listed() {
+                self.trace.count("testimonies against guests");
+                self.deliver(from, Tunnel::Dismissed(standing.testimony_on(own.0)), 0);
+            }
+            return self.deliver(from, Tunnel::Closed, 0);
+        }
         self.tunnels.arrivals.insert(to, 0);
         self.tunnels.peers.extend([(from, to), (to, from)]);
         self.transmit(from, open);
+        self.transmit(from, Tunnel::Reads(reads));
+    }
+
+    fn reads_at(&self, end: End) -> Format {
+        self.machines_of(end.shard)[end.machine].program.reads
+    }
+
+    /// Checks that the program at the other end can decode an event.
+    fn check_format(&self, from: End, event: &Tunnel) {
+        let Some(&to) = self.tunnels.peers.get(&from) else { return };
+        let needed = match event {
+            Tunnel::Reads(_) | Tunnel::Paused(_) | Tunnel::Resume(_) => Format::V4,
+            Tunnel::Request(_, request, _) => request.format(),
+            _ => Format::V3,
+        };
+        let is_read = needed <= self.reads_at(to) || !self.runs(to.shard, (to.machine, to.epoch));
+        assert!(is_read, "{to:?} can't read {event:?}");
     }
 
     fn transmit(&mut self, from: End, event: Tunnel) {

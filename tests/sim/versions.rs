@@ -37,7 +37,8 @@ impl World {
         if !self.plan.mixes_versions || !self.has_faults {
             return;
         }
-        let next = self.within((MS, 3 * SECOND));
+        // With shards, the time of faults is short.
+        let next = self.within((MS, if self.plan.has_shards() { SECOND } else { 3 * SECOND }));
         self.after(next, Event::RollOut);
         let machine = self.rng.random_range(0..self.machines.len());
         let old = self.machines.iter().position(|it| it.program == self.old_program());

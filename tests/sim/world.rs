@@ -33,6 +33,7 @@ use super::plan::{Fault, MS, Plan, SECOND};
 use super::queues::Queues;
 use super::scenarios::Scenarios;
 use super::shards::Shards;
+use super::splits::Splits;
 use super::subscribers::Subscribers;
 use super::trace::Trace;
 use super::trackers::Trackers;
@@ -165,6 +166,8 @@ pub enum Event {
     Reshard,
     /// A client sends requests without waiting for replies.
     Pipeline,
+    /// A client sends a command on keys of two slots.
+    Split,
     /// Clients send a burst of long or growing writes.
     Load,
     /// The other nodes notice that this process is gone.
@@ -226,6 +229,7 @@ struct Cluster {
     machines: Vec<Machine>,
     invariants: Box<Invariants>,
     operator: Box<Operator>,
+    rollout: Rollout,
     scenarios: Scenarios,
     blocked: BTreeSet<(usize, usize)>,
     severed: BTreeSet<(usize, usize)>,
@@ -243,6 +247,7 @@ pub struct World {
     pub shards: Shards,
     pub tunnels: Tunnels,
     pub pipelines: Pipelines,
+    pub splits: Splits,
     pub told: Told,
     pub plan: Plan,
     pub rng: Xoshiro256PlusPlus,
@@ -312,6 +317,7 @@ impl World {
             shards: Shards::default(),
             tunnels: Tunnels::default(),
             pipelines: Pipelines::default(),
+            splits: Splits::default(),
             told: Told::default(),
             rng,
             now: 0,
@@ -363,6 +369,7 @@ impl World {
             swap(&mut self.machines, &mut cluster.machines);
             swap(&mut self.invariants, &mut cluster.invariants);
             swap(&mut self.operator, &mut cluster.operator);
+            swap(&mut self.rollout, &mut cluster.rollout);
             swap(&mut self.scenarios, &mut cluster.scenarios);
             swap(&mut self.blocked, &mut cluster.blocked);
             swap(&mut self.severed, &mut cluster.severed);
@@ -493,6 +500,7 @@ impl World {
             Event::Tunnel(end, event) => self.leave_tunnel(end, event),
             Event::Reshard => self.reshard(),
             Event::Pipeline => self.send_pipeline(),
+            Event::Split => self.send_split_request(),
             Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),
             Event::KeepAliveFailed { node, epoch } => self.disconnect(node, epoch),
@@ -1156,6 +1164,8 @@ impl World {
             self.after(delay, Event::Reply { client, ticket, reply: Box::new(reply) });
         } else {
             self.operator_reply(ticket, &reply);
+            self.console_reply(ticket, &reply);
+            self.split_reply(ticket, &reply);
             self.pipelines.reply(ticket, &reply);
             self.worker_reply(ticket, reply);
         }

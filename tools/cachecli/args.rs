@@ -341,7 +341,7 @@ pub enum Command {
     ///
     /// The file holds the keys and function libraries of one moment, but no users or settings.
     Export(Export),
-    /// Show the shards, or add, remove or relink them
+    /// Show the shards, add, remove or relink them, or pause their moves
     Shards {
         #[command(subcommand)]
         change: Option<shards::Plan>,

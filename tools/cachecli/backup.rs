@@ -18,9 +18,11 @@ use crate::export;
 use crate::output::Shown;
 
 mod download;
+mod hold;
 mod parts;
 
 use download::Target;
+use hold::Hold;
 use parts::{Part, describe, file_name, next_shard};
 
 /// The seconds before each new beginning, after slots have moved.
@@ -131,6 +133,7 @@ fn gather(
 ) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
+    let _hold = (product != Product::OneShard).then(|| Hold::begin(options));
     let (mut options, mut parts) = (options.clone(), Vec::new());
     let mut writer = if let Product::Rdb(it) = product { Some(Writer::new(it)) } else { None };
     loop {

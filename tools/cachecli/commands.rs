@@ -309,9 +309,14 @@ impl Session {
         }
     }
 
+    /// Whether there is a user at a terminal.
+    pub fn can_ask(&self) -> bool {
+        !self.is_prompt && std::io::stdin().is_terminal()
+    }
+
     /// Asks the user, who has to be at a terminal.
     pub fn agrees(&self, warning: &str, question: &str) -> Result<bool, Failure> {
-        if self.is_prompt || !std::io::stdin().is_terminal() {
+        if !self.can_ask() {
             return Err(Failure::Usage(format!("{warning} Add --yes to confirm that")));
         }
         eprint!("{warning} {question} [y/N] ");

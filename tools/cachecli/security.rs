@@ -1,17 +1,23 @@
 //! Asks nodes about their security, for `status`, `passwd` and `tls`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftcache::client::{Client, Error};
 use raftcache::request::security::LoginMode;
-use raftcache::request::{Reply, Request, Security, SecurityChange};
+use raftcache::request::shards::{Shard, Stage};
+use raftcache::request::{ErrorKind, Reply, Request, Security, SecurityChange};
 use serde_json::{Value, json};
 
 use crate::across;
+use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
+use crate::shards::{client_of, overview_at};
 
 /// Number of requests that [`ask`] sends. Other clients may be served between two of them.
 const SAMPLES: usize = 4;
+
+/// The time that a node gets to open a tunnel to another shard.
+const TUNNEL_PATIENCE: Duration = Duration::from_secs(4);
 
 /// The answer of a node.
 pub struct Report {
@@ -90,22 +96,93 @@ pub fn add_fields(json: &mut Value, security: Option<Security>) {
     json["certificate_days_left"] = json!(security.and_then(|it| it.certificate_days_left));
 }
 
-/// Executes `tls`. The first shard's leader checks only its own members, so this asks the others.
+/// Executes `tls`.
 pub async fn set_tls(session: &mut Session, is_required: bool) -> Outcome {
     session.client.reach().await?;
-    let shards = if is_required { across::shards(session).await?.1 } else { Vec::new() };
-    for shard in shards.iter().skip(1) {
-        for member in across::members_of(&session.options, shard).await {
-            let problem = match session.options.client(&[member.client_address]).security().await {
-                Ok(Security { certificate_days_left: Some(0..), .. }) => continue,
-                Ok(_) => "has no valid certificate".to_owned(),
-                Err(error) => format!("can't be asked ({error})"),
-            };
-            let reason = format!("TLS stays as it is: {}/{} {problem}", shard.name, member.name);
-            return Err(Failure::Condition(reason));
-        }
+    let (_, shards) = across::shards(session).await?;
+    if is_required {
+        check_shards(&session.options, &shards).await?;
     }
-    session.client.secure(SecurityChange::RequireTls(is_required)).await?;
+    match session.client.secure(SecurityChange::RequireTls(is_required)).await {
+        Err(Error::Unknown(_) | Error::Refused(ErrorKind::NoLeader, _))
+            if !is_required && shards.len() > 1 =>
+        {
+            allow_in_each(session, &shards).await?;
+        }
+        result => _ = result?,
+    }
     let state = if is_required { "required" } else { "optional" };
     Ok(done(&format!("TLS between nodes is {state}")))
+}
+
+/// Checks that no node of any shard would be cut off. The first shard's leader checks only its own
+/// members, and only their links with each other.
+async fn check_shards(options: &Options, shards: &[Shard]) -> Result<(), Failure> {
+    if shards.len() < 2 {
+        return Ok(());
+    }
+    let mut nodes = Vec::new();
+    for shard in shards {
+        for member in across::members_of(options, shard).await {
+            let name = format!("{}/{}", shard.name, member.name);
+            nodes.push((name, options.client(&[member.client_address])));
+        }
+    }
+    let refusal = |name: &str, problem: &str| {
+        Failure::Condition(format!("TLS stays as it is: {name} {problem}"))
+    };
+    for (name, client) in &mut nodes {
+        match client.security().await {
+            Ok(Security { certificate_days_left: Some(0..), .. }) => {}
+            Ok(_) => return Err(refusal(name, "has no valid certificate")),
+            Err(error) => return Err(refusal(name, &format!("can't be asked ({error})"))),
+        }
+    }
+    for (name, client) in &mut nodes {
+        if let Some(other) = shard_without_tls(client).await? {
+            let problem =
+                format!("doesn't reach shard {other} with TLS: give all nodes the same authority");
+            return Err(refusal(name, &problem));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a shard to which a node has no tunnel with TLS. A tunnel may be opening.
+async fn shard_without_tls(client: &mut Client) -> Result<Option<String>, Error> {
+    let start = Instant::now();
+    loop {
+        let Some(view) = overview_at(client).await? else { return Ok(None) };
+        let lacks_tls = |shard: &&Shard| {
+            let has_tls = view.health_of(shard.id).is_some_and(|health| health.has_tls);
+            shard.id != view.own && shard.stage != Stage::Gone && !has_tls
+        };
+        let other = view.map.shards.iter().find(lacks_tls);
+        if other.is_none() || start.elapsed() > TUNNEL_PATIENCE {
+            return Ok(other.map(|shard| shard.name.clone()));
+        }
+        tokio::time::sleep(TUNNEL_PATIENCE / 20).await;
+    }
+}
+
+/// Stops requiring TLS in shards that don't reach each other. The first shard has to begin, or it
+/// would give the requirement back to the others.
+async fn allow_in_each(session: &mut Session, shards: &[Shard]) -> Result<(), Error> {
+    let allow = SecurityChange::RequireTls(false);
+    for shard in shards {
+        // Any other error only says that this shard can't tell the others.
+        let result = client_of(&session.options, shard).secure(allow.clone()).await;
+        if let Err(Error::Unreachable(why)) = result {
+            eprintln!("cachecli: shard {} can't be told: {why}", shard.name);
+        }
+    }
+    let start = Instant::now();
+    loop {
+        match session.client.secure(allow.clone()).await {
+            Err(_) if start.elapsed() < TUNNEL_PATIENCE => {
+                tokio::time::sleep(TUNNEL_PATIENCE / 20).await;
+            }
+            result => return result.map(drop),
+        }
+    }
 }

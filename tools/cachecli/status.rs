@@ -17,13 +17,15 @@ use tokio::task::JoinSet;
 use crate::args::{Options, Output};
 use crate::commands::{Outcome, Session};
 use crate::output::{Shown, raw_rows, size};
+use crate::shards::overview_at;
 use crate::upgrade::version_at;
 use crate::{across, memory, security};
 
 /// How long to wait for a node's status. A healthy node answers at once.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The exit code without a leader or with several clusters. It is that of a refused write.
+/// The exit code without a leader, with unavailable slots, or with several clusters. It is that of a
+/// refused write.
 const UNHEALTHY: u8 = 4;
 
 const HEADER: [&str; 11] =
@@ -184,8 +186,22 @@ pub async fn show(session: &mut Session) -> Outcome {
     }
     let note = security::summary(&reports, latest.map(|(_, security)| security)) + &note;
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
-    let exit = if has_leader && !is_split { 0 } else { UNHEALTHY };
+    let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
+    let exit = if has_leader && is_whole && !is_split { 0 } else { UNHEALTHY };
     Ok(with_versions(&nodes, &HEADER, rows, json).with_note(&note).exiting(exit))
+}
+
+/// Whether the leader of each shard finds that all shards serve. If not, its warnings say why.
+async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
+    let ask = |node: &Node| {
+        let client = options.client(&[&node.member.client_address]);
+        let mut client = client.with_timeout(options.timeout().min(PATIENCE));
+        async move { overview_at(&mut client).await.ok().flatten() }
+    };
+    let leaders = nodes.iter().filter(|node| node.member.leader && node.status.is_ok());
+    let views = leaders.map(ask).collect::<JoinSet<_>>().join_all().await;
+    let mut healths = views.iter().flatten().flat_map(|view| &view.health);
+    healths.all(|health| !health.is_down && !health.is_in_doubt())
 }
 
 /// Returns the addresses at which a node tells its status, each with that status.

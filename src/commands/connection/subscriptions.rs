@@ -14,8 +14,9 @@ use crate::commands::state::State;
 use crate::request::Reply;
 use crate::request::call::pubsub::{Changes, Topic, TopicKind, is_replicated};
 use crate::request::declaration::Access;
+use crate::request::shards::{Slots, slot_of};
 use crate::request::syntax::CommandError;
-use crate::types::{Flags, commands};
+use crate::types::{Flags, Words, commands};
 
 commands! {
     static COMMANDS: [Spec];
@@ -111,6 +112,15 @@ pub fn end_all(state: &mut State, reply: Bytes) -> Plan {
     Plan::Request(Confirmation::new(reply, changes.collect(), state.dialect).step())
 }
 
+/// Returns the SUNSUBSCRIBE for the shard channels of these slots, if the connection has any.
+pub fn leaving(state: &State, slots: &Slots) -> Option<(&'static Spec, Words)> {
+    let spec = COMMANDS.iter().find(|spec| spec.name == "sunsubscribe")?;
+    let is_lost = |(kind, name): &&Topic| *kind == TopicKind::Shard && slots.has(slot_of(name));
+    let names = state.subscriptions.iter().filter(is_lost).map(|(_, name)| &name[..]);
+    let words = Words::of([spec.name.as_bytes()].into_iter().chain(names));
+    (words.len() > 1).then_some((spec, words))
+}
+
 /// Writes the error of a SUBSCRIBE, and takes its topics back.
 pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Writer<'_>) {
     for topic in changes.keys().filter(|topic| state.subscriptions.remove(*topic)) {
@@ -122,11 +132,12 @@ pub fn fail(changes: &Changes, reply: &Reply, state: &mut State, out: &mut Write
     }
 }
 
-/// Whether the reply to a command waits for an entry of this node's own log. The node has current
-/// users by then, so it needn't catch up first, during which it would miss messages.
+/// Whether the reply to a command waits for an entry of this node's own log, or with shards for a read
+/// of it. The node has current users by then, so it needn't catch up first, during which it would miss
+/// messages.
 pub fn is_confirmed_by_log(call: &mut Invocation<'_>) -> bool {
     let is_local = |i| !is_replicated(&(TopicKind::Channel, call.words.bytes(i)));
-    !call.state.is_in_transaction() && !(1..call.len()).any(is_local) && !call.node.has_shards()
+    !call.state.is_in_transaction() && !(1..call.len()).any(is_local)
 }
 
 /// Checks the rights to the topics that the log has just confirmed. If one is missing, the change of

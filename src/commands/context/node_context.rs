@@ -44,6 +44,8 @@ pub struct NodeInfo {
     pub election_timeout: Duration,
     /// The keyspace notifications that the cluster sends.
     pub notified: Classes,
+    /// Whether a subscriber gets those of all shards.
+    pub notifies_all_shards: bool,
     /// The counts about CLIENT TRACKING.
     pub tracked: Tracked,
     /// The number of shards in the map, or 0 without one.
@@ -274,7 +276,7 @@ pub trait NodeContext {
         Vec::new()
     }
 
-    /// Whether the cluster has a map of shards.
+    /// Whether the keys of the cluster are divided by their slots.
     fn has_shards(&self) -> bool {
         false
     }

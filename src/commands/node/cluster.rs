@@ -11,7 +11,7 @@ use crate::encoding::Wire;
 use crate::format;
 use crate::request::Answer;
 use crate::request::sentinel::{host_and_port, long_id};
-use crate::request::shards::{Map, Node, Order, Shard, ShardId, result_of, slot_of};
+use crate::request::shards::{Node, Order, Overview, SLOTS, Shard, result_of, slot_of};
 use crate::request::syntax::SYNTAX;
 use crate::types::commands;
 
@@ -19,12 +19,12 @@ commands! {
     static COMMANDS: [Spec];
 
     group "cluster"
-    /// Fails, because only the cluster itself moves keys.
+    /// Counts the keys that this node's shard has in a slot.
     "CLUSTER COUNTKEYSINSLOT slot"
-    "cluster|countkeysinslot" 3 [LOCAL] [] => unsupported;
-    /// Fails, because only the cluster itself moves keys.
+    "cluster|countkeysinslot" 3 [LOCAL] [] => |call| ask_about_slot(call, Order::CountKeys);
+    /// Lists some keys that this node's shard has in a slot.
     "CLUSTER GETKEYSINSLOT slot count"
-    "cluster|getkeysinslot" 4 [LOCAL] [] => unsupported;
+    "cluster|getkeysinslot" 4 [LOCAL] [] => keys_in_slot;
     /// Sums up the shards.
     "CLUSTER INFO"
     "cluster|info" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, info);
@@ -37,7 +37,7 @@ commands! {
     /// Returns the id of this node.
     "CLUSTER MYID"
     "cluster|myid" 2 [LOCAL] [], since: format::Format::V3 =>
-        |call| describe(call, |own, _, out| out.bulk(long_id(own)));
+        |call| describe(call, |overview, out| out.bulk(long_id(overview.node)));
     /// Lists the nodes of all shards.
     "CLUSTER NODES"
     "cluster|nodes" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, nodes);
@@ -47,16 +47,47 @@ commands! {
     /// Lists the ranges of slots with their nodes.
     "CLUSTER SLOTS"
     "cluster|slots" 2 [LOCAL] [], since: format::Format::V3 => |call| describe(call, slots);
+    /// Keeps slots from moving for some seconds, or ends that, for `cachecli backup`.
+    "SHARDS HOLD holder <ON | OFF>"
+    "shards|hold" 4 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: format::Format::V4 => |call| {
+        if !call.is(3, "on") && !call.is(3, "off") {
+            return Err(SYNTAX);
+        }
+        give(Order::Hold(call.integer(2)?.cast_unsigned(), call.is(3, "on")))
+    };
     /// Returns the encoded map, for `cachecli`.
     "SHARDS MAP"
     "shards|map" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: format::Format::V3 =>
-        |_| Ok(Plan::Request((Order::Layout.into(), Continuation::Write(Format::Bulk))));
+        |_| give(Order::Layout);
     /// Executes an encoded order of `cachecli shards`.
     "SHARDS ORDER order"
     "shards|order" 3 [LOCAL NO_MULTI NO_SCRIPT] [Admin], since: format::Format::V3 => |call| {
         let order = Order::decode_all(call.bytes(2)).ok().filter(Order::is_for_operators);
-        Ok(Plan::Request((order.ok_or(SYNTAX)?.into(), Continuation::Write(Format::Bulk))))
+        give(order.ok_or(SYNTAX)?)
     };
+    /// Returns the encoded map and what this node knows about the health of the shards, for `cachecli`.
+    "SHARDS OVERVIEW"
+    "shards|overview" 2 [LOCAL NO_MULTI NO_SCRIPT] [Dangerous], since: format::Format::V3 =>
+        |_| give(Order::Overview);
+}
+
+/// Plans an order whose answer is the reply.
+fn give(order: Order) -> PlanResult {
+    Ok(Plan::Request((order.into(), Continuation::Write(Format::Bulk))))
+}
+
+fn keys_in_slot(call: &mut Invocation<'_>) -> PlanResult {
+    let count = u64::try_from(call.integer(3)?).or(Err("ERR Invalid slot or number of keys"))?;
+    ask_about_slot(call, |slot| Order::Keys(slot, count))
+}
+
+/// Plans the order for the slot in word 2.
+fn ask_about_slot(call: &mut Invocation<'_>, order_for: impl Fn(u32) -> Order) -> PlanResult {
+    if !call.state.knows_slots || call.state.is_in_transaction() {
+        return unsupported(call);
+    }
+    let slot = u32::try_from(call.integer(2)?).ok().filter(|&slot| (slot as usize) < SLOTS);
+    give(order_for(slot.ok_or("ERR Invalid slot")?))
 }
 
 fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
@@ -66,53 +97,59 @@ fn unsupported(call: &mut Invocation<'_>) -> PlanResult {
     })
 }
 
-/// Gets the map, of which `write` makes the reply. That also gets the id of this node.
-fn describe(call: &mut Invocation<'_>, write: fn(u128, &Map, &mut Writer<'_>)) -> PlanResult {
+/// Gets the node's overview, of which `write` makes the reply.
+fn describe(call: &mut Invocation<'_>, write: fn(&Overview, &mut Writer<'_>)) -> PlanResult {
     if !call.state.knows_slots || call.state.is_in_transaction() {
         return unsupported(call);
     } else if call.node.node_info().format < crate::format::Format::V3 {
         return Err("CLUSTERDOWN this port needs cluster format 3: run `cachecli upgrade`".into());
     }
     let resume = move |answers: &[Answer], out: &mut Writer<'_>| {
-        let Some((own, _, mut map)) = result_of::<(_, ShardId, Map)>(answers) else {
-            return mismatch(out);
-        };
+        let Some(mut overview) = result_of::<Overview>(answers) else { return mismatch(out) };
+        let map = &mut overview.map;
         map.shards.iter_mut().for_each(|it| it.nodes.retain(|node| node.cluster_port > 0));
         map.shards.retain(|shard| !shard.nodes.is_empty());
-        write(own, &map, out);
+        write(&overview, out);
         None
     };
-    Ok(Plan::Request((Order::Layout.into(), Continuation::Then(0, Box::new(resume)))))
+    Ok(Plan::Request((Order::Overview.into(), Continuation::Then(0, Box::new(resume)))))
 }
 
 fn host(node: &Node) -> &str {
     host_and_port(&node.client_address).0
 }
 
-fn info(_: u128, map: &Map, out: &mut Writer<'_>) {
+/// The state stays `ok` while a shard is down, because some clients wouldn't connect otherwise.
+fn info(overview: &Overview, out: &mut Writer<'_>) {
+    let map = &overview.map;
+    let failed: usize = map.shards.iter().map(|shard| overview.failed_slots(shard.id)).sum();
     let sum = |count: fn(&Shard) -> usize| map.shards.iter().map(count).sum::<usize>();
     let (slots, nodes) = (sum(|it| it.slots.count()), sum(|it| it.nodes.len()));
     let (state, size, epoch) =
         (if map.is_valid() { "ok" } else { "fail" }, map.shards.len(), map.revision);
+    let working = slots - failed;
     out.verbatim(&format!(
-        "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{slots}\r\n\
-         cluster_slots_pfail:0\r\ncluster_slots_fail:0\r\ncluster_known_nodes:{nodes}\r\n\
+        "cluster_state:{state}\r\ncluster_slots_assigned:{slots}\r\ncluster_slots_ok:{working}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:{failed}\r\ncluster_known_nodes:{nodes}\r\n\
          cluster_size:{size}\r\ncluster_current_epoch:{epoch}\r\ncluster_my_epoch:{epoch}\r\n"
     ));
 }
 
-fn nodes(own: u128, map: &Map, out: &mut Writer<'_>) {
+fn nodes(overview: &Overview, out: &mut Writer<'_>) {
     let mut text = String::new();
-    for Shard { nodes, slots, .. } in &map.shards {
+    let epoch = overview.map.revision;
+    for Shard { id, nodes, slots, .. } in &overview.map.shards {
+        let (fail, link) =
+            if overview.is_down(*id) { (",fail", "disconnected") } else { ("", "connected") };
         for (rank, node) in nodes.iter().enumerate() {
             let role = if rank == 0 {
-                "master -".to_owned()
+                format!("master{fail} -")
             } else {
-                format!("slave {}", long_id(nodes[0].id))
+                format!("slave{fail} {}", long_id(nodes[0].id))
             };
-            let (myself, epoch) = (if node.id == own { "myself," } else { "" }, map.revision);
+            let myself = if node.id == overview.node { "myself," } else { "" };
             let (id, host, port) = (long_id(node.id), host(node), node.cluster_port);
-            let _ = write!(text, "{id} {host}:{port}@0 {myself}{role} 0 0 {epoch} connected");
+            let _ = write!(text, "{id} {host}:{port}@0 {myself}{role} 0 0 {epoch} {link}");
             for range in slots.ranges().iter().filter(|_| rank == 0) {
                 let _ = write!(text, " {}-{}", range.start, range.end - 1);
             }
@@ -122,7 +159,7 @@ fn nodes(own: u128, map: &Map, out: &mut Writer<'_>) {
     out.verbatim(&text);
 }
 
-fn slots(_: u128, map: &Map, out: &mut Writer<'_>) {
+fn slots(Overview { map, .. }: &Overview, out: &mut Writer<'_>) {
     let all =
         map.shards.iter().flat_map(|it| it.slots.ranges().iter().map(|range| (range, &it.nodes)));
     let mut all = Vec::from_iter(all);
@@ -141,9 +178,9 @@ fn slots(_: u128, map: &Map, out: &mut Writer<'_>) {
     }
 }
 
-fn shards(_: u128, map: &Map, out: &mut Writer<'_>) {
-    out.array(map.shards.len());
-    for Shard { nodes, slots, .. } in &map.shards {
+fn shards(overview: &Overview, out: &mut Writer<'_>) {
+    out.array(overview.map.shards.len());
+    for Shard { id, nodes, slots, .. } in &overview.map.shards {
         out.map(2);
         out.bulk("slots");
         out.array(2 * slots.ranges().len());
@@ -166,7 +203,7 @@ fn shards(_: u128, map: &Map, out: &mut Writer<'_>) {
                 "replication-offset",
             ]);
             out.integer(0);
-            out.bulks(["health", "online"]);
+            out.bulks(["health", if overview.is_down(*id) { "fail" } else { "online" }]);
         }
     }
 }

@@ -14,14 +14,14 @@ use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use crate::encoding::parse_i64;
 use crate::format::Format;
-use crate::request::notification::{Classes, SETTING};
+use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::request::syntax::{CommandError, SYNTAX};
 use crate::request::tracking::Note;
 use crate::request::{
     Command, DATABASES, ElectionTimeout, EvictionPolicy, Request, SMALLEST_MEMORY_BYTES,
     SettingsChange, glob::Pattern,
 };
-use crate::types::{Call, Words};
+use crate::types::hidden::notifications::{set_all_shards, set_classes};
 use crate::types::{Route, commands};
 use crate::units;
 
@@ -70,6 +70,7 @@ fn settings(call: &Invocation<'_>) -> Vec<(&'static str, String)> {
         ("maxclients", node_info.clients_limit.to_string()),
         ("maxmemory", node_info.memory.bytes.to_string()),
         ("maxmemory-policy", node_info.memory.eviction.name().to_owned()),
+        (ALL_SHARDS, if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
         ("port", node_info.port.to_string()),
         ("proto-max-bulk-len", call.limits.value_bytes.to_string()),
         ("requirepass", if is_open { "" } else { "(hidden)" }.to_owned()),
@@ -136,12 +137,9 @@ pub fn cluster_change(call: &Invocation<'_>) -> Option<SettingsChange> {
 
 /// The commands by which CONFIG SET changes the settings in the hidden database.
 fn commands_of(call: &Invocation<'_>) -> Vec<Command> {
-    let command = || {
-        let classes = check_changes(call).ok()?.0.notified?.to_string();
-        let words = Words::of(["_notify", &classes].into_iter().map(str::as_bytes));
-        Call::new(0, false, words).ok().map(Command::Call)
-    };
-    command().into_iter().collect()
+    let Ok((changed, _)) = check_changes(call) else { return Vec::new() };
+    let calls = [changed.notified.map(set_classes), changed.all_shards.map(set_all_shards)];
+    calls.into_iter().flatten().map(Command::Call).collect()
 }
 
 /// Checks a CONFIG SET. Returns the new settings, and a function that changes those of the node.
@@ -157,6 +155,7 @@ fn check_changes(
     let mut changed = Changeable {
         cluster: SettingsChange::default(),
         notified: None,
+        all_shards: None,
         tracked_keys: None,
         log_level: None,
         latency,
@@ -238,6 +237,7 @@ const MAX_SLOWLOG_LENGTH: i64 = 1024;
 struct Changeable {
     cluster: SettingsChange,
     notified: Option<Classes>,
+    all_shards: Option<bool>,
     tracked_keys: Option<usize>,
     log_level: Option<LevelFilter>,
     latency: LatencySettings,
@@ -281,6 +281,13 @@ fn change(name: &str, value: &str, settings: &mut Changeable) -> Result<bool, St
             latency.latency_threshold = Duration::from_millis(number(0, i64::MAX)?.unsigned_abs());
         }
         "tracking-table-max-keys" => settings.tracked_keys = Some(number(0, i64::MAX)? as usize),
+        ALL_SHARDS => {
+            let is_on = value.eq_ignore_ascii_case("yes");
+            if !is_on && !value.eq_ignore_ascii_case("no") {
+                return Err("argument must be 'yes' or 'no'".to_owned());
+            }
+            settings.all_shards = Some(is_on);
+        }
         "loglevel" => {
             let is_named = |(name, _): &&(&str, _)| name.eq_ignore_ascii_case(value);
             let names = || LOG_LEVELS.map(|(name, _)| name).join(", ");

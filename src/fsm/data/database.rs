@@ -88,6 +88,7 @@ impl Database {
             self.member_expiry
                 .insert(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
         }
+        *self.slots.memory_bytes_mut(found) += item.memory_bytes();
     }
 
     /// Removes an item from the totals and the index, before it changes or is deleted.
@@ -101,5 +102,6 @@ impl Database {
             self.member_expiry
                 .remove(ExpiryEntry { deadline_ms: item.member_deadline_ms(), key_hash });
         }
+        *self.slots.memory_bytes_mut(found) -= item.memory_bytes();
     }
 }

@@ -30,6 +30,7 @@ use super::key_hash::{KeyHash, SLOTS, leaf_number};
 use super::prefetched::Prefetched;
 use crate::collection::Rows;
 use crate::request::expected::{Expected, Few};
+use crate::request::shards::SlotSize;
 
 /// A leaf is split when the average number of items per leaf exceeds this.
 pub const LEAF_KEYS: usize = 64;
@@ -148,6 +149,8 @@ impl Leaf {
 struct Slot {
     leaves: SmallVec<[Leaf; 1]>,
     keys: usize,
+    /// The memory of its items, as the totals of the database count it.
+    memory_bytes: u64,
 }
 
 impl Slot {
@@ -255,6 +258,17 @@ impl Slots {
             .into_iter()
             .flat_map(|item| item.value().chunks(CACHE_LINE_BYTES).take(PREFETCHED_LINES));
         touch(lines.map(|line| u64::from(line[0])));
+    }
+
+    /// The number of keys in a slot, and their memory.
+    pub fn size_of(&self, slot: usize) -> SlotSize {
+        let Slot { keys, memory_bytes, .. } = self.slots[slot];
+        SlotSize { keys: keys as u64, memory_bytes }
+    }
+
+    /// The memory of the slot that an item is in, which the database keeps up to date.
+    pub fn memory_bytes_mut(&mut self, found: ItemPosition) -> &mut u64 {
+        &mut self.slots[found.slot].memory_bytes
     }
 
     /// The item at a position.

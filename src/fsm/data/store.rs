@@ -27,11 +27,10 @@ use super::item::{Item, NEVER, NewItem};
 use super::key_hash::KeyHash;
 use super::slots::ItemPosition;
 use super::walk::{Piece, Walk};
-use crate::encoding::Wire;
 use crate::format::Format;
 use crate::request::event::{Event, Events};
-use crate::request::notification::{Classes, SETTING};
-use crate::request::shards::Standing;
+use crate::request::notification::{ALL_SHARDS, Classes, SETTING};
+use crate::request::shards::{SlotSize, Standing};
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
@@ -69,6 +68,8 @@ pub struct Store {
     pub(in crate::fsm) events: Events,
     /// A copy of the hidden setting for keyspace notifications.
     pub(in crate::fsm) classes: Classes,
+    /// A copy of the hidden setting by which subscribers get those of all shards.
+    pub(in crate::fsm) notifies_all_shards: bool,
     /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
     pub(super) due_ms: u64,
     /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
@@ -123,8 +124,11 @@ impl Store {
     pub fn put(&mut self, db: u8, new_item: &NewItem) {
         if db == HIDDEN && new_item.name == SETTING.as_bytes() {
             self.classes = Classes::parse(new_item.value).unwrap_or_default();
+        } else if db == HIDDEN && new_item.name == ALL_SHARDS.as_bytes() {
+            self.notifies_all_shards = new_item.value == b"yes";
         } else if db == HIDDEN && new_item.name == Standing::KEY.as_bytes() {
-            self.standing = Standing::decode_all(new_item.value.to_vec().into()).ok().map(Arc::new);
+            self.standing =
+                Standing::from_stored(new_item.value.to_vec().into()).ok().map(Arc::new);
         } else if self.notifies() {
             self.notify_if_due(db, new_item.name);
         }
@@ -320,6 +324,11 @@ impl Store {
     pub fn count_live(&self, db: u8, now_ms: u64) -> u64 {
         self.database(db)
             .map_or(0, |database| database.totals.keys - database.expiry.count_due(now_ms) as u64)
+    }
+
+    /// The size of a slot of database 0, with the keys that have expired but are not removed yet.
+    pub fn size_of_slot(&self, slot: usize) -> SlotSize {
+        self.database(0).map(|database| database.slots.size_of(slot)).unwrap_or_default()
     }
 
     /// The number of keys in a database that have a deadline and have not expired at `now_ms`.

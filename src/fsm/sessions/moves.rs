@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use super::{Session, Sessions};
+use super::{Session, Sessions, books};
 use crate::encoding::{Malformed, Reader, wire_structs};
 use crate::format::Format;
 use crate::fsm::entries::limits::SessionLimits;
+use crate::request::shards::receipts::FIRST_BOOK;
 
 /// A session without its replies.
 #[derive(Debug)]
@@ -20,9 +21,9 @@ pub(crate) struct Summary {
 wire_structs! { Summary { id, owner, floor, executed } }
 
 impl Sessions {
-    /// Returns all sessions, in the order of their ids.
+    /// Returns all sessions but the books of receipts, in the order of their ids.
     pub(crate) fn summaries(&self) -> impl Iterator<Item = Summary> {
-        self.sessions.iter().map(|(&id, it)| {
+        self.sessions.range(..FIRST_BOOK).map(|(&id, it)| {
             let executed = it.executed.keys().copied().collect();
             Summary { id, owner: it.owner, floor: it.floor, executed }
         })
@@ -30,7 +31,7 @@ impl Sessions {
 
     /// Whether another user than `default` has a session.
     pub(crate) fn has_owners(&self) -> bool {
-        self.shares.keys().any(|&user| user != 0)
+        self.shares.keys().any(|&user| user != 0 && user != books::OWNER)
     }
 
     /// Adds a session of the first shard, unless it is here already.

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::collection::Rows;
-use crate::encoding::Wire;
+use crate::encoding::{Wire, digest};
+use crate::format::Format;
 use crate::fsm::state::Fsm;
 use crate::request::Key;
-use crate::request::shards::Standing;
+use crate::request::shards::{SlotSize, Standing};
 use crate::types::base::key::HIDDEN;
 use crate::types::{Content, Object};
 
@@ -23,6 +24,29 @@ impl Fsm {
     /// What this shard knows of the others; `None` in a cluster that never had shards.
     pub fn standing(&self) -> Option<&Arc<Standing>> {
         self.store.standing.as_ref()
+    }
+
+    /// Whether keys are divided by their slots. From format 4 on, that ends with the last other shard.
+    #[inline]
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.standing().is_some_and(|own| self.format < Format::V4 || !own.is_alone())
+    }
+
+    /// The number that all shards of this cluster have in common; 0 without a hash secret.
+    pub(crate) fn lineage(&self) -> u64 {
+        match self.store.hasher().secret() {
+            Some(_) => digest(&self.store.hasher().salt().to_le_bytes()).max(1),
+            None => 0,
+        }
+    }
+
+    /// The size of a slot of database 0.
+    pub(crate) fn size_of_slot(&self, slot: usize) -> SlotSize {
+        self.store.size_of_slot(slot)
+    }
+
+    pub(super) fn store_standing(&mut self, standing: &Standing) {
+        self.put_hidden(&hidden(Standing::KEY), Content::String(standing.stored().into()));
     }
 
     /// The version of the keys that the entry with this index writes.

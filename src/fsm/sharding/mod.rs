@@ -6,8 +6,10 @@
 //! |---|---|
 //! | `hidden` | what a shard keeps in the hidden database |
 //! | `moves` | encoding and installing the slots that move |
-//! | `shard` | refusing commands on other slots, and applying a change of the map |
+//! | `maps` | how a shard is linked, and which slots a new map gives it and takes away |
+//! | `shard` | refusing commands on other slots, and applying the changes |
 
 mod hidden;
+mod maps;
 pub(crate) mod moves;
 mod shard;

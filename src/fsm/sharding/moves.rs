@@ -10,14 +10,15 @@ use bytes::Bytes;
 use super::hidden::hidden;
 use crate::collection::{Kind, Row, Rows};
 use crate::encoding::{Malformed, Reader, Wire, wire_enum, wire_structs};
+use crate::format::Format;
 use crate::fsm::data::item::Item;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::Summary;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
-use crate::request::shards::{SLOTS, Slots, slot_of};
-use crate::types::base::key::MAX_TIME_MS;
+use crate::request::shards::{SLOTS, Slots, Standing, slot_of};
+use crate::types::base::key::{HIDDEN, MAX_TIME_MS};
 use crate::types::{Content, Object, put_shifted};
 
 /// A piece is full at this size. Each record counts for some bytes besides its content.
@@ -40,17 +41,17 @@ pub(crate) fn slot_at(cursor: u64) -> usize {
 
 /// The facts about a key.
 #[derive(Debug, Clone)]
-pub(super) struct Head {
+struct Head {
     name: Bytes,
     version: u64,
-    /// The source's log time. What is left of a TTL then counts from the installation, because the
-    /// clocks of two logs differ. So a lock never ends early.
+    /// The source's log time. What is left of a TTL then counts from the arrival of the piece,
+    /// because the clocks of two logs differ. So a lock never ends early.
     now_ms: u64,
     deadline_ms: Option<u64>,
 }
 
 #[derive(Debug)]
-pub(super) enum Record {
+enum Record {
     String(Head, Bytes),
     /// Some rows of a collection.
     Rows(Head, Kind, Bytes),
@@ -58,6 +59,8 @@ pub(super) enum Record {
     Sessions(u64, (u64, u64), Vec<Summary>),
     /// The source's horizon and its highest version.
     End(u64, u64),
+    /// The target's log time when it stored the piece. It puts this first, from format 4 on.
+    Arrival(u64),
 }
 
 wire_structs! { Head { name, version, now_ms, deadline_ms } }
@@ -67,9 +70,10 @@ wire_enum! { Record, "unknown record of a move";
     1 (Record::Rows(head, kind, rows)) head, kind, rows;
     2 (Record::Sessions(horizon, ids, sessions)) horizon, ids, sessions;
     3 (Record::End(horizon, version)) horizon, version;
+    4 (Record::Arrival(at_ms)) at_ms;
 }
 
-pub(super) fn piece(number: u32) -> Key {
+fn piece(number: u32) -> Key {
     hidden(format!("piece {number}"))
 }
 
@@ -173,6 +177,64 @@ impl Fsm {
         true
     }
 
+    /// Stores the next piece of the open move with this id.
+    pub(super) fn take_piece(
+        &mut self,
+        own: &Standing,
+        id: u64,
+        number: u32,
+        bytes: &Bytes,
+    ) -> Result<(), &'static str> {
+        let has = |number| self.store.find(&piece(number)).is_some();
+        let is_open =
+            own.map.open_move().is_some_and(|open| open.id == id && open.target == own.id);
+        let is_open = if mutants::on(Mutant::LatePieceAccepted) { true } else { is_open };
+        if !is_open || has(number) || !number.checked_sub(1).is_none_or(has) {
+            return Err("the piece isn't the next one of the open move");
+        }
+        // It may still have old keys of these slots.
+        if own.marks.doubt.is_some() {
+            return Err("the target was put back: run `cachecli shards relink`");
+        }
+        let mut records = Vec::<Record>::decode_all(bytes.clone()).map_err(|error| error.0)?;
+        if records.iter().any(|record| matches!(record, Record::Arrival(_))) {
+            return Err("unknown record of a move");
+        }
+        let mut stored = bytes.clone();
+        if self.format >= Format::V4 {
+            records.insert(0, Record::Arrival(self.log_time_ms));
+            stored = records.encoded().into();
+        }
+        if mutants::on(Mutant::OutageAddedToDeadlines) {
+            stored = bytes.clone();
+        }
+        self.put_hidden(&piece(number), Content::String(stored));
+        Ok(())
+    }
+
+    pub(super) fn drop_pieces(&mut self) {
+        let mut number = 0;
+        while self.store.remove(HIDDEN, &piece(number).name) {
+            number += 1;
+        }
+    }
+
+    /// The slots whose keys this shard stores, and those of the open move if all of it has arrived.
+    pub(crate) fn received_slots(&self) -> Slots {
+        let Some(own) = self.standing() else { return Slots::default() };
+        let arriving = own.map.open_move().filter(|open| open.target == own.id);
+        match arriving {
+            Some(open) if self.has_last_piece() => own.slots.with(&open.slots),
+            _ => own.slots.clone(),
+        }
+    }
+
+    fn has_last_piece(&self) -> bool {
+        let newest = (0..).map_while(|number| self.store.find(&piece(number))).last();
+        let records = newest.and_then(|item| Vec::<Record>::decode_all(item.value_bytes()).ok());
+        records.is_some_and(|records| matches!(records.last(), Some(Record::End(..))))
+    }
+
     /// Deletes the keys of the lost slots, and installs the pieces of the gained ones. Returns the
     /// highest version of their source, or `None` if it pauses.
     pub(super) fn exchange_keys(
@@ -194,8 +256,13 @@ impl Fsm {
                 let bytes = item.value_bytes();
                 self.last_work_bytes += 2 * bytes.len();
                 self.store.hide_from_walk(slots);
-                for record in Vec::decode_all(bytes).unwrap_or_default() {
-                    self.install(record, &mut at.version);
+                let records = Vec::decode_all(bytes).unwrap_or_default();
+                let arrived_ms = match records.first() {
+                    Some(&Record::Arrival(at_ms)) => at_ms,
+                    _ => self.log_time_ms,
+                };
+                for record in records {
+                    self.install(record, arrived_ms, &mut at.version);
                 }
                 at.pieces += 1;
             } else {
@@ -210,10 +277,10 @@ impl Fsm {
         }
     }
 
-    fn install(&mut self, record: Record, highest_version: &mut u64) {
+    fn install(&mut self, record: Record, arrived_ms: u64, highest_version: &mut u64) {
         let (now_ms, key) = (self.log_time_ms, |head: &Head| Key::new(head.name.clone()));
         let shift = |head: &Head, ms: u64| {
-            now_ms.saturating_add(ms.saturating_sub(head.now_ms)).clamp(1, MAX_TIME_MS)
+            arrived_ms.saturating_add(ms.saturating_sub(head.now_ms)).clamp(1, MAX_TIME_MS)
         };
         let (head, content) = match record {
             Record::String(head, value) => (head, Content::String(value)),
@@ -229,14 +296,15 @@ impl Fsm {
                 });
                 (head, Content::Rows(kind, rows))
             }
+            Record::Arrival(_) => return,
             Record::Sessions(..) if mutants::on(Mutant::SessionsNotMoved) => return,
             Record::Sessions(horizon, ids, theirs) => {
                 let (horizons, used) = ([self.horizon(), horizon], (self.applied + 1, now_ms));
                 return self.sessions.unite(ids, theirs, horizons, used, &self.limits.sessions);
             }
             Record::End(horizon, version) => {
-                (self.sessions.ended, *highest_version) =
-                    (self.sessions.ended.max(horizon), version);
+                self.sessions.ended = self.sessions.ended.max(horizon);
+                *highest_version = version;
                 return self.sessions.evict_all(&self.limits.sessions, self.format);
             }
         };

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::{Check, RestoreError, SnapshotHead};
-use crate::encoding::Wire;
 use crate::request::Key;
 use crate::request::shards::Standing;
 use crate::types::Object;
@@ -65,7 +64,7 @@ impl Export {
     /// Returns the unfinished file and the standing of a shard, if no key is missing or differs.
     pub fn finish(mut self) -> Result<(Option<Writer>, Option<Standing>), ExportError> {
         self.check.finish().map_err(ExportError::Damaged)?;
-        let standing = self.standing.map(Standing::decode_all).transpose();
+        let standing = self.standing.map(Standing::from_stored).transpose();
         let standing = standing.map_err(|error| ExportError::Damaged(error.into()))?;
         if let (Some(writer), Some(all)) = (&mut self.writer, &self.libraries)
             && standing.as_ref().is_none_or(Standing::is_first)

@@ -239,7 +239,8 @@ impl Scripts {
                     if core.fsm.refuses(batch) {
                         return Err(Stop(ELSEWHERE.to_owned()));
                     }
-                    running.place = core.fsm.standing().map(|_| Place::of(batch).max(Place::First));
+                    running.place =
+                        core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First));
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
                     let setting = Setting {

@@ -21,6 +21,7 @@ use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::{EntryId, NodeId, Term, Time};
 use crate::request::shards::Order;
+use crate::request::shards::receipts::Receipt;
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
     max_answer_bytes,
@@ -185,6 +186,12 @@ impl Group {
         }
     }
 
+    /// Whether this node has applied all that the replies to a connection have reflected.
+    pub(crate) fn has_applied_all_seen_by(&self, connection: u64) -> bool {
+        let stream = self.streams.active.get(&connection);
+        stream.is_none_or(|stream| stream.last_write <= self.core.applied)
+    }
+
     /// Prepares the entry of a request whose route is [`Route::Local`]. Returns whether the request
     /// has to wait, and this has to be called again in each turn. Otherwise it is submitted next.
     pub(crate) fn prepare_entry(&mut self, now: Now, pending: &mut PendingRequest) -> bool {
@@ -282,6 +289,8 @@ impl Group {
             }
             Request::Run { session: Some(stamp), .. }
                 if !self.core.users().is_initial()
+                    // A book of receipts serves all users of a node. No client knows its random id.
+                    && Receipt::of(stamp).is_none()
                     && self.core.fsm.owner_of_session(stamp.session) != Some(user) =>
             {
                 let reason = "the session is unknown, has expired, or is another user's";

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::commands::table;
 use crate::format::{Format, VERSION};
-use crate::request::shards::{Map, ShardId, Stage};
+use crate::request::shards::{Overview, Stage};
 use crate::request::value::Token;
 use crate::request::{self, Declaration, Health, MemberInfo, Security, Status, operation};
 use crate::types::Flags;
@@ -72,15 +72,27 @@ pub fn commands() -> Value {
     offered.map(|spec| describe(spec)).collect()
 }
 
-/// The document of `/shards`, at a node of the shard `own`.
-pub fn shards(own: ShardId, map: &Map) -> Value {
+/// The document of `/shards`.
+pub fn shards(overview: &Overview) -> Value {
+    let map = &overview.map;
     let shards = Value::from_iter(map.shards.iter().map(|it| {
+        let survey = overview.health_of(it.id).and_then(|health| health.survey.as_ref());
+        let health = match survey {
+            _ if overview.is_down(it.id) => "down",
+            Some(survey) if survey.is_in_doubt => "in doubt",
+            None if it.id != overview.own => "unknown",
+            _ => "serving",
+        };
         json!({
             "name": it.name,
-            "own": it.id == own,
+            "own": it.id == overview.own,
             "leaving": it.stage != Stage::Active,
             "slots": it.slots.count(),
             "leader": it.nodes.first().map(|node| &node.client_address),
+            "health": health,
+            "keys": survey.map(|survey| survey.keys),
+            "memory_bytes": survey.map(|survey| survey.memory_bytes),
+            "memory_limit_bytes": survey.map(|survey| survey.limit_bytes),
         })
     }));
     let name = |id| map.get(id).map(|it| &it.name);

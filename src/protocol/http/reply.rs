@@ -120,8 +120,8 @@ impl ReplyFormat {
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status, *is_open_metrics), *is_open_metrics)
             }
-            (Self::Shards, Reply::Answers(answers)) => match result_of::<(u128, _, _)>(answers) {
-                Some((_, own, map)) => Response::json(200, &json::shards(own, &map)),
+            (Self::Shards, Reply::Answers(answers)) => match result_of(answers) {
+                Some(overview) => Response::json(200, &json::shards(&overview)),
                 None => missing_answer(),
             },
             (Self::Health, Reply::Pong) => Response::text("OK"),

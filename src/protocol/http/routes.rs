@@ -102,7 +102,7 @@ impl Route {
                 check(Request::Run { batch, consistency, session: None }, ReplyFormat::Ready)
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
-            ["shards"] => read(Order::Layout.into(), ReplyFormat::Shards),
+            ["shards"] => read(Order::Overview.into(), ReplyFormat::Shards),
             ["ui"] | ["ui", ""] => allow("GET, HEAD").and(Err(PAGE.clone())),
             // A page may not POST, so it can't reach this command below `/v1/commands`.
             ["slowlog"] => {

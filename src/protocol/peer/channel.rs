@@ -16,6 +16,7 @@
 //!  question   a login, unless a key was proved      <- Standing
 //!  founding   a login      <- Done      -> Offer    <- Done
 //!  invitation a login      <- Done      -> Invitation     <- Done; nothing if a key was proved
+//!  tunnel     -> Signatures      <- Signatures, or Dismissal
 //!  login      an admission without its last step
 //!  admission  newcomer: Apply   member: Answers   newcomer: Chosen, Password   member: Ring
 //!             An open cluster answers Apply with Ring.
@@ -112,6 +113,9 @@ pub enum Step {
     Invitation(String),
     /// A signature of the binding by each key of the sender's shard.
     Signatures(Vec<Bytes>),
+    /// The sender's map lacks the shard that opens a tunnel. This has an encoded testimony, and a
+    /// signature of it and of the binding by each key of the sender's shard. It needs format 4.
+    Dismissal(Bytes, Vec<Bytes>),
 }
 
 wire_enum! { Step, "unknown step of a handshake";
@@ -132,6 +136,7 @@ wire_enum! { Step, "unknown step of a handshake";
     14 (Step::Rebuild(reason)) reason;
     15 (Step::Invitation(name)) name;
     16 (Step::Signatures(all)) all;
+    17 (Step::Dismissal(testimony, signatures)) testimony, signatures;
 }
 
 /// An end of a connection.

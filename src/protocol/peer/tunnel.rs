@@ -28,6 +28,9 @@ wire_enum! { Tunnel, "unknown event of a tunnel";
     8 (Tunnel::Push(push)) push;
     9 (Tunnel::Paused(ticket)) ticket;
     10 (Tunnel::Resume(ticket)) ticket;
+    11 (Tunnel::Reads(format)) format;
+    12 (Tunnel::Connected { has_tls }) has_tls;
+    13 (Tunnel::Dismissed(testimony)) testimony;
 }
 
 wire_enum! { Unblock, "unknown end of a blocking command";
@@ -106,7 +109,9 @@ pub fn decode_tunnel(input: &mut BytesMut, limit: usize) -> Result<Option<Tunnel
     let event = Tunnel::decode_all(body.to_vec().into())?;
     input.advance(FRAME_HEAD_BYTES + size);
     match event {
-        Tunnel::Open(..) | Tunnel::Closed => Err(Malformed("this event is never sent").into()),
+        Tunnel::Open(..) | Tunnel::Closed | Tunnel::Connected { .. } | Tunnel::Dismissed(_) => {
+            Err(Malformed("this event is never sent").into())
+        }
         event => Ok(Some(event)),
     }
 }

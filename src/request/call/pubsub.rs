@@ -1,6 +1,7 @@
 //! The requests by which a connection subscribes to channels, and unsubscribes from them.
 
-use crate::request::{Command, Request};
+use crate::request::{Batch, Call, Command, Request};
+use crate::types::Flags;
 #[cfg(feature = "server")]
 pub(crate) use crate::types::hidden::subscriptions::runs;
 use crate::types::hidden::subscriptions::{self, changes_in, is_change};
@@ -25,6 +26,33 @@ pub(crate) fn changes_of(request: &Request) -> Option<Changes> {
     let Request::Run { batch, .. } = request else { return None };
     let [Command::Call(call)] = &batch.commands[..] else { return None };
     is_change(call).then(|| changes_in(call))
+}
+
+/// Whether one of the commands of a batch sends a message.
+pub(crate) fn publishes(batch: &Batch) -> bool {
+    let publishes = |call: &Call| call.definition().has(Flags::PUBLISHES);
+    batch.commands.iter().any(|command| matches!(command, Command::Call(call) if publishes(call)))
+}
+
+/// The beginnings of the channels of keyspace notifications.
+const NOTIFICATION_PREFIXES: [&str; 2] = ["__keyspace@", "__keyevent@"];
+
+/// Whether a topic is meant for keyspace notifications alone.
+pub(crate) fn is_for_notifications((_, name): &Topic) -> bool {
+    let patterns = ["__keyspace*", "__keyevent*", "__key*"];
+    NOTIFICATION_PREFIXES.iter().chain(&patterns).any(|start| name.starts_with(start.as_bytes()))
+}
+
+/// Whether a subscriber to a topic may get keyspace notifications, as one to the pattern `*` does.
+pub(crate) fn may_get_notifications((kind, name): &Topic) -> bool {
+    let plain_bytes = match kind {
+        TopicKind::Shard => return false,
+        TopicKind::Channel => None,
+        TopicKind::Pattern => name.iter().position(|byte| b"*?[\\".contains(byte)),
+    };
+    NOTIFICATION_PREFIXES.iter().map(|prefix| prefix.as_bytes()).any(|prefix| {
+        name.starts_with(prefix) || plain_bytes.is_some_and(|end| prefix.starts_with(&name[..end]))
+    })
 }
 
 /// The request that removes all subscriptions of a run.

@@ -18,10 +18,12 @@ use tokio::task::spawn_local;
 use tokio::time::sleep;
 
 use super::{Peers, dial};
+use crate::encoding::Wire;
 use crate::format::Format;
-use crate::group::{Input, Tunnel};
+use crate::fsm::Fsm;
+use crate::group::{Input, Tunnel, TunnelEnd};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
-use crate::request::shards::{ShardId, Standing};
+use crate::request::shards::{ShardId, Standing, Testimony};
 use crate::server::peer_auth::handshake::{Conversation, aside, denied, out_of_turn};
 
 /// The maximum number of tunnels of a node.
@@ -41,8 +43,6 @@ struct Output {
     bytes: RefCell<Vec<u8>>,
     filled: Notify,
     closed: Notify,
-    /// Whether the other side is a guest whose program doesn't know [`Tunnel::Paused`].
-    is_old_guest: Cell<bool>,
 }
 
 /// All tunnels of a node.
@@ -59,16 +59,18 @@ impl Tunnels {
     }
 }
 
-/// Carries out the effects of a turn, after which the node has this standing.
-pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec<(u64, Tunnel)>) {
-    standing.inspect(|&it| peers.tunnels.standing.borrow_mut().clone_from(it));
+/// Carries out the effects of a turn, after which the node has this state.
+pub fn dispatch(peers: &Rc<Peers>, fsm: &Fsm, events: Vec<(u64, Tunnel)>) {
+    if let Some(standing) = fsm.standing() {
+        peers.tunnels.standing.borrow_mut().clone_from(standing);
+    }
     let mut outputs = peers.tunnels.outputs.borrow_mut();
     for (id, event) in events {
         if let Tunnel::Open(shard, address) = event {
             let (output, peers) = (Rc::clone(outputs.entry(id).or_default()), Rc::clone(peers));
             spawn_local(async move {
                 let work = async {
-                    let (talk, keys) = connect(&peers, shard, &address).await?;
+                    let (talk, keys) = connect(&peers, id, shard, &address).await?;
                     carry(&peers, id, &output, talk, (shard, keys)).await
                 };
                 if let Err(error) = until_closed(&peers, id, &output, work).await {
@@ -81,8 +83,6 @@ pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec
             if event == Tunnel::Closed || bytes.len() > peers.limits.replies_queue_bytes {
                 outputs.remove(&id);
                 output.closed.notify_one();
-            } else if let (Tunnel::Paused(ticket), true) = (&event, output.is_old_guest.get()) {
-                peers.inbox.submit(Input::Tunnel(id, Box::new(Tunnel::Resume(*ticket))));
             } else {
                 encode_tunnel(&event, peers.limits.frame_bytes, bytes);
                 output.filled.notify_one();
@@ -103,20 +103,46 @@ async fn until_closed(
         result = work => result,
     };
     peers.tunnels.outputs.borrow_mut().remove(&id);
-    peers.inbox.submit(Input::Tunnel(id, Box::new(Tunnel::Closed)));
+    submit(peers, id, Tunnel::Closed);
     result
 }
 
+fn submit(peers: &Peers, id: u64, event: Tunnel) {
+    peers.inbox.submit(Input::Tunnel(id, Box::new(event)));
+}
+
+/// Opens a tunnel. Returns it with the keys that the host has proved.
 async fn connect(
     peers: &Peers,
+    id: u64,
     shard: ShardId,
     address: &str,
 ) -> io::Result<(Conversation, Vec<Bytes>)> {
     let (hello, patience) = (peers.hello(LinkClass::Entries, None), peers.limits.dial_timeout);
     let mut talk = dial::open(address, &hello, Intent::Tunnel, &peers.access, patience).await?.talk;
-    let shards = [peers.access.ring().cluster, shard];
-    sign(&mut talk, peers, Side::Dialer, shards).await?;
-    verify(&mut talk, peers, Side::Acceptor, shards).await.map(|keys| (talk, keys))
+    let (binding, shards) = (talk.channel()?.binding, [peers.access.ring().cluster, shard]);
+    talk.send(Step::Signatures(sign(peers, &binding.to_sign(Side::Dialer, shards)))).await?;
+    let text = binding.to_sign(Side::Acceptor, shards);
+    match talk.receive().await? {
+        Step::Signatures(signatures) => {
+            let keys = verify(peers, shard, text, signatures).await?;
+            if keys.is_empty() {
+                return talk.fail(UNKNOWN_SHARD).await;
+            }
+            submit(peers, id, Tunnel::Connected { has_tls: talk.has_tls() });
+            Ok((talk, keys))
+        }
+        Step::Dismissal(encoded, signatures) => {
+            let text = [&text[..], &encoded].concat();
+            if !verify(peers, shard, text, signatures).await?.is_empty()
+                && let Ok(testimony) = Testimony::decode_all(encoded)
+            {
+                submit(peers, id, Tunnel::Dismissed(testimony));
+            }
+            Err(denied(UNKNOWN_SHARD))
+        }
+        _ => Err(out_of_turn()),
+    }
 }
 
 /// Ends the handshake of a guest. Returns its shard, and the keys that it has proved.
@@ -125,12 +151,35 @@ pub async fn admit(
     hello: &Hello,
     peers: &Peers,
 ) -> io::Result<(ShardId, Vec<Bytes>)> {
-    let shards = [hello.sender.cluster.map_or(0, |it| it.0), peers.access.ring().cluster];
-    let keys = verify(talk, peers, Side::Dialer, shards).await?;
+    let guest = hello.sender.cluster.map_or(0, |cluster| cluster.0);
+    let (binding, shards) = (talk.channel()?.binding, [guest, peers.access.ring().cluster]);
+    let own_text = binding.to_sign(Side::Acceptor, shards);
+    let Step::Signatures(signatures) = talk.receive().await? else { return Err(out_of_turn()) };
+    if hello.sender.program.reads >= Format::V4
+        && let Some(testimony) = dismissal_of(peers, guest)
+    {
+        let encoded = testimony.encoded();
+        let signatures = sign(peers, &[&own_text[..], &encoded].concat());
+        talk.send(Step::Dismissal(encoded.into(), signatures)).await?;
+        return Err(denied(UNKNOWN_SHARD));
+    }
+    let keys = verify(peers, guest, binding.to_sign(Side::Dialer, shards), signatures).await?;
+    if keys.is_empty() {
+        return talk.fail(UNKNOWN_SHARD).await;
+    }
     if peers.tunnels.outputs.borrow().len() >= MAX_TUNNELS {
         return talk.fail("it has too many tunnels").await;
     }
-    sign(talk, peers, Side::Acceptor, shards).await.map(|()| (shards[0], keys))
+    talk.send(Step::Signatures(sign(peers, &own_text))).await?;
+    Ok((guest, keys))
+}
+
+/// The testimony for a guest that isn't in the map. A restored copy gives none.
+fn dismissal_of(peers: &Peers, guest: ShardId) -> Option<Testimony> {
+    let own = peers.tunnels.standing.borrow();
+    let may_testify = own.id == peers.access.ring().cluster && own.is_listed();
+    let is_stranger = own.map.get(guest).is_none();
+    (may_testify && is_stranger).then(|| own.testimony_on(guest))
 }
 
 /// Serves a guest that was admitted.
@@ -141,39 +190,32 @@ pub async fn serve(
     peers: &Peers,
 ) -> io::Result<()> {
     peers.tunnels.accepted.update(|count| count + 1);
-    let id = 2 * peers.tunnels.accepted.get() + 1;
+    let id = TunnelEnd::Host.number(peers.tunnels.accepted.get());
     let output = Rc::clone(peers.tunnels.outputs.borrow_mut().entry(id).or_default());
-    output.is_old_guest.set(hello.sender.program.reads <= Format::V3);
-    peers.inbox.submit(Input::Tunnel(id, Box::new(Tunnel::Open(guest.0, String::new()))));
+    submit(peers, id, Tunnel::Open(guest.0, String::new()));
+    submit(peers, id, Tunnel::Reads(hello.sender.program.reads));
     until_closed(peers, id, &output, carry(peers, id, &output, talk, guest)).await
 }
 
-async fn sign(
-    talk: &mut Conversation,
-    peers: &Peers,
-    side: Side,
-    shards: [ShardId; 2],
-) -> io::Result<()> {
-    let (text, keys) = (talk.channel()?.binding.to_sign(side, shards), peers.access.ring().keys);
-    let all = keys.iter().map(|key| key.signer().sign(&text).as_ref().to_vec().into());
-    talk.send(Step::Signatures(all.collect())).await
+/// Signs a text with each key of this shard.
+fn sign(peers: &Peers, text: &[u8]) -> Vec<Bytes> {
+    let keys = peers.access.ring().keys;
+    keys.iter().map(|key| key.signer().sign(text).as_ref().to_vec().into()).collect()
 }
 
-/// Returns the keys in the map with which the other side has signed. There is at least one.
+/// Returns those keys of a shard in the map with which a text is signed.
 async fn verify(
-    talk: &mut Conversation,
     peers: &Peers,
-    side: Side,
-    shards: [ShardId; 2],
+    shard: ShardId,
+    text: Vec<u8>,
+    signatures: Vec<Bytes>,
 ) -> io::Result<Vec<Bytes>> {
-    let Step::Signatures(all) = talk.receive().await? else { return Err(out_of_turn()) };
-    let text = talk.channel()?.binding.to_sign(side, shards);
-    let known = peers.tunnels.keys_of(shards[side as usize]).into_iter();
+    let known = peers.tunnels.keys_of(shard).into_iter();
     let has_signed = move |key: &Bytes| {
-        all.iter().take(2).any(|it| UnparsedPublicKey::new(&ED25519, key).verify(&text, it).is_ok())
+        let key = UnparsedPublicKey::new(&ED25519, key);
+        signatures.iter().take(2).any(|signature| key.verify(&text, signature).is_ok())
     };
-    let keys = aside(async { Ok(Vec::from_iter(known.filter(has_signed))) }).await?;
-    if keys.is_empty() { talk.fail(UNKNOWN_SHARD).await } else { Ok(keys) }
+    aside(async { Ok(Vec::from_iter(known.filter(has_signed))) }).await
 }
 
 /// Reads and writes frames, for as long as the other shard has one of these keys.
@@ -184,8 +226,8 @@ async fn carry(
     talk: Conversation,
     (shard, keys): (ShardId, Vec<Bytes>),
 ) -> io::Result<()> {
-    let (has_tls, submit) =
-        (talk.has_tls(), |it| peers.inbox.submit(Input::Tunnel(id, Box::new(it))));
+    let has_tls = talk.has_tls();
+    let submit = |event| submit(peers, id, event);
     let ((mut reader, mut writer), mut input) = (tokio::io::split(talk.stream), talk.input);
     let read = async {
         loop {

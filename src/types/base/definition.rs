@@ -43,6 +43,8 @@ pub enum Script {
 pub struct Blocking {
     /// The timeout of a call, where 0 means for ever; `None` if it doesn't block.
     pub timeout_ms: fn(&Words) -> Option<u64>,
+    /// Returns the position of the timeout, and the word that stands for this many milliseconds.
+    pub timeout_word: fn(&Words, u64) -> Option<(usize, String)>,
     /// For the words and the keys of a call: a query on each key that it waits for. The reply is
     /// the number of such calls that would no longer reply nil.
     pub queries: fn(&Words, &[&[u8]]) -> Vec<Words>,

@@ -102,6 +102,8 @@ pub enum Route {
     Count,
     /// It reads the functions or the subscriptions, which the first shard has.
     First,
+    /// It concerns the stored scripts, which all shards have. It goes to the first, unless that is down.
+    AnyShard,
     /// It stays in the shard of the client's node.
     OwnShard,
     /// It changes the functions of the first shard, which are then copied to all others.

@@ -14,6 +14,9 @@ use crate::collection::Kind;
 /// The name of the setting, and of its key.
 pub const SETTING: &str = "notify-keyspace-events";
 
+/// The name of the setting that gives a subscriber the notifications of all shards, and of its key.
+pub const ALL_SHARDS: &str = "notify-all-shards";
+
 /// The letters of the setting, in the order in which Redis shows them.
 const LETTERS: &str = "g$lshzxetdanocKEmSTIV";
 

@@ -167,6 +167,12 @@ fn get(words: &Words, data: &Data) -> Outcome {
     data.bulk(if words.is(2, "text") { text() } else { Some(digest) })
 }
 
+/// Finds the text of the library that has a function.
+pub fn library_text_in<'a>(rows: &'a Rows, function: &[u8]) -> Option<&'a [u8]> {
+    let owner = rows.get(Name::new(OWNERS, 0, &function.to_ascii_lowercase()))?;
+    rows.get(Name::new(LIBRARIES, 0, owner.get(size_of::<Digest>()..)?))
+}
+
 fn dump(_: &Words, data: &Data) -> Outcome {
     let rows = data.get(KEY, Kind::Set)?;
     data.spend_all(rows)?;

@@ -1,11 +1,14 @@
-//! The setting that chooses the keyspace notifications. CONFIG SET changes it with this call.
+//! The settings for keyspace notifications. CONFIG SET changes them with these calls.
 
-use crate::types::base::data::Content;
+use crate::format::Format;
+use crate::types::Call;
+use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::Change;
 use crate::types::base::definition::Definition;
 use crate::types::base::facts::commands;
-use crate::types::base::notification::SETTING;
+use crate::types::base::notification::{ALL_SHARDS, Classes, SETTING};
 use crate::types::base::reply::ok;
+use crate::types::base::words::Words;
 
 commands! {
     static COMMANDS: [Definition];
@@ -13,8 +16,30 @@ commands! {
     group "server"
     /// Chooses the keyspace notifications of the cluster.
     "_NOTIFY classes"
-    "_notify" 2 [INTERNAL] [] => Change(|words, data| {
-        data.update(SETTING.as_bytes(), Content::String(words.bytes(1)));
-        Ok(ok())
-    }), hidden: &[SETTING];
+    "_notify" 2 [INTERNAL] [] =>
+        Change(|words, data| store(words, data, SETTING)), hidden: &[SETTING];
+    /// Chooses whether a subscriber gets the keyspace notifications of all shards.
+    "_NOTIFYALL <YES | NO>"
+    "_notifyall" 2 [INTERNAL] [], since: Format::V4 =>
+        Change(|words, data| store(words, data, ALL_SHARDS)), hidden: &[ALL_SHARDS];
+}
+
+fn store(words: &Words, data: &mut Data, setting: &str) -> Outcome {
+    data.update(setting.as_bytes(), Content::String(words.bytes(1)));
+    Ok(ok())
+}
+
+/// The call that sets `notify-keyspace-events`.
+pub fn set_classes(classes: Classes) -> Call {
+    Call::internal([&b"_notify"[..], classes.to_string().as_bytes()])
+}
+
+/// The call that sets `notify-all-shards`.
+pub fn set_all_shards(is_on: bool) -> Call {
+    Call::internal([&b"_notifyall"[..], if is_on { b"yes" } else { b"no" }])
+}
+
+/// Whether a call was made by [`set_all_shards`].
+pub fn sets_all_shards(call: &Call) -> bool {
+    call.declaration().name == "_notifyall"
 }

@@ -10,6 +10,8 @@
 //! relayed  0        0                    shard id  the last published number u64
 //! ```
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use crate::collection::{Kind, Name, Rows};
@@ -42,7 +44,7 @@ commands! {
 }
 
 pub const OUTBOX: &str = "outbox";
-const RELAYED: &str = "relayed";
+pub const RELAYED: &str = "relayed";
 pub const MESSAGES: u8 = 0;
 const NEXT: u8 = 1;
 
@@ -64,6 +66,13 @@ pub fn empty_outbox() -> Rows {
     let mut rows = Rows::default();
     rows.put(Name::new(NEXT, 1, &[]), &[]);
     rows
+}
+
+/// The numbers of the messages that wait in an outbox.
+pub fn waiting_in(rows: &Rows) -> Range<u64> {
+    let mut numbers = rows.iter().map(|row| row.name.number);
+    let oldest = numbers.next().unwrap_or(0);
+    oldest..numbers.next_back().unwrap_or(oldest)
 }
 
 /// Keeps the message of a PUBLISH, if this shard has an outbox.
@@ -88,7 +97,7 @@ fn decoded<T: Wire>(bytes: Bytes) -> Outcome<T> {
 fn slots(_: &Words, data: &Data) -> Outcome {
     let content = data.object(Standing::KEY.as_bytes())?.map(|it| &it.content);
     let Some(Content::String(bytes)) = content else { return Err(SYNTAX) };
-    let standing: Standing = decoded(bytes.clone())?;
+    let standing = Standing::from_stored(bytes.clone()).or(Err(SYNTAX))?;
     Ok(Value::Bytes((standing.served(), standing.slots).encoded().into()))
 }
 

@@ -37,7 +37,8 @@ commands! {
         Lua(Script::EvalSha);
     /// Says which digests belong to stored scripts.
     "SCRIPT EXISTS sha1 [sha1 ...]"
-    "script|exists" -3 [NO_SCRIPT] [Scripting] => Query(exists), hidden: HIDDEN;
+    "script|exists" -3 [NO_SCRIPT] [Scripting], route: Route::AnyShard =>
+        Query(exists), hidden: HIDDEN;
     /// Removes all stored scripts.
     "SCRIPT FLUSH [ASYNC | SYNC]"
     "script|flush" -2 [NO_SCRIPT] [Scripting], route: Route::FlushScripts => Change(|words, data| {
@@ -48,10 +49,10 @@ commands! {
     "script|kill" 2 [NO_SCRIPT] [Scripting] => Query(kill);
     /// Stores a script, and returns its digest.
     "SCRIPT LOAD script"
-    "script|load" 3 [NO_SCRIPT] [Scripting] => Lua(Script::LoadText);
+    "script|load" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard => Lua(Script::LoadText);
     /// Returns the text of a stored script.
     "SCRIPT SHOW sha1"
-    "script|show" 3 [NO_SCRIPT] [Scripting] =>
+    "script|show" 3 [NO_SCRIPT] [Scripting], route: Route::AnyShard =>
         Query(|words, data| show(data, &words[2])), hidden: HIDDEN;
     /// Says whether a digest belongs to a stored script.
     "_HASSCRIPT sha1"
@@ -145,8 +146,12 @@ pub fn copies(rows: &Rows) -> impl Iterator<Item = Call> {
 }
 
 fn text<'a>(data: &'a Data, digest: &[u8]) -> Outcome<Option<&'a [u8]>> {
-    let rows = data.get(KEY, Kind::Set)?;
-    Ok(parse_digest(digest).and_then(|digest| rows.get(Name::new(TEXTS, 0, &digest))))
+    Ok(text_in(data.get(KEY, Kind::Set)?, digest))
+}
+
+/// Finds the text with a digest among the stored scripts.
+pub fn text_in<'a>(rows: &'a Rows, digest: &[u8]) -> Option<&'a [u8]> {
+    rows.get(Name::new(TEXTS, 0, &parse_digest(digest)?))
 }
 
 fn has(data: &Data, digest: &[u8]) -> Outcome {

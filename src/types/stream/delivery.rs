@@ -18,6 +18,8 @@ struct Read {
     group: Option<usize>,
     needs_ack: bool,
     timeout_ms: Option<u64>,
+    /// The position of the timeout.
+    timeout_at: Option<usize>,
     /// The argument of CLAIM: pending entries that have been idle for this long come first.
     min_idle_ms: Option<i64>,
     /// The positions of the keys. As many ids follow them.
@@ -32,6 +34,7 @@ impl Read {
 
     fn parse(words: &Words, unix_ms: u64, format: Format) -> Outcome<Self> {
         let mut min_idle_ms = None;
+        let mut timeout_at = None;
         let (mut limit, mut group, mut needs_ack, mut timeout_ms) = (usize::MAX, None, true, None);
         let (is_plain, mut positions) = (words.is(0, "xread"), 1..words.len());
         while let Some(i) = positions.next() {
@@ -41,6 +44,7 @@ impl Read {
                         .integer(i + 1)
                         .or(Err("ERR timeout is not an integer or out of range"))?;
                     timeout_ms = Some(check_timeout(ms, unix_ms)?);
+                    timeout_at = Some(i + 1);
                 }
                 b"claim" if format >= Format::V4 && positions.next().is_some() => {
                     if is_plain {
@@ -65,7 +69,15 @@ impl Read {
                 }
                 b"streams" if !positions.is_empty() => {
                     let keys = i + 1..words.len().midpoint(i + 1);
-                    return Ok(Self { limit, group, needs_ack, timeout_ms, min_idle_ms, keys });
+                    return Ok(Self {
+                        limit,
+                        group,
+                        needs_ack,
+                        timeout_ms,
+                        timeout_at,
+                        min_idle_ms,
+                        keys,
+                    });
                 }
                 _ => break,
             }
@@ -89,8 +101,11 @@ fn parse_min_idle(words: &Words, i: usize) -> Outcome<i64> {
     if ms < 0 { Err("ERR min-idle-time must be a positive integer".into()) } else { Ok(ms) }
 }
 
-pub const BLOCKING: Option<Blocking> =
-    Some(Blocking { timeout_ms: |words| Read::of(words)?.timeout_ms, queries });
+pub const BLOCKING: Option<Blocking> = Some(Blocking {
+    timeout_ms: |words| Read::of(words)?.timeout_ms,
+    timeout_word: |words, ms| Some((Read::of(words)?.timeout_at?, ms.to_string())),
+    queries,
+});
 
 /// The most entries that XREADGROUP delivers. With CLAIM, it also visits all pending ones.
 pub fn most_read(words: &Words) -> usize {

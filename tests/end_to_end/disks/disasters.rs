@@ -200,22 +200,30 @@ fn mistakes_destroy_neither_a_backup_nor_a_data_directory() {
     assert!(files == contents(cluster.dir.path()));
 }
 
-/// Plays a node for one connection, and returns its address. `read` gives the reply for an offset.
+/// Plays a node for the question about shards and for one download, and returns its address. `read`
+/// gives the reply for an offset.
 fn backup_source(mut read: impl FnMut(usize) -> Reply + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
-        let (mut stream, mut codec) = (listener.accept().unwrap().0, BinaryCodec::default());
-        let (mut input, mut output, mut byte) = (BytesMut::new(), BytesMut::new(), [0]);
-        while stream.write_all(&output.split()).and_then(|()| stream.read_exact(&mut byte)).is_ok()
-        {
-            input.extend(byte);
-            let reply = match codec.decode(&mut input).unwrap() {
-                Some(Decoded::Request(Request::Backup(BackupStep::Read(at)))) => read(at as usize),
-                Some(_) => Reply::Done,
-                None => continue,
-            };
-            codec.encode(&reply, &mut output);
+        for stream in listener.incoming().take(2) {
+            let (mut stream, mut codec) = (stream.unwrap(), BinaryCodec::default());
+            let (mut input, mut output, mut byte) = (BytesMut::new(), BytesMut::new(), [0]);
+            while stream
+                .write_all(&output.split())
+                .and_then(|()| stream.read_exact(&mut byte))
+                .is_ok()
+            {
+                input.extend(byte);
+                let reply = match codec.decode(&mut input).unwrap() {
+                    Some(Decoded::Request(Request::Backup(BackupStep::Read(at)))) => {
+                        read(at as usize)
+                    }
+                    Some(_) => Reply::Done,
+                    None => continue,
+                };
+                codec.encode(&reply, &mut output);
+            }
         }
     });
     address

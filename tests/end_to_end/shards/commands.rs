@@ -156,7 +156,10 @@ fn the_cluster_port_names_the_owners_and_redirects() {
     });
     check(client, "SET a 1 => +OK\nSET b 2 => +OK");
     send(blocked, "BLPOP {a}list 0");
+    let subscriber = &mut RespClient::to(&own);
+    check(subscriber, "SSUBSCRIBE a => *[$ssubscribe\nSSUBSCRIBE b => *[$ssubscribe");
     shards.add(1);
+    assert_eq!(subscriber.receive().text(), "*[$sunsubscribe $a :1]");
     assert_eq!(blocked.receive().text(), format!("-MOVED 15495 {other}"));
     check(
         client,
@@ -164,6 +167,10 @@ fn the_cluster_port_names_the_owners_and_redirects() {
          GET b => $2
          MGET a b => -CROSSSLOT
          CLUSTER KEYSLOT a => :15495
+         CLUSTER COUNTKEYSINSLOT 3300 => :1
+         CLUSTER COUNTKEYSINSLOT 15495 => :0
+         CLUSTER GETKEYSINSLOT 3300 5 => *[$b]
+         CLUSTER GETKEYSINSLOT 16384 5 => -ERR Invalid slot
          CLUSTER INFO => $cluster_state:ok
          CLUSTER SHARDS => *[*[$slots *[:0 :8191]
          MULTI => +OK
@@ -212,4 +219,81 @@ fn large_reads_from_both_shards_only_slow_their_client_down() {
     for (shard, read) in [(0, "HGETALL {KEY}hash"), (1, "GET KEY"), (0, "MGET KEY absent c")] {
         crate::serving::large_replies::check_pipeline(&mut shards.client(shard), read);
     }
+}
+
+#[test]
+fn the_messages_of_one_client_keep_their_order_through_all_shards() {
+    let shards = Shards::start(3, 1, &[]);
+    shards.cli(0, &format!("shards add --yes {}", shards.all.addresses()[1..].join(" ")));
+    let [subscriber, client] = &mut [0, 1].map(|shard| shards.client(shard));
+    check(subscriber, "SUBSCRIBE news => *[$subscribe");
+    let digest =
+        ask(client, "SCRIPT LOAD return(redis.call('publish','news',ARGV[1]))").replace('$', "");
+    // Each of the keys `a`, `b` and `c` is in another shard.
+    let line = |number: usize| match ["a", "b", "c", "", "a", ""][number % 6] {
+        "" => format!("PUBLISH news {number}"),
+        key => format!("EVALSHA {digest} 1 {key} {number}"),
+    };
+    (0..60).for_each(|number| check(client, &format!("{} => :", line(number))));
+    (60..120).for_each(|number| send(client, &line(number)));
+    for number in 0..120 {
+        assert_eq!(subscriber.receive().text(), format!("*[$message $news ${number}]"));
+    }
+}
+
+#[test]
+fn a_subscriber_gets_the_notifications_of_all_shards_once_that_is_set() {
+    let shards = Shards::start(3, 1, &[]);
+    let [client, subscriber] = &mut [0; 2].map(|shard| shards.client(shard));
+    check(client, "CONFIG SET notify-keyspace-events E$ => +OK");
+    shards.says("cachecli shards add --yes $2", 0, "CONFIG SET notify-all-shards yes");
+    check(
+        &mut shards.client(1),
+        "CONFIG GET notify-keyspace-events => *[$notify-keyspace-events $$E]",
+    );
+    check(subscriber, "SUBSCRIBE __keyevent@0__:set => *[$subscribe");
+    check(client, "SET a 1 => +OK\nSET b 1 => +OK");
+    assert_eq!(subscriber.receive().text(), "*[$message $__keyevent@0__:set $b]");
+
+    // The subscription lacks the other shards, so its client has to connect again.
+    check(client, "CONFIG SET notify-all-shards yes => +OK");
+    assert!(subscriber.is_closed());
+    shards.add(2);
+    let subscriber = &mut shards.client(2);
+    check(subscriber, "SUBSCRIBE __keyevent@0__:set => *[$subscribe");
+    for key in ["a", "b", "c"] {
+        check(client, &format!("SET {key} 2 => +OK"));
+        assert_eq!(subscriber.receive().text(), format!("*[$message $__keyevent@0__:set ${key}]"));
+    }
+}
+
+#[test]
+fn a_read_does_not_overtake_the_subscription_to_the_channel_with_its_name() {
+    // Two threads that read sockets could hand over their requests in either order.
+    let shards = Shards::start(2, 1, &["--io-threads=1"]);
+    shards.add(1);
+    let [reader, worker] = &mut [1, 0].map(|shard| shards.client(shard));
+    for number in 0..100 {
+        let (subscriber, name) = (&mut shards.client(1), format!("{{a}}{number}"));
+        // Both are in one packet, so the first reply shows that the node has read the second.
+        let packet = [["ECHO", "read"], ["SUBSCRIBE", &name]].map(|it| command(&it.map(Vec::from)));
+        subscriber.send(&packet.concat());
+        assert_eq!(subscriber.receive().text(), "$read");
+        ask(reader, &format!("{} {name}", ["GET", "MGET {a}other d"][number % 2]));
+        check(worker, &format!("PUBLISH {name} done => :"));
+        subscriber.receive();
+        assert_eq!(subscriber.receive().text(), format!("*[$message ${name} $done]"));
+    }
+}
+
+#[test]
+fn a_blocking_pop_that_has_waited_for_its_turn_finds_what_is_there() {
+    let shards = two();
+    let [other, worker] = &mut [0; 2].map(|shard| shards.client(shard));
+    check(other, "RPUSH {a}jobs job => :1");
+    let endless = ["EVAL", "while true do end", "1", "{a}other"];
+    other.send(&command(&endless.map(Vec::from)));
+    let pipeline = ["GET {a}setting", "BLPOP {a}jobs 0.01"];
+    pipeline.into_iter().for_each(|line| send(worker, line));
+    assert_eq!([worker.receive().text(), worker.receive().text()], ["$-1", "*[${a}jobs $job]"]);
 }

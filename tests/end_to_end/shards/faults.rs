@@ -221,3 +221,26 @@ fn a_rolling_restart_of_another_shard_causes_no_error_and_it_works_without_the_f
     assert_eq!(Client::new(vec![shards.address(1).to_owned()]).insist("GET a"), count.to_string());
     assert!(ask(&mut shards.client(1), "SET b 1").starts_with("-CLUSTERDOWN"));
 }
+
+#[test]
+fn a_writer_sees_only_a_pause_while_the_nodes_of_another_shard_die() {
+    let shards = &mut Shards::start(2, 3, &[]);
+    shards.add(1);
+    let mut client = Client::new(vec![shards.address(0).to_owned()]);
+    let mut count = 0;
+    std::thread::scope(|scope| {
+        // One of them is the host of the client's tunnel.
+        let kills = scope.spawn(|| {
+            for node in 3..6 {
+                shards.all.nodes[node].kill9();
+                shards.all.nodes[node].start();
+                shards.all.wait_serving(node);
+            }
+        });
+        while !kills.is_finished() {
+            count += 1;
+            assert_eq!(client.ask("INCR a"), Some(format!(":{count}")));
+        }
+    });
+    assert_eq!(client.errors, [""; 0]);
+}

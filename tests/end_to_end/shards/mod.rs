@@ -2,6 +2,8 @@
 
 mod commands;
 mod faults;
+mod health;
+mod mistakes;
 mod operating;
 
 use std::path::Path;

@@ -10,7 +10,7 @@ use crate::security::node_key::{PASSWORD, start, wait_voter};
 use crate::support::processes::{Node, contents, eventually};
 
 /// Starts shards of one node each, with the 1,000 keys of `seed`.
-fn seeded(count: usize) -> Shards {
+pub fn seeded(count: usize) -> Shards {
     let shards = Shards::start(count, 1, &["--segment-bytes=1mb"]);
     shards.cli(0, &format!("shards add --yes {}", shards.all.addresses()[1..].join(" ")));
     shards.cli(0, "seed --keys 1000");
@@ -20,7 +20,7 @@ fn seeded(count: usize) -> Shards {
 impl Shards {
     /// Runs a line of the [`shell`], which has to end with this code and to print this text.
     #[track_caller]
-    fn says(&self, line: &str, code: i32, text: &str) {
+    pub fn says(&self, line: &str, code: i32, text: &str) {
         let said = shell(&self.all, line, code);
         assert!(said.contains(text), "{line}: {said}");
     }
@@ -76,11 +76,12 @@ fn a_backup_has_all_shards_or_fails_and_leaves_the_last_one() {
 #[test]
 fn a_backup_during_moves_has_each_key_once() {
     let shards = seeded(2);
+    check(&mut shards.client(0), "ACL SETUSER saver on nopass +backup => +OK");
     shards.says("cachecli backup all && cp -r all old", 0, "2 shards");
     let mut removing = shards.command("shards remove b").spawn().unwrap();
     while removing.try_wait().unwrap().is_none() {
-        let said = shell(&shards.all, "cachecli backup all 2>&1 | tail -3; true", 0);
-        assert!(said.contains("is complete") || said.ends_with("fit together\n"), "{said}");
+        let said = shell(&shards.all, "cachecli --user saver backup all", 0);
+        assert!(said.contains("is complete") && !said.contains("beginning anew"), "{said}");
         shards.says("cachecli backup --check all --output json", 0, "\"keys\":1000");
     }
     shards.says("cachecli backup file", 0, "the backup is complete: 1000 keys");
@@ -116,7 +117,7 @@ fn status_can_stop_and_upgrade_ask_the_nodes_of_all_shards() {
 #[test]
 fn passwd_and_tls_wait_for_the_clients_and_nodes_of_all_shards() {
     let shards = seeded(2);
-    shards.says("cachecli tls require", 4, "b/node2 has no valid certificate");
+    shards.says("cachecli tls require", 4, "first/node1 has no valid certificate");
     let (passwd, mut client) =
         ("CACHECLI_PASSWORD=x cachecli passwd --watch 1ms", shards.client(1));
     check(&mut client, "SET b 1 => +OK");
@@ -246,4 +247,37 @@ fn a_shard_that_is_down_is_named_as_the_reason_for_an_old_node_key() {
     shards.all.nodes[1].kill9();
     shards.cli(0, "node-key");
     shards.all.nodes[0].wait_warning("until all shards have the new one");
+}
+
+#[test]
+fn moves_are_paused_and_resumed_and_the_table_names_a_slot_that_is_too_large() {
+    let shards = seeded(2);
+    shards.says("cachecli shards pause", 0, "the moves are paused");
+    let mut removing = shards.command("shards remove b").spawn().unwrap();
+    shards.all.nodes[0].wait_warning("the moves are paused");
+    shards.says("cachecli shards --output raw", 0, "b\tleaving\t8192\t");
+    shards.says("cachecli shards resume", 0, "can move again");
+    assert!(removing.wait().unwrap().success());
+
+    let client = &mut shards.client(0);
+    (0..9).for_each(|number| check(client, &format!("SETRANGE {{a}}{number} 8000000 x => :")));
+    shards.says("cachecli shards", 0, "slot 15495 of shard first has 6");
+}
+
+#[test]
+fn a_cluster_without_other_shards_has_no_restrictions_and_its_backup_needs_no_relink() {
+    let mut shards = seeded(2);
+    let before = shards.all.user_from(0).set("a", "1").unwrap();
+    check(&mut shards.client(0), "RENAME a b => -CROSSSLOT");
+    shards.says("cachecli shards remove b && cachecli backup alone", 0, "the backup is complete");
+    check(&mut shards.client(0), "RENAME a b => +OK\nEVAL return(redis.call('get','b')) 0 => $1");
+    assert!(shards.all.nodes[0].user().set("a", "2").unwrap() > before);
+
+    shards.all.nodes[0].kill9();
+    shell(&shards.all, "rm -r node1 && cached restore alone --data-dir node1", 0);
+    shards.all.nodes[0].start();
+    shards.all.wait_serving(0);
+    check(&mut shards.client(0), "RENAME a b => +OK");
+    shards.says("cachecli backup again && cachecli shards add $2", 0, "2 shards");
+    check(&mut shards.client(1), "RENAME b a => -CROSSSLOT\nDBSIZE => :1001");
 }

@@ -2,12 +2,13 @@
 
 use raftcache::acl::Claim;
 use raftcache::encoding::Wire;
-use raftcache::request::ErrorKind;
-use raftcache::request::shards::{Move, slot_of};
+use raftcache::request::shards::{HOLD_MS, Move, SLOTS, slot_of};
+use raftcache::request::{Answer, Command, Condition, ErrorKind, Expiry, Key, Request};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
 use super::*;
+use crate::faulty_disk::Crash;
 use crate::pipelines::increment;
 use crate::plan::Plan;
 
@@ -15,18 +16,19 @@ const CLIENT: u64 = 10;
 
 impl World {
     fn balanced(shards: usize) -> Self {
+        Self::with_spares(shards, 0)
+    }
+
+    /// Returns balanced shards, beside clusters that aren't added.
+    fn with_spares(shards: usize, spares: usize) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        let mut world = Self::with_plan(Plan::calm(&mut rng, shards), rng, false);
+        let mut world = Self::with_plan(Plan::calm(&mut rng, shards + spares), rng, false);
         world.in_each_shard(Self::wait_until_formed);
         world.shards.wanted.extend(1..shards);
         world.reshard();
         world.wait_for_balance();
         world.pass(SECOND);
         world
-    }
-
-    fn pass(&mut self, time_us: u64) {
-        self.run_until(self.now + time_us, |_| false);
     }
 
     /// A key that the present shard serves.
@@ -96,6 +98,110 @@ fn a_write_that_an_aborted_move_refuses_is_not_seen_by_a_script_or_repeated_out_
     world.increment(CLIENT + 1, true);
     world.pass(SECOND);
     assert_eq!(Vec::from_iter(world.pipelines.0[0].values().copied()), [1, 2, 3].map(Some));
+}
+
+#[test]
+fn a_shard_that_was_put_back_serves_no_slot_that_has_come_or_gone_since() {
+    for victim in [0, 1] {
+        World::with_spares(2, 1).strike(Disaster::PutBack, victim, Some(2));
+        World::balanced(3).strike(Disaster::PutBack, victim, Some(2));
+    }
+}
+
+#[test]
+fn a_shard_that_was_replaced_stops_serving_when_it_comes_back() {
+    for victim in [0, 1] {
+        let mut world = World::with_spares(2, 1);
+        let original = world.strike(Disaster::Restored, victim, None);
+        world.shards.is_in_disaster = true;
+        world.in_shard(2, |world| world.put_back(&original));
+        world.pass(5 * SECOND);
+        world.check_owners();
+        assert!(!world.shards.serves(2) && world.shards.serves(1));
+    }
+}
+
+#[test]
+fn a_shard_refuses_a_newer_map_that_has_forgotten_moves() {
+    let mut world = World::balanced(2);
+    let mut map = world.shards.map();
+    map.revision += 100;
+    map.moved_at -= 1;
+    world.enter(1);
+    assert!(matches!(
+        world.propose(Change::Map(0, map)),
+        Some(Reply::Error(ErrorKind::Refused, _))
+    ));
+}
+
+#[test]
+fn a_hold_stops_a_move_that_was_already_chosen_and_ends_by_itself() {
+    let mut world = World::balanced(2);
+    world.insist(1, Order::Hold(7, true));
+    let map @ Map { revision, moved_at, .. } = world.shards.map();
+    let (source, target, slots) = (map.first(), map.shards[1].id, map.shards[0].slots.clone());
+    let moving = Some(Move { id: revision + 1, source, target, slots, decided_at: 0 });
+    let reply = world.propose(Change::Map(revision, Map { revision: revision + 1, moving, ..map }));
+    assert!(matches!(reply, Some(Reply::Error(ErrorKind::Refused, _))), "{reply:?}");
+    world.shards.wanted.clear();
+    world.pass(HOLD_MS * MS - SECOND);
+    assert_eq!(world.shards.map().moved_at, moved_at);
+    world.wait_for_balance();
+}
+
+#[test]
+fn an_outage_of_the_target_is_not_added_to_deadlines() {
+    const TTL_MS: u64 = 60_000;
+    let mut world = World::balanced(2);
+    let mut names = (0..).map(|number| format!("k{number}"));
+    let key = Key::new(names.find(|name| slot_of(name.as_bytes()) == SLOTS - 1).unwrap());
+    let (expiry, condition) = (Expiry::AfterMs(TTL_MS), Condition::Always);
+    let written_at = world.now;
+    world.insist(
+        0,
+        Request::run(Command::Set { key: key.clone(), value: "v".into(), expiry, condition }),
+    );
+    world.shards.wanted.clear();
+    world.wait_for_balance();
+    world.shards.wanted.insert(1);
+    world.wait_for("a decision", TIMEOUT_US, |world| {
+        world.shards.map().moving.is_some_and(|moving| moving.decided_at > 0)
+    });
+    assert!(world.shards.committed[&1].1.map.open_move().is_some(), "the target has the decision");
+    world.tunnels.cut_off(1, world.now + 8 * SECOND);
+    world.in_shard(1, |world| {
+        for machine in 0..world.machines.len() {
+            world.crash(machine, Crash::Killed);
+            world.after(8 * SECOND, Event::Start { machine });
+        }
+    });
+    world.pass(8 * SECOND);
+    world.wait_for_balance();
+    world.pass(written_at + (TTL_MS - 100) * MS - world.now);
+    assert_eq!(world.insist(0, Request::run(Command::Exists(key.clone()))), [Answer::Integer(1)]);
+    world.pass(2 * SECOND);
+    assert_eq!(world.insist(0, Request::run(Command::Exists(key))), [Answer::Integer(0)]);
+}
+
+#[test]
+fn writes_whose_tunnel_breaks_take_effect_once_and_have_their_replies() {
+    let mut world = World::balanced(2);
+    world.enter(1);
+    let key = world.own_key();
+    world.enter(0);
+    for round in 0..40 {
+        for _ in 0..3 {
+            world.pipe(world.leader().unwrap(), CLIENT, 0, increment(&key, false));
+            world.pass(round * 30);
+        }
+        world.tunnels.cut_off(1, world.now + 50 * MS);
+        world.pass(4 * SECOND);
+    }
+    assert!(
+        world.pipelines.0[0].values().copied().eq((1..=120).map(Some)),
+        "{:?}",
+        world.pipelines.0[0]
+    );
 }
 
 /// Each shard's leader gets 100 writes a second from a cluster client. Heartbeats count too.

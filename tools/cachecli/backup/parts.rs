@@ -81,6 +81,12 @@ pub fn next_shard(parts: &[Part]) -> Result<Option<Shard>, Failure> {
         match (shard, &part.standing) {
             (Some(shard), Some(it)) if (part.cluster, it.first) == (shard.id, own.first) => {
                 if (it.map.moved_at, &it.slots) != (own.map.moved_at, &shard.slots) {
+                    if let Some(old) = [it, own].into_iter().find(|it| it.marks.doubt.is_some()) {
+                        let name = &old.name;
+                        return Err(Failure::Condition(format!(
+                            "shard {name} was put back to an old copy: run `cachecli shards relink`"
+                        )));
+                    }
                     return Err(Failure::Moved);
                 }
             }

@@ -1,0 +1,241 @@
+//! Plans `cachecli shards relink`: which clusters belong together, and which map they get.
+
+use std::collections::BTreeSet;
+
+use super::{Change, Details, FIRST_NAME, Map, Report, Shard, ShardId, Slots, Stage, Standing};
+use crate::mutants::{self, Mutant};
+
+/// No lost shard has given out this many versions more than the others.
+const VERSION_MARGIN: u64 = 1 << 40;
+
+/// A shard, or a cluster that may become one, as it has described itself.
+#[derive(Debug, Clone, Default)]
+pub struct Candidate {
+    report: Report,
+    details: Option<Details>,
+}
+
+/// Whether two clusters have a common origin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kinship {
+    /// They have none.
+    Foreign,
+    /// Their data doesn't show it.
+    Unknown,
+    /// They have one.
+    Related,
+}
+
+impl Candidate {
+    /// Takes the answers of a cluster. A node of version 0.3 gives no details.
+    pub fn new(report: Report, details: Option<Details>) -> Self {
+        Self { report, details }
+    }
+
+    /// Its report.
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+
+    /// Its details, unless it runs version 0.3.
+    pub fn details(&self) -> Option<&Details> {
+        self.details.as_ref()
+    }
+
+    /// The present id of its cluster.
+    pub fn id(&self) -> ShardId {
+        self.report.shard.id
+    }
+
+    /// Its standing, which is empty if it was never linked.
+    pub fn standing(&self) -> Standing {
+        self.report.standing.clone().unwrap_or_default()
+    }
+
+    /// Its copy of the map.
+    pub fn map(&self) -> Map {
+        self.standing().map
+    }
+
+    /// Its stored name. Until it has a map, `--shard` can change that.
+    pub fn name(&self) -> &str {
+        let flag = &*self.report.shard.name;
+        match &self.report.standing {
+            Some(standing) if standing.map.revision > 0 || flag.is_empty() => &standing.name,
+            _ if flag.is_empty() => FIRST_NAME,
+            _ => flag,
+        }
+    }
+
+    /// Its entry in a map, without slots.
+    pub fn shard(&self) -> Shard {
+        Shard { name: self.name().to_owned(), ..self.report.shard.clone() }
+    }
+
+    /// The change that tells it which shard is the first. `is_new` says that it is being added.
+    pub fn link(&self, first: Shard, horizon: u64, is_new: bool) -> Change {
+        let name = if is_new { self.name().to_owned() } else { String::new() };
+        Change::Link { id: self.id(), name, first, horizon }
+    }
+
+    /// Whether it has neither keys nor a map, so that it can take the place of any lost shard.
+    fn is_blank(&self) -> bool {
+        self.report.keys == 0 && self.map().revision == 0
+    }
+
+    /// The slots whose keys it has.
+    pub fn received(&self) -> Slots {
+        let own = self.standing();
+        if own.map.revision == 0 && self.name() == FIRST_NAME {
+            // This is a backup from before there were shards, or an empty cluster.
+            return if self.report.keys > 0 { Slots::all() } else { Slots::default() };
+        }
+        // The pieces in a backup may be those of a move that was aborted later.
+        if own.id != self.id() {
+            return own.slots;
+        }
+        if let Some(details) = &self.details {
+            return details.received.clone();
+        }
+        match own.map.open_move().filter(|open| open.target == own.id) {
+            Some(arriving) => own.slots.with(&arriving.slots),
+            None => own.slots,
+        }
+    }
+
+    /// The slots whose keys it would delete if it got this map.
+    pub fn surplus(&self, map: &Map) -> Slots {
+        self.received().without(&map.slots_of(self.id()))
+    }
+
+    /// The ids of all clusters that it has belonged to, or been linked with.
+    fn known_ids(&self) -> BTreeSet<ShardId> {
+        let mut ids = BTreeSet::from([self.id()]);
+        // A link that was never followed by a map may have been a mistake.
+        if let Some(own) = self.report.standing.as_ref().filter(|own| own.map.revision > 0) {
+            ids.insert(own.id);
+            ids.extend(own.map.shards.iter().map(|shard| shard.id));
+        }
+        ids
+    }
+
+    fn kinship(&self, other: &Self) -> Kinship {
+        if mutants::on(Mutant::ForeignShardRelinked) {
+            return Kinship::Related;
+        }
+        if !self.known_ids().is_disjoint(&other.known_ids()) {
+            return Kinship::Related;
+        }
+        let lineage = |candidate: &Self| candidate.details.as_ref().map(|details| details.lineage);
+        match (lineage(self), lineage(other)) {
+            (None, _) | (_, None) | (Some(0), Some(0)) => Kinship::Unknown,
+            (own, theirs) if own == theirs => Kinship::Related,
+            _ => Kinship::Foreign,
+        }
+    }
+}
+
+/// Returns two candidates whose common origin isn't certain, and what is known about it. Foreign
+/// ones come first. `None` means that all have one origin, except for the blank ones.
+pub fn find_strangers(all: &[Candidate]) -> Option<(&Candidate, &Candidate, Kinship)> {
+    let mut rest: Vec<&Candidate> = all.iter().filter(|it| !it.is_blank()).collect();
+    let mut family = vec![rest.pop()?];
+    let mut weakest = None;
+    // Each round takes the candidate that is closest to the family so far.
+    while !rest.is_empty() {
+        let pairs = (0..rest.len()).flat_map(|place| family.iter().map(move |it| (place, *it)));
+        let (place, member) = pairs.max_by_key(|&(place, member)| member.kinship(rest[place]))?;
+        let next = rest.remove(place);
+        let kinship = member.kinship(next);
+        if kinship < weakest.map_or(Kinship::Related, |(_, _, kinship)| kinship) {
+            weakest = Some((next, member, kinship));
+        }
+        family.push(next);
+    }
+    weakest
+}
+
+/// Returns the newest of the known maps, with the present ids, addresses and keys, and without a
+/// move. `current` is the first shard's map. The caller still has to raise the revision by one.
+pub fn renewed(current: &Map, all: &[Candidate], is_forced: bool) -> Result<Map, String> {
+    let maps: Vec<Map> = all.iter().map(Candidate::map).chain([current.clone()]).collect();
+    // A first shard that was put back may have made further revisions, without knowing of moves.
+    let newest = maps.iter().max_by_key(|map| (map.moved_at, map.revision));
+    let mut map = newest.cloned().unwrap_or_default();
+    map.moving = None;
+    map.revision = maps.iter().map(|map| map.revision).max().unwrap_or(0);
+    map.moved_at = map.revision + 1;
+
+    let find = |name: &str| all.iter().find(|candidate| candidate.name() == name);
+    map.shards.retain(|shard| {
+        // A shard without slots in this map may have got some by a decision that only it has heard.
+        let may_be_left_out = shard.stage == Stage::Gone || (is_forced && shard.slots.is_empty());
+        !may_be_left_out || find(&shard.name).is_some()
+    });
+    for candidate in all {
+        if map.shards.iter().all(|shard| shard.name != candidate.name()) {
+            return Err(format!("the newest map has no shard {}", candidate.name()));
+        }
+    }
+    for shard in &mut map.shards {
+        let name = &shard.name;
+        let candidate = find(name).ok_or_else(|| format!("name a node of shard {name} too"))?;
+        let lacking = shard.slots.without(&candidate.received()).count();
+        if lacking > 0 && !is_forced {
+            return Err(format!(
+                "shard {name} lacks {lacking} of its slots: with --force, they begin empty"
+            ));
+        }
+        // A slot may return to a source that never heard of the versions of its lost target.
+        let version = candidate.report.index + candidate.standing().version_offset;
+        map.least_version = map.least_version.max(version + VERSION_MARGIN);
+        *shard = Shard { slots: shard.slots.clone(), stage: shard.stage, ..candidate.shard() };
+    }
+    Ok(map)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A cluster with keys, whose map lists these ids. Without a lineage, it runs version 0.3.
+    fn candidate(id: ShardId, listed: &[ShardId], lineage: Option<u64>) -> Candidate {
+        let shards = listed.iter().map(|&id| Shard { id, ..Shard::default() }).collect();
+        let map = Map { revision: listed.len() as u64, shards, ..Map::default() };
+        let standing = listed.last().map(|&id| Standing { id, map, ..Standing::default() });
+        let shard = Shard { id, ..Shard::default() };
+        let report = Report { shard, standing, keys: 1, ..Report::default() };
+        Candidate::new(report, lineage.map(|lineage| Details { lineage, ..Details::default() }))
+    }
+
+    fn verdict(all: &[Candidate]) -> Kinship {
+        find_strangers(all).map_or(Kinship::Related, |(_, _, kinship)| kinship)
+    }
+
+    #[test]
+    fn stored_ids_or_the_lineage_show_a_common_origin() {
+        let first = candidate(1, &[2, 1], Some(7));
+        for (other, expected) in [
+            (candidate(9, &[1, 2], None), Kinship::Related),
+            (candidate(9, &[], Some(7)), Kinship::Related),
+            (candidate(9, &[], None), Kinship::Unknown),
+            (candidate(9, &[], Some(8)), Kinship::Foreign),
+            (candidate(9, &[8, 9], Some(0)), Kinship::Foreign),
+        ] {
+            assert_eq!(verdict(&[first.clone(), other.clone()]), expected, "{other:?}");
+            assert_eq!(verdict(&[other, first.clone()]), expected);
+        }
+        let without_secret = [candidate(1, &[2, 1], Some(0)), candidate(9, &[], Some(0))];
+        assert_eq!(verdict(&without_secret), Kinship::Unknown);
+    }
+
+    #[test]
+    fn a_blank_cluster_fits_anywhere_and_an_unknown_one_hides_no_foreign_one() {
+        let mut blank = candidate(9, &[], Some(8));
+        blank.report.keys = 0;
+        let first = candidate(1, &[2, 1], Some(7));
+        assert_eq!(verdict(&[first.clone(), blank]), Kinship::Related);
+        let all = [first, candidate(9, &[], Some(8)), candidate(5, &[], None)];
+        assert_ne!(verdict(&all), Kinship::Related);
+    }
+}

@@ -1,0 +1,141 @@
+//! Changes what all shards have in common: users, functions, stored scripts, and some settings.
+
+use crate::request::shards::{Change, Order, ShardId};
+use crate::request::{Answer, Call, Command, ErrorKind, Reply, Request, Value};
+use crate::shards::errors::{Outcome, unknown};
+use crate::shards::task::{Target, TaskContext, run_call, side_by_side};
+use crate::types::Script;
+use crate::types::hidden::notifications::{set_all_shards, set_classes, sets_all_shards};
+use crate::types::hidden::scripts::NewText;
+
+/// A node remembers this many scripts as stored in all shards.
+const MAX_SCRIPTS: usize = 256;
+
+fn has_succeeded(reply: &Reply) -> bool {
+    let Reply::Answers(answers) = reply else { return false };
+    !matches!(answers[..], [Answer::Value(Value::Error(_))])
+}
+
+/// Changes users or functions in the first shard, and copies them to all others.
+pub async fn change(cx: &TaskContext, request: Request, is_cluster_client: bool) -> Outcome {
+    let first = cx.first();
+    let fetch = async || cx.order::<Change>(first, Order::Common).await.or(Err(unknown()));
+    let mut reply = cx.send(first, request.clone()).await?;
+    let mut common = fetch().await?;
+    // A cluster client loads a library on every master, so the same text may come again.
+    if is_cluster_client
+        && !has_succeeded(&reply)
+        && let Some(again) = reload_of(&request, &common)
+    {
+        reply = cx.send(first, run_call(again)).await?;
+        common = fetch().await?;
+    }
+    if !has_succeeded(&reply) {
+        return Ok(reply);
+    }
+    let copy_to = |shard| cx.order::<()>(shard, common.clone());
+    let copies = side_by_side(cx.shards().into_iter().skip(1).map(copy_to)).await;
+    if copies.iter().all(Result::is_ok) { Ok(reply) } else { Err(unknown()) }
+}
+
+/// Returns FUNCTION LOAD REPLACE for a plain FUNCTION LOAD whose very text is loaded already.
+fn reload_of(request: &Request, common: &Change) -> Option<Call> {
+    let Request::Run { batch, .. } = request else { return None };
+    let [Command::Call(call)] = &batch.commands[..] else { return None };
+    let Change::Common(.., loaded) = common else { return None };
+    if call.definition().script() != Some(Script::LoadLibrary) || call.words().len() != 3 {
+        return None;
+    }
+    let text = &call.words()[2];
+    memchr::memmem::find(loaded, text)?;
+    Some(Call::internal([&b"function"[..], b"load", b"replace", text]))
+}
+
+/// Stops requiring TLS. That very requirement may be what keeps this shard from reaching the first,
+/// so it begins here. If the first shard still requires TLS later, it will say so again.
+pub async fn allow_plain(cx: &TaskContext, request: Request) -> Outcome {
+    if cx.own() == cx.first() {
+        return change(cx, request, false).await;
+    }
+    cx.send(cx.own(), request.clone()).await?;
+    change(&cx.without_deadline(), request, false).await.or(Err(unknown()))
+}
+
+/// Runs a batch with texts of scripts or with SCRIPT FLUSH, which are its `calls`. Then it does the
+/// same to the scripts of the other shards, because the client may name a digest there next. A shard
+/// that misses this says NOSCRIPT.
+pub async fn spread_scripts(
+    cx: &TaskContext,
+    request: Request,
+    target: Target,
+    calls: Vec<Call>,
+) -> Outcome {
+    let run = async |shard| cx.send(shard, request.clone()).await.map(|reply| (reply, shard));
+    let (reply, source) = cx.at(target, run).await?;
+    if reply == Reply::GuardFailed {
+        return Ok(reply);
+    }
+    let cx = cx.as_node().within(cx.timeout() / 5);
+    for call in calls {
+        match NewText::of(&call) {
+            Some(text) => spread_text(&cx, source, text).await,
+            None => {
+                cx.net().scripts.clear();
+                send_to_others(&cx, source, &call).await;
+            }
+        }
+    }
+    Ok(reply)
+}
+
+async fn spread_text(cx: &TaskContext, source: ShardId, text: NewText<'_>) {
+    let digest = text.digest();
+    // A text that doesn't compile isn't stored.
+    let query = Call::internal([b"_hasscript", digest.as_bytes()]);
+    let is_stored = Reply::Answers(vec![Answer::Value(Value::Integer(1))]);
+    if cx.send(source, run_call(query)).await != Ok(is_stored) {
+        return;
+    }
+    send_to_others(cx, source, &text.copy(digest.as_bytes())).await;
+    let scripts = &mut cx.net().scripts;
+    if scripts.len() >= MAX_SCRIPTS {
+        scripts.clear();
+    }
+    scripts.insert(digest);
+}
+
+async fn send_to_others(cx: &TaskContext, source: ShardId, call: &Call) {
+    let others = cx.shards().into_iter().filter(|&shard| shard != source);
+    side_by_side(others.map(|shard| cx.send(shard, run_call(call.clone())))).await;
+}
+
+/// Changes the settings for notifications in this shard. With `notify-all-shards`, a subscriber
+/// expects the same events from all shards, so the others get both settings too.
+pub async fn configure_notifications(cx: &TaskContext, request: Request) -> Outcome {
+    let concerns_all =
+        |command: &Command| matches!(command, Command::Call(it) if sets_all_shards(it));
+    let names_all =
+        matches!(&request, Request::Run { batch, .. } if batch.commands.iter().any(concerns_all));
+    let reply = cx.send(cx.own(), request).await?;
+    let cx = cx.without_deadline();
+    cx.catch_up().await.or(Err(unknown()))?;
+    if !names_all && !cx.look(|group| group.fsm().notifies_all_shards()).await {
+        return Ok(reply);
+    }
+    let others = cx.shards().into_iter().filter(|&shard| shard != cx.own());
+    let copies = side_by_side(others.map(|shard| copy_notifications(&cx, shard))).await;
+    if copies.iter().all(Result::is_ok) { Ok(reply) } else { Err(unknown()) }
+}
+
+/// Gives another shard the settings for notifications of this one.
+pub async fn copy_notifications(cx: &TaskContext, to: ShardId) -> Outcome<()> {
+    let cx = cx.as_node();
+    let classes = cx.look(|group| group.fsm().notified_classes()).await;
+    cx.send(to, run_call(set_classes(classes))).await?;
+    let is_on = cx.look(|group| group.fsm().notifies_all_shards()).await;
+    match cx.send(to, run_call(set_all_shards(is_on))).await {
+        // A shard in format 3 lacks this setting.
+        Ok(_) | Err(Reply::Error(ErrorKind::Refused, _)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,495 @@
+//! Keeps the requests of a client in order, and repeats those that a shard has refused.
+//!
+//! Requests with a slot go to their shards side by side, or a pipeline would take a commit for each.
+//! So effects keep their order within a slot. Any other request waits for those, and they for it.
+//! After a refusal or a new map, nothing is sent until all requests under way have ended.
+//!
+//! A shard pauses a pipeline whose replies are large, and this layer passes that on to the front end.
+//! It also pauses the requests that wait here, which no shard knows yet.
+
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::{BTreeSet, VecDeque};
+use std::rc::Rc;
+use std::task::Poll;
+
+use super::errors::{Outcome, is_elsewhere, is_interrupted, is_unserved, unreachable};
+use super::ledger::Ledger;
+use super::net::{Net, Paused, RETRY_AFTER};
+use super::route::{Client, Finish, KnownSession, Way};
+use super::task::{Principal, Target, Task, TaskContext, poll, run_call};
+use crate::group::Ticket;
+use crate::group::requests::pending::PendingRequest;
+use crate::mutants::{self, Mutant};
+use crate::raft::Time;
+use crate::request::shards::{ShardId, elsewhere};
+use crate::request::{Answer, Command, ErrorKind, Reply, Request, Value};
+use crate::types::Unblock;
+use crate::types::hidden::scripts::NO_SCRIPT;
+
+/// Waiting requests are paused once the client has got replies of this size while they waited.
+const UNTAKEN_BYTES: usize = 4 << 20;
+
+/// The requests that may be under way together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Lane {
+    /// Those with a slot that were routed since this revision last changed an owner.
+    Slots { moved_at: u64 },
+    /// Those without a slot that go to this shard.
+    Shard(ShardId),
+}
+
+/// How far a request has got that was sent to a shard.
+#[derive(Debug)]
+enum Progress {
+    /// The shard hasn't replied yet.
+    UnderWay(PendingRequest),
+    /// The shard has refused it with this error, and it may be sent again.
+    Refused(PendingRequest, Reply),
+    /// The client has the reply.
+    Ended,
+}
+
+/// A request that was sent to a shard.
+#[derive(Debug)]
+struct Sent {
+    /// The number that its reply will have.
+    number: u64,
+    shard: ShardId,
+    target: Target,
+    progress: Progress,
+    /// Whether its shard waits until the client has taken the earlier replies.
+    is_paused: bool,
+}
+
+impl Sent {
+    /// The client's ticket, while the shard hasn't replied.
+    fn ticket(&self) -> Option<Ticket> {
+        if let Progress::UnderWay(pending) = &self.progress { Some(pending.ticket) } else { None }
+    }
+}
+
+/// A blocking command, which is always the last request of its connection.
+#[derive(Debug)]
+struct Block {
+    ticket: Ticket,
+    /// The end of its timeout.
+    ends_at: Time,
+    /// How the front end has asked it to end, if it has.
+    ending: Option<Unblock>,
+}
+
+/// What has become of the next request of a connection.
+enum Step {
+    /// It was sent, or has a task.
+    Started,
+    /// It goes on when the stream is woken.
+    Waits(PendingRequest),
+    /// It can't be sent now. It waits until its deadline, and then gets this error.
+    Delayed(PendingRequest, Reply),
+    /// It gets this error now.
+    Fails(PendingRequest, Reply),
+}
+
+/// The requests of one client.
+#[derive(Default)]
+pub struct Connection {
+    pub client: Client,
+    /// Whether a request has ever passed this layer. All later ones have to, because the router
+    /// orders a stream's requests by their numbers, and those of this layer are higher.
+    pub is_routed: bool,
+    pub is_closed: bool,
+    waiting: VecDeque<PendingRequest>,
+    /// The requests from the oldest that hasn't ended on, and the number of those under way.
+    sent: VecDeque<Sent>,
+    under_way: usize,
+    /// The lane of `sent`; `None` after a refusal.
+    lane: Option<Lane>,
+    task: Option<(PendingRequest, Task<Outcome<Finish>>)>,
+    block: Option<Block>,
+    /// The size of the replies since requests have been waiting, or since the client last took all.
+    untaken_bytes: usize,
+    /// The waiting request for which the front end was asked to resume the connection.
+    paused: Option<Ticket>,
+}
+
+impl Connection {
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.sent.is_empty() && self.task.is_none()
+    }
+
+    pub fn add(&mut self, ledger: &mut Ledger, net: &mut Net, pending: PendingRequest) {
+        self.block = pending.claim.blocking_call(&pending.request).map(|(_, timeout)| Block {
+            ticket: pending.ticket,
+            ends_at: net.now + timeout,
+            ending: None,
+        });
+        self.client.has_ids = false;
+        self.is_routed = true;
+        ledger.add(net, &pending);
+        self.waiting.push_back(pending);
+    }
+
+    /// Takes over a blocking command that the router has got before there were shards. Its deadline is
+    /// that of its timeout.
+    pub fn adopt(&mut self, ledger: &mut Ledger, net: &mut Net, pending: PendingRequest) {
+        let ticket = pending.ticket;
+        self.block = Some(Block { ticket, ends_at: pending.deadline, ending: None });
+        self.is_routed = true;
+        ledger.add(net, &pending);
+        self.note_sent(ticket.number, net.own.id, Target::Shard(net.own.id), pending);
+    }
+
+    fn note_sent(&mut self, number: u64, shard: ShardId, target: Target, pending: PendingRequest) {
+        let progress = Progress::UnderWay(pending);
+        self.sent.push_back(Sent { number, shard, target, progress, is_paused: false });
+        self.under_way += 1;
+    }
+
+    pub fn unblock(&mut self, how: Unblock) {
+        if let Some(block) = &mut self.block {
+            block.ending = Some(how);
+        }
+    }
+
+    /// The blocking command, if it has this ticket.
+    fn block_of(&self, ticket: Ticket) -> Option<&Block> {
+        self.block.as_ref().filter(|block| block.ticket == ticket)
+    }
+
+    /// Drops all requests. A task goes on, so that it leaves no shard out.
+    pub fn close(&mut self, ledger: &mut Ledger, net: &mut Net) {
+        for pending in self.waiting.drain(..) {
+            ledger.remove(net, &pending);
+        }
+        for sent in self.sent.drain(..) {
+            if let Progress::UnderWay(pending) | Progress::Refused(pending, _) = sent.progress {
+                ledger.remove(net, &pending);
+            }
+        }
+        self.under_way = 0;
+        self.block = None;
+        self.is_closed = true;
+    }
+
+    fn place_of(&self, number: u64) -> Option<usize> {
+        self.sent.binary_search_by_key(&number, |sent| sent.number).ok()
+    }
+
+    /// The client's own number for a request that is under way.
+    pub fn number_of(&self, number: u64) -> Option<u64> {
+        self.sent[self.place_of(number)?].ticket().map(|ticket| ticket.number)
+    }
+
+    /// Notes that a shard has paused a request. Returns false if that isn't under way here.
+    pub fn on_paused(&mut self, ledger: &mut Ledger, number: u64) -> bool {
+        let Some(place) = self.place_of(number) else { return false };
+        if mutants::on(Mutant::TunnelResumesAtOnce) {
+            return false;
+        }
+        self.sent[place].is_paused = true;
+        ledger.paused.extend(self.sent[place].ticket());
+        true
+    }
+
+    /// Notes that the client has taken the replies before this request.
+    pub fn resume(&mut self, net: &mut Net, ticket: Ticket) {
+        if self.paused.take_if(|paused| *paused == ticket).is_some() {
+            self.untaken_bytes = 0;
+        }
+        // The time that the client has taken doesn't count.
+        let deadline = net.now + net.timeout;
+        for sent in &mut self.sent {
+            if let Progress::UnderWay(pending) | Progress::Refused(pending, _) = &mut sent.progress
+            {
+                pending.deadline = deadline;
+            }
+        }
+        for pending in &mut self.waiting {
+            pending.deadline = deadline;
+        }
+        self.resume_shards(net, |paused| paused == ticket);
+    }
+
+    /// Lets the shards go on with those paused requests whose client's ticket matches.
+    fn resume_shards(&mut self, net: &mut Net, matches: impl Fn(Ticket) -> bool) {
+        for sent in self.sent.iter_mut().filter(|sent| sent.is_paused) {
+            if let Some(ticket) = sent.ticket().filter(|&ticket| matches(ticket)) {
+                sent.is_paused = false;
+                let ticket = Ticket { number: sent.number, ..ticket };
+                net.resume(Paused { shard: sent.shard, ticket });
+            }
+        }
+    }
+
+    fn count_reply(&mut self, reply: &Reply) {
+        if mutants::on(Mutant::ShardsIgnoreClient) {
+            return;
+        }
+        if !self.waiting.is_empty() {
+            self.untaken_bytes += reply.size_bytes();
+        }
+    }
+
+    /// Whether the next request has to wait until the client has taken the earlier replies.
+    fn pauses(&mut self, ledger: &mut Ledger) -> bool {
+        let Some(next) = self.waiting.front().map(|pending| pending.ticket) else {
+            self.untaken_bytes = 0;
+            return false;
+        };
+        if self.untaken_bytes < UNTAKEN_BYTES {
+            return false;
+        }
+        if self.paused.replace(next) != Some(next) {
+            ledger.paused.push(next);
+        }
+        true
+    }
+
+    /// Takes the reply to a request that is under way.
+    pub fn on_reply(&mut self, ledger: &mut Ledger, net: &mut Net, number: u64, reply: Reply) {
+        self.count_reply(&reply);
+        let Some(place) = self.place_of(number) else { return };
+        let sent = &mut self.sent[place];
+        let shard = sent.shard;
+        let Progress::UnderWay(pending) = std::mem::replace(&mut sent.progress, Progress::Ended)
+        else {
+            unreachable!("the caller has found the request under way")
+        };
+        self.under_way -= 1;
+        // This node's own router has already waited for a leader.
+        if is_elsewhere(&reply) || (is_unserved(&reply) && shard != net.own.id) {
+            sent.progress = Progress::Refused(pending, reply);
+            self.lane = None;
+        } else {
+            self.end(ledger, net, shard, &pending, reply);
+        }
+        while self.sent.pop_front_if(|sent| matches!(sent.progress, Progress::Ended)).is_some() {}
+        if self.under_way == 0 {
+            self.repeat_refused(ledger, net);
+        }
+    }
+
+    /// Gives the client the reply of a shard.
+    fn end(
+        &mut self,
+        ledger: &mut Ledger,
+        net: &mut Net,
+        shard: ShardId,
+        pending: &PendingRequest,
+        reply: Reply,
+    ) {
+        let stream = pending.ticket.connection;
+        let was_blocked = self.block.take_if(|block| block.ticket == pending.ticket).is_some();
+        // Workers reconnect by themselves, whereas an error ends some of them.
+        if was_blocked
+            && shard != net.own.id
+            && matches!(reply, Reply::Error(ErrorKind::Unknown, _))
+        {
+            net.traffic.closed.push(stream);
+        }
+        if matches!(&reply, Reply::Answers(answers) if answers.iter().any(lacks_script)) {
+            net.scripts.clear();
+        }
+        ledger.reply(net, pending, reply);
+    }
+
+    /// Queues the refused requests again, once no other is under way.
+    fn repeat_refused(&mut self, ledger: &mut Ledger, net: &mut Net) {
+        // The targets for which a later request has ended. An earlier one must not run after that.
+        let mut overtaken = BTreeSet::new();
+        while let Some(Sent { target, progress, .. }) = self.sent.pop_back() {
+            let Progress::Refused(mut pending, refusal) = progress else {
+                if mutants::on(Mutant::RefusedRequestOvertaken) {
+                    continue;
+                }
+                overtaken.insert(target);
+                continue;
+            };
+            if let Some(block) = self.block_of(pending.ticket) {
+                pending.deadline = block.ends_at.min(net.now) + net.timeout;
+            } else if is_interrupted(&refusal) {
+                // Noticing a dead node can take most of the timeout. This gives one more, and no
+                // further one, because the request itself may be what breaks the tunnels.
+                pending.deadline = pending.deadline.max(pending.arrived_at + 2 * net.timeout);
+            }
+            if overtaken.contains(&target) || pending.deadline <= net.now {
+                ledger.reply(net, &pending, refusal);
+            } else {
+                pending.not_before = net.now + RETRY_AFTER;
+                self.waiting.push_front(pending);
+            }
+        }
+    }
+
+    /// Sends what may be sent. `unlisted` is the error of a node that knows that it is in no shard.
+    pub fn advance(
+        &mut self,
+        ledger: &mut Ledger,
+        shared: &Rc<RefCell<Net>>,
+        unlisted: Option<&str>,
+    ) {
+        // The client can't take the reply to a refused request before the later ones have ended.
+        if self.lane.is_none() {
+            self.resume_shards(&mut shared.borrow_mut(), |_| true);
+        }
+        loop {
+            if let Some((_, task)) = &mut self.task {
+                let Poll::Ready(result) = poll(task) else { return };
+                self.finish_task(
+                    ledger,
+                    &mut shared.borrow_mut(),
+                    result.unwrap_or_else(Finish::Reply),
+                );
+            }
+            if self.pauses(ledger) {
+                return;
+            }
+            let Some(pending) = self.waiting.pop_front() else { break };
+            let step = self.start(ledger, shared, pending, unlisted);
+            let net = &mut shared.borrow_mut();
+            match step {
+                Step::Started => {}
+                Step::Waits(pending) => return self.waiting.push_front(pending),
+                Step::Delayed(pending, _) if net.now < pending.deadline => {
+                    net.watch(pending.ticket.connection, pending.deadline);
+                    return self.waiting.push_front(pending);
+                }
+                Step::Delayed(pending, error) | Step::Fails(pending, error) => {
+                    self.block.take_if(|block| block.ticket == pending.ticket);
+                    ledger.reply(net, &pending, error);
+                }
+            }
+        }
+        if let Some(Block { ticket, ending: Some(how), .. }) = self.block
+            && let Some(sent) = self.sent.back()
+        {
+            shared.borrow_mut().unblock(ticket.connection, sent.shard, how);
+        }
+    }
+
+    fn finish_task(&mut self, ledger: &mut Ledger, net: &mut Net, finish: Finish) {
+        let Some((mut pending, _)) = self.task.take() else { return };
+        match finish {
+            Finish::Reply(reply) => {
+                self.count_reply(&reply);
+                self.block.take_if(|block| block.ticket == pending.ticket);
+                return ledger.reply(net, &pending, reply);
+            }
+            _ if self.is_closed => return ledger.reply(net, &pending, unreachable()),
+            Finish::Again => {}
+            Finish::Introduced { session, shard } => {
+                if self.client.session.id != session {
+                    self.client.session = KnownSession { id: session, shards: BTreeSet::new() };
+                }
+                self.client.session.shards.insert(shard);
+            }
+            Finish::Pinned(call) => {
+                ledger.remove(net, &pending);
+                pending.request = Request::run(Command::Call(call));
+                ledger.add(net, &pending);
+                self.client.has_ids = true;
+            }
+        }
+        self.waiting.push_front(pending);
+    }
+
+    /// Takes the next request as far as it can go now.
+    fn start(
+        &mut self,
+        ledger: &Ledger,
+        shared: &Rc<RefCell<Net>>,
+        pending: PendingRequest,
+        unlisted: Option<&str>,
+    ) -> Step {
+        let net = &mut shared.borrow_mut();
+        let stream = pending.ticket.connection;
+        if pending.not_before > net.now {
+            net.wake_at_time(stream, pending.not_before);
+            return Step::Waits(pending);
+        }
+        // No blocking command begins for a client that has hung up.
+        if self.block_of(pending.ticket).is_some_and(|block| block.ending == Some(Unblock::Close)) {
+            return Step::Fails(pending, unreachable());
+        }
+        match self.client.way(net, &pending) {
+            Way::To(shard, target) => self.send(ledger, net, pending, shard, target),
+            Way::Task(_) if !self.sent.is_empty() => Step::Waits(pending),
+            Way::Task(begin) => {
+                let task = begin(TaskContext {
+                    shared: Rc::clone(shared),
+                    stream,
+                    principal: Principal::Client,
+                    claim: pending.claim.clone(),
+                    deadline: Some(net.now + net.timeout),
+                });
+                self.task = Some((pending, task));
+                Step::Started
+            }
+            Way::After(until) => {
+                net.watch(stream, until);
+                Step::Waits(pending)
+            }
+            Way::Held => Step::Delayed(pending, elsewhere()),
+            Way::Refused(error) => Step::Fails(pending, error),
+            Way::Unlisted => match unlisted {
+                Some(why) => {
+                    Step::Fails(pending, Reply::Error(ErrorKind::NotServing, why.to_owned()))
+                }
+                // The node may only be catching up.
+                None => Step::Delayed(pending, unreachable()),
+            },
+        }
+    }
+
+    fn send(
+        &mut self,
+        ledger: &Ledger,
+        net: &mut Net,
+        pending: PendingRequest,
+        shard: ShardId,
+        target: Target,
+    ) -> Step {
+        if net.is_down(shard) {
+            return Step::Fails(pending, unreachable());
+        }
+        if !net.can_send(shard, &pending.request) {
+            // A shard that has just died must not take the memory that the others need.
+            if ledger.bytes >= ledger.limit_bytes / 2 {
+                return Step::Fails(pending, unreachable());
+            }
+            return Step::Delayed(pending, unreachable());
+        }
+        let lane = match target {
+            Target::Slot(_) => Lane::Slots { moved_at: net.standing().map.moved_at },
+            Target::Shard(shard) => Lane::Shard(shard),
+        };
+        // A refused request would never be repeated while a blocking command waits for it.
+        let block = self.block_of(pending.ticket);
+        if !self.sent.is_empty() && (self.lane != Some(lane) || block.is_some()) {
+            return Step::Waits(pending);
+        }
+        let shortened = block.and_then(|block| with_time_left(&pending, block, net.now));
+        let request = shortened.unwrap_or_else(|| pending.request.clone());
+        let ticket = net.send(pending.ticket.connection, shard, request, pending.claim.clone());
+        self.note_sent(ticket.number, shard, target, pending);
+        self.lane = Some(lane);
+        Step::Started
+    }
+}
+
+/// Returns a blocking command with the rest of its timeout, if some of that has passed here. Only its
+/// shard can end it, because nil is true only after an attempt that has found nothing.
+fn with_time_left(pending: &PendingRequest, block: &Block, now: Time) -> Option<Request> {
+    let (call, timeout) = pending.claim.blocking_call(&pending.request)?;
+    if now + timeout <= block.ends_at {
+        return None;
+    }
+    call.with_timeout(block.ends_at.max(now).since(now)).map(run_call)
+}
+
+fn lacks_script(answer: &Answer) -> bool {
+    matches!(answer, Answer::Value(Value::Error(text)) if text == NO_SCRIPT)
+}

@@ -1,0 +1,54 @@
+//! A client that doesn't read its replies pauses its requests.
+
+use super::*;
+use crate::acl::Claim;
+use crate::group::Input;
+
+fn ticket(number: u64) -> Ticket {
+    Ticket { connection: 1, number }
+}
+
+fn request(number: u64) -> PendingRequest {
+    PendingRequest::new(ticket(number), Request::OpenSession, Claim::default(), Time::MAX)
+}
+
+/// Returns a connection of a node that is in no shard yet, with this many requests under way.
+fn with_requests(count: u64) -> (Connection, Ledger, Rc<RefCell<Net>>) {
+    let (mut connection, mut ledger, mut net) = <(Connection, Ledger, Net)>::default();
+    net.own.is_sharded = true;
+    (0..count).for_each(|number| connection.adopt(&mut ledger, &mut net, request(number)));
+    connection.block = None;
+    (connection, ledger, Rc::new(RefCell::new(net)))
+}
+
+#[test]
+fn waiting_requests_go_on_only_when_the_client_has_taken_a_large_reply() {
+    let (mut connection, mut ledger, net) = with_requests(1);
+    connection.add(&mut ledger, &mut net.borrow_mut(), request(1));
+    let large = Reply::Error(ErrorKind::Invalid, "x".repeat(UNTAKEN_BYTES));
+    connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, large);
+    (0..2).for_each(|_| connection.advance(&mut ledger, &net, Some("no shard")));
+    assert_eq!((&ledger.paused[..], connection.waiting.len()), (&[ticket(1)][..], 1));
+    connection.resume(&mut net.borrow_mut(), ticket(1));
+    connection.advance(&mut ledger, &net, Some("no shard"));
+    assert!(connection.waiting.is_empty());
+}
+
+/// After a refusal, the client and the paused shard would wait for each other.
+#[test]
+fn a_paused_shard_is_resumed_by_the_client_or_by_a_refusal_before_it() {
+    for is_refused in [false, true] {
+        let (mut connection, mut ledger, net) = with_requests(2);
+        connection.lane = Some(Lane::Slots { moved_at: 0 });
+        assert!(connection.on_paused(&mut ledger, 1));
+        connection.advance(&mut ledger, &net, None);
+        assert!(ledger.paused == [ticket(1)] && net.borrow().local.is_empty());
+        if is_refused {
+            connection.on_reply(&mut ledger, &mut net.borrow_mut(), 0, elsewhere());
+        } else {
+            connection.resume(&mut net.borrow_mut(), ticket(1));
+        }
+        connection.advance(&mut ledger, &net, None);
+        assert!(matches!(net.borrow().local[..], [Input::Resume(at)] if at == ticket(1)));
+    }
+}

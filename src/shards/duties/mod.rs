@@ -1,0 +1,206 @@
+//! The tasks that a node runs for itself and for its shard.
+//!
+//! | file | content |
+//! |---|---|
+//! | `reports` | the coordinator asks each shard how it is, and sends it what it lacks |
+//! | `coordinator` | the coordinator keeps the map up to date, and evens out the slots |
+//! | `probes` | every node asks each shard whether it serves, and examines its testimony |
+//! | `upkeep` | books of receipts, the outbox, and the node's port for cluster clients |
+
+mod coordinator;
+mod probes;
+mod reports;
+mod upkeep;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::net::Net;
+use super::orders::{self, facts};
+use super::task::{Principal, Task, TaskContext, poll};
+use crate::acl::Claim;
+use crate::format::Format;
+use crate::group::{Group, Ticket};
+use crate::request::shards::{Order, ShardId, Stage, Standing};
+use reports::Reports;
+
+/// The purpose of a task. Each has at most one task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Duty {
+    Coordinate,
+    Watch(ShardId),
+    Probe(ShardId),
+    KeepBooks(ShardId),
+    Examine(ShardId),
+    Relay,
+    NamePort,
+    Execute(Ticket),
+}
+
+/// The tasks of this node.
+#[derive(Default)]
+pub struct Duties {
+    /// The tasks by their streams, and the stream of each duty.
+    tasks: BTreeMap<u64, (Duty, Task<()>)>,
+    streams: BTreeMap<Duty, u64>,
+    reports: Reports,
+    /// The standing for which the probes were last assigned.
+    probed_by: Option<Arc<Standing>>,
+    /// Whether the shard has stored this node's port for clients of Redis Cluster.
+    has_named_port: bool,
+}
+
+impl Duties {
+    /// Whether there is a task, or one will have to start.
+    pub fn are_any(&self) -> bool {
+        !self.tasks.is_empty() || !self.has_named_port
+    }
+
+    /// Lets the task of a stream go on.
+    pub fn wake(&mut self, net: &Rc<RefCell<Net>>, stream: u64) {
+        let Some((duty, task)) = self.tasks.get_mut(&stream) else { return };
+        let duty = *duty;
+        if poll(task).is_ready() {
+            self.end(net, duty);
+        }
+    }
+
+    /// Starts a task, unless its duty has one.
+    fn start(
+        &mut self,
+        net: &Rc<RefCell<Net>>,
+        duty: Duty,
+        work: impl AsyncFnOnce(&TaskContext) + 'static,
+    ) {
+        if self.streams.contains_key(&duty) {
+            return;
+        }
+        let stream = net.borrow_mut().next_number();
+        let cx = TaskContext {
+            shared: Rc::clone(net),
+            stream,
+            principal: Principal::Node,
+            claim: Claim::OF_NODE,
+            deadline: None,
+        };
+        self.tasks.insert(stream, (duty, Box::pin(async move { work(&cx).await })));
+        self.streams.insert(duty, stream);
+        net.borrow_mut().woken.insert(stream);
+    }
+
+    fn end(&mut self, net: &Rc<RefCell<Net>>, duty: Duty) {
+        if let Some(stream) = self.streams.remove(&duty) {
+            self.tasks.remove(&stream);
+            net.borrow_mut().end(stream);
+        }
+    }
+
+    /// Ends the tasks of the duties that `is_over` accepts.
+    fn end_all(&mut self, net: &Rc<RefCell<Net>>, is_over: impl Fn(Duty) -> bool) {
+        for duty in Vec::from_iter(self.streams.keys().copied().filter(|&duty| is_over(duty))) {
+            self.end(net, duty);
+        }
+    }
+
+    /// Starts to execute an order that isn't a change.
+    pub fn execute(&mut self, net: &Rc<RefCell<Net>>, ticket: Ticket, order: Order) {
+        self.start(net, Duty::Execute(ticket), async move |cx| {
+            let (Ok(reply) | Err(reply)) = orders::execute(cx, order).await;
+            cx.net().traffic.replies.push((ticket, reply));
+        });
+    }
+
+    /// Starts and ends the tasks that depend on the node's role and on the map. `is_ready` says that
+    /// the node has caught up.
+    pub fn assign(&mut self, net: &Rc<RefCell<Net>>, group: &Group, is_ready: bool) {
+        if group.fsm().is_applying() {
+            return;
+        }
+        if is_ready && !self.has_named_port {
+            self.name_port(net, group);
+        }
+        self.assign_probes(net, group);
+        self.examine_testimonies(net, group);
+        let leads = group.raft().leader() == Some(group.raft().id());
+        let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
+        self.assign_coordinator(net, group, leads_shard);
+        if leads_shard && !net.borrow().standing().is_first() && facts::has_messages(group) {
+            self.start(net, Duty::Relay, upkeep::relay);
+        }
+    }
+
+    fn name_port(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
+        let (node, port) = (group.raft().id().0, group.config().cluster_port);
+        self.has_named_port = group.fsm().cluster_port(node) == u32::from(port);
+        if !self.has_named_port && group.fsm().format() >= Format::V3 {
+            self.start(net, Duty::NamePort, async move |cx| {
+                upkeep::name_port(cx, node, port).await
+            });
+        }
+    }
+
+    fn assign_probes(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
+        let standing = Arc::clone(&net.borrow().own.standing);
+        // With many shards, this would otherwise be a large part of each turn.
+        if self.probed_by.as_ref().is_some_and(|known| Arc::ptr_eq(known, &standing)) {
+            return;
+        }
+        self.probed_by = Some(Arc::clone(&standing));
+        let is_current = group.config().program.reads >= Format::V4;
+        let may_probe = is_current && net.borrow().is_listed() && standing.map.shards.len() > 1;
+        let is_probed = |shard| {
+            may_probe && standing.map.get(shard).is_some_and(|listed| listed.stage != Stage::Gone)
+        };
+        self.end_all(net, |duty| match duty {
+            Duty::Probe(shard) | Duty::KeepBooks(shard) => !is_probed(shard),
+            _ => false,
+        });
+        net.borrow_mut().probes.retain(|&shard, _| is_probed(shard));
+        // No two processes may choose the same ids for their books.
+        let seed = group.raft().seed() ^ group.config().run.0;
+        for shard in standing.map.shards.iter().map(|listed| listed.id).filter(|&id| is_probed(id))
+        {
+            self.start(net, Duty::Probe(shard), async move |cx| probes::probe(cx, shard).await);
+            if shard != standing.id {
+                let keep = async move |cx: &TaskContext| upkeep::keep_books(cx, shard, seed).await;
+                self.start(net, Duty::KeepBooks(shard), keep);
+            }
+        }
+    }
+
+    fn examine_testimonies(&mut self, net: &Rc<RefCell<Net>>, group: &Group) {
+        let testimonies = std::mem::take(&mut net.borrow_mut().testimonies);
+        for (witness, testimony) in testimonies {
+            // A restored copy has the standing of its original, about which it may hear anything.
+            if net.borrow().is_listed() && probes::is_proof(group, &testimony) {
+                let examine = async |cx: &TaskContext| probes::examine(cx, testimony).await;
+                self.start(net, Duty::Examine(witness), examine);
+            }
+        }
+    }
+
+    fn assign_coordinator(&mut self, net: &Rc<RefCell<Net>>, group: &Group, leads_shard: bool) {
+        // Until the first map, `cachecli shards add` may link this cluster again. A first shard that
+        // was put back would move slots by a map that is wrong.
+        let own = group.fsm().standing().filter(|own| {
+            leads_shard && own.is_first() && own.map.revision > 0 && own.marks.doubt.is_none()
+        });
+        let Some(own) = own else {
+            if self.streams.contains_key(&Duty::Coordinate) {
+                self.end_all(net, |duty| matches!(duty, Duty::Coordinate | Duty::Watch(_)));
+                self.reports.clear();
+            }
+            return;
+        };
+        let (reports, slots_per_move) = (self.reports.clone(), group.config().slots_per_move);
+        self.start(net, Duty::Coordinate, async move |cx| {
+            coordinator::coordinate(cx, &reports, slots_per_move).await;
+        });
+        for shard in own.map.shards.iter().map(|listed| listed.id) {
+            let reports = self.reports.clone();
+            self.start(net, Duty::Watch(shard), async move |cx| reports.watch(cx, shard).await);
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Asks a shard again and again whether it serves, and what it knows about this one.
+
+use std::time::Duration;
+
+use crate::format::Format;
+use crate::group::Group;
+use crate::raft::Time;
+use crate::request::shards::{Change, Order, Report, ShardId, Survey, Testimony};
+use crate::shards::errors::Outcome;
+use crate::shards::net::Net;
+use crate::shards::task::TaskContext;
+
+/// The longest time between two probes of a shard.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Probes a shard until the task is ended.
+pub async fn probe(cx: &TaskContext, shard: ShardId) {
+    loop {
+        let begun_at = cx.now();
+        let timeout = cx.timeout();
+        let result = ask(&cx.within(timeout / 4), shard).await;
+        let interval = INTERVAL.min(timeout / 6);
+        let pause = if result.is_ok() { interval } else { interval / 10 };
+        note(&mut cx.net(), shard, begun_at, result);
+        cx.sleep(pause).await;
+    }
+}
+
+/// Stores the result of a probe, and wakes the streams for which it is news.
+fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<Survey>) {
+    let probes = net.probes.entry(shard).or_default();
+    let was_down = probes.is_down();
+    match result {
+        Ok(survey) => {
+            net.testimonies.insert(shard, survey.testimony.clone());
+            probes.on_answer(survey);
+        }
+        Err(_) => probes.on_failure(begun_at, net.now, net.timeout),
+    }
+    if probes.is_down() != was_down || net.due_renewal(shard).is_some() {
+        net.notify();
+    }
+}
+
+async fn ask(cx: &TaskContext, shard: ShardId) -> Outcome<Survey> {
+    let order = Order::Survey(cx.own());
+    cx.reach(shard, &order.clone().into(), cx.deadline()).await?;
+    if cx.net().link(shard).is_none_or(|link| link.host_reads >= Format::V4) {
+        return cx.order(shard, order).await;
+    }
+    // A node of version 0.3 has only the report, which is larger and needs a read index.
+    let report: Report = cx.order(shard, Order::Report).await?;
+    let testimony = report.standing.map(|theirs| theirs.testimony_on(cx.own()));
+    Ok(Survey {
+        format: Format::V3,
+        keys: report.keys,
+        memory_bytes: report.memory_bytes,
+        limit_bytes: report.limit_bytes,
+        testimony: testimony.unwrap_or_default(),
+        ..Survey::default()
+    })
+}
+
+/// Whether a testimony puts slots in doubt, as far as this node has applied its log.
+pub fn is_proof(group: &Group, testimony: &Testimony) -> bool {
+    let own = group.fsm().standing();
+    own.is_some_and(|own| own.doubt_after(testimony).is_some())
+}
+
+/// Makes this shard stop serving the slots that a testimony puts in doubt. If that fails, the next
+/// probe brings the testimony again.
+pub async fn examine(cx: &TaskContext, testimony: Testimony) {
+    // Most often this node merely lags behind its own shard.
+    if cx.catch_up().await.is_err() {
+        return;
+    }
+    let copy = testimony.clone();
+    if !cx.look(move |group| is_proof(group, &copy)).await {
+        return;
+    }
+    if cx.look(|group| group.fsm().format()).await < Format::V4 {
+        let revision = cx.standing().map.revision;
+        cx.net().outdated_revision = Some(revision);
+        return;
+    }
+    if cx.order::<()>(cx.own(), Change::Doubt(testimony)).await.is_ok() {
+        log::error!(
+            "another shard has proved that this one was replaced or put back: see its status"
+        );
+    }
+}

@@ -1,0 +1,91 @@
+//! The coordinator's view of the shards: it asks each for reports, and sends it what it lacks.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use crate::request::shards::{Change, Order, Report, ShardId};
+use crate::shards::compound::common::copy_notifications;
+use crate::shards::errors::Outcome;
+use crate::shards::net::Net;
+use crate::shards::orders::facts;
+use crate::shards::task::TaskContext;
+
+/// The time between two questions to a shard.
+pub const INTERVAL: Duration = Duration::from_millis(250);
+
+/// What is known about a shard that answers.
+struct Known {
+    report: Report,
+    /// The revision of its map, which may be newer than that in the report.
+    revision: u64,
+}
+
+/// The last reports of the shards that answer. A clone shares them.
+#[derive(Clone, Default)]
+pub struct Reports(Rc<RefCell<BTreeMap<ShardId, Known>>>);
+
+impl Reports {
+    pub fn clear(&self) {
+        self.0.borrow_mut().clear();
+    }
+
+    pub fn answers(&self, shard: ShardId) -> bool {
+        self.0.borrow().contains_key(&shard)
+    }
+
+    /// Whether a shard answers, and has this revision of the map or a later one.
+    pub fn has(&self, shard: ShardId, revision: u64) -> bool {
+        self.0.borrow().get(&shard).is_some_and(|known| known.revision >= revision)
+    }
+
+    /// Shows the last report of a shard to `read`, if the shard answers.
+    pub fn read(&self, shard: ShardId, read: impl FnOnce(&Report)) {
+        if let Some(known) = self.0.borrow().get(&shard) {
+            read(&known.report);
+        }
+    }
+
+    /// Follows a shard for as long as it is in the map.
+    pub async fn watch(&self, cx: &TaskContext, shard: ShardId) {
+        while cx.standing().map.get(shard).is_some() {
+            if self.follow(cx, shard).await.is_err() {
+                self.0.borrow_mut().remove(&shard);
+                cx.sleep(INTERVAL / 5).await;
+            }
+        }
+        self.0.borrow_mut().remove(&shard);
+    }
+
+    /// Asks a shard for a report, and then sends it each new map for one interval.
+    async fn follow(&self, cx: &TaskContext, shard: ShardId) -> Outcome<()> {
+        let report: Report = cx.order(shard, Order::Report).await?;
+        let mut revision = report.standing.as_ref().map_or(0, |own| own.map.revision);
+        let is_first = shard == cx.first();
+        if !is_first && report.common_hash != cx.look(|group| group.fsm().common_hash()).await {
+            cx.order::<()>(shard, cx.look(facts::common).await).await?;
+        }
+        // A new shard inherits these settings before its first map, and so before its first key.
+        if !is_first && revision == 0 {
+            copy_notifications(cx, shard).await?;
+        }
+        let end = cx.now() + INTERVAL;
+        loop {
+            self.0.borrow_mut().insert(shard, Known { report: report.clone(), revision });
+            cx.net().notify();
+            let newer = |net: &mut Net| {
+                let map = &net.standing().map;
+                (map.revision > revision).then(|| map.clone())
+            };
+            // Otherwise a steady stream of maps would keep the next report away.
+            let Some(map) = cx.until(end, newer).await.filter(|_| cx.now() < end) else {
+                return Ok(());
+            };
+            revision = map.revision;
+            if !is_first {
+                cx.order::<()>(shard, Change::Map(0, map)).await?;
+            }
+        }
+    }
+}

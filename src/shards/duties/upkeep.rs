@@ -1,0 +1,69 @@
+//! The small duties: keeping a book of receipts, emptying the outbox, and naming the cluster port.
+
+use std::time::Duration;
+
+use crate::encoding::{Wire, digest};
+use crate::request::Call;
+use crate::request::shards::receipts::{FIRST_BOOK, SealedBook};
+use crate::request::shards::{Change, ShardId};
+use crate::shards::errors::Outcome;
+use crate::shards::task::{TaskContext, answers_of, run_call};
+use crate::types::hidden::outbox::{MESSAGES, OUTBOX};
+
+/// The maximum number of messages in one entry.
+const RELAYED_AT_ONCE: usize = 1000;
+
+/// The pause after a duty has failed.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Keeps a book of receipts open in another shard, and seals the books of lost writes.
+pub async fn keep_books(cx: &TaskContext, shard: ShardId, seed: u64) {
+    loop {
+        let end = cx.now() + cx.timeout();
+        let Some(asked) = cx.until(end, |net| net.due_renewal(shard)).await else { continue };
+        // Each attempt has a new id. A late one could otherwise open a book again that has ended.
+        let opened = FIRST_BOOK | digest(&(seed, cx.net().next_number()).encoded());
+        let renewal = Change::Receipts(opened, asked.clone());
+        let Ok(sealed) = cx.order::<Vec<SealedBook>>(shard, renewal).await else {
+            // Lost writes have little time.
+            cx.sleep(if asked.is_empty() { PAUSE } else { PAUSE / 10 }).await;
+            continue;
+        };
+        let net = &mut *cx.net();
+        let now = net.now;
+        if let Some(link) = net.link_mut(shard) {
+            let replies = link.books.renew(now, opened, &asked, &sealed);
+            net.traffic.replies.extend(replies);
+        }
+        net.notify();
+    }
+}
+
+/// Has the first shard publish the oldest messages of the outbox, and then removes them.
+pub async fn relay(cx: &TaskContext) {
+    if try_to_relay(cx).await.is_err() {
+        cx.sleep(PAUSE).await;
+    }
+}
+
+async fn try_to_relay(cx: &TaskContext) -> Outcome<()> {
+    let outbox = cx.look(|group| group.fsm().hidden_rows(OUTBOX)).await;
+    let messages = outbox.in_section(MESSAGES).take(RELAYED_AT_ONCE);
+    let Some(first_number) = messages.clone().next().map(|row| row.name.number) else {
+        return Ok(());
+    };
+    let end_number = first_number + messages.len() as u64;
+    let (shard, start) = (cx.own().encoded(), first_number.encoded());
+    let head = [&b"_relay"[..], &shard, &start];
+    let publish = Call::internal(head.into_iter().chain(messages.map(|row| row.value)));
+    answers_of(cx.send(cx.first(), run_call(publish)).await?)?;
+    let remove = Call::internal([b"_relayed", &end_number.encoded()[..]]);
+    answers_of(cx.send(cx.own(), run_call(remove)).await?).map(drop)
+}
+
+/// Stores this node's port for clients of Redis Cluster in its shard.
+pub async fn name_port(cx: &TaskContext, node: u128, port: u16) {
+    // The caller looks again after the pause.
+    let _ = cx.order::<()>(cx.own(), Change::Port(node, port.into())).await;
+    cx.sleep(PAUSE).await;
+}

@@ -1,0 +1,299 @@
+//! The guest's end of the tunnels to one other shard.
+//!
+//! A node has at most one tunnel to each other shard. If that breaks, the next one goes to another
+//! node of the shard.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::book::Books;
+use super::errors::{interrupted, refused, unknown};
+use super::pulse::{Beat, Pulse};
+use crate::acl::{Calls, Claim};
+use crate::format::Format;
+use crate::group::requests::pending::is_retryable;
+use crate::group::{Ticket, Tunnel, TunnelEnd};
+use crate::raft::Time;
+use crate::request::call::pubsub::changes_of;
+use crate::request::shards::receipts::Receipt;
+use crate::request::shards::{Order, Shard};
+use crate::request::{Consistency, ErrorKind, Reply, Request};
+
+/// The state of the present tunnel.
+#[derive(Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// There is none.
+    #[default]
+    Closed,
+    /// The host hasn't said yet that it serves.
+    Dialling,
+    /// It takes requests.
+    Ready,
+    /// The host has asked the guest to go, and the last requests are under way.
+    Leaving,
+}
+
+/// What is known about a request if its tunnel breaks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// It has had no effect.
+    Harmless,
+    /// The shard can tell whether it was executed.
+    Traceable(Receipt),
+    /// Nothing is known.
+    Unknown,
+}
+
+/// What a link has for the rest of this layer.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    /// The events to send, each after the number of its tunnel.
+    pub events: Vec<(u64, Tunnel)>,
+    /// The replies that have arrived.
+    pub replies: Vec<(Ticket, Reply)>,
+    /// The clients that have to be closed, because they may miss messages.
+    pub closed: Vec<u64>,
+}
+
+/// The way to another shard.
+#[derive(Debug, Default)]
+pub struct Link {
+    /// The number of the present tunnel.
+    tunnel: u64,
+    phase: Phase,
+    pulse: Pulse,
+    /// The highest format that the host's program reads.
+    pub host_reads: Format,
+    has_tls: bool,
+    /// The number of tunnels so far, which selects the next node.
+    attempts: usize,
+    /// The end of the pause after all nodes were tried.
+    dial_at: Option<Time>,
+    /// The requests without a reply.
+    requests: BTreeMap<Ticket, Loss>,
+    /// The streams that the host knows, each with whether it has subscribed there.
+    streams: BTreeMap<u64, bool>,
+    pub books: Books,
+}
+
+impl Link {
+    /// Whether the present tunnel has this number.
+    pub fn has_tunnel(&self, tunnel: u64) -> bool {
+        self.tunnel == tunnel && self.is_open()
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.phase != Phase::Closed
+    }
+
+    /// Whether the present tunnel serves, and is encrypted.
+    pub fn has_tls(&self) -> bool {
+        self.phase == Phase::Ready && self.has_tls
+    }
+
+    /// Whether a request can be sent now. A batch must not overtake lost writes, which may have to be
+    /// sent again.
+    pub fn takes(&self, request: &Request) -> bool {
+        let is_held = self.books.has_lost_writes() && matches!(request, Request::Run { .. });
+        self.phase == Phase::Ready && !is_held
+    }
+
+    /// Whether a stream has ever subscribed through the present tunnel.
+    pub fn has_subscriber(&self, stream: u64) -> bool {
+        self.streams.get(&stream) == Some(&true)
+    }
+
+    /// Whether a request is under way in the present tunnel.
+    pub fn has_request(&self, ticket: Ticket) -> bool {
+        self.requests.contains_key(&ticket)
+    }
+
+    /// Whether [`Self::dial`] may be called.
+    pub fn may_dial(&self) -> bool {
+        self.phase == Phase::Closed && self.dial_at.is_none()
+    }
+
+    /// Opens a tunnel with a new serial number to the next node. After the last node, it pauses.
+    pub fn dial(
+        &mut self,
+        shard: &Shard,
+        serial: u64,
+        pulse: Pulse,
+        pause: Duration,
+        out: &mut Traffic,
+    ) {
+        let Some(place) = self.attempts.checked_rem(shard.nodes.len()) else { return };
+        self.attempts += 1;
+        if place + 1 == shard.nodes.len() {
+            self.dial_at = Some(pulse.heard_at + pause);
+        }
+        self.tunnel = TunnelEnd::Guest.number(serial);
+        self.phase = Phase::Dialling;
+        self.pulse = pulse;
+        // A host of version 0.3 doesn't name its program.
+        self.host_reads = Format::V3;
+        self.emit(Tunnel::Open(shard.id, shard.nodes[place].peer_address.clone()), out);
+    }
+
+    /// Sends an event through the present tunnel.
+    pub fn emit(&self, event: Tunnel, out: &mut Traffic) {
+        out.events.push((self.tunnel, event));
+    }
+
+    /// Sends a request that the link [takes](Self::takes).
+    pub fn send(
+        &mut self,
+        now: Time,
+        ticket: Ticket,
+        mut request: Request,
+        claim: Claim,
+        out: &mut Traffic,
+    ) {
+        // The host would close the tunnel, with the requests of all other clients.
+        if request.format() > self.host_reads {
+            let needed = request.format();
+            let reason = format!("this needs {needed} in all shards: run `cachecli upgrade`");
+            return out.replies.push((ticket, refused(reason)));
+        }
+        let subscribes = changes_of(&request).is_some();
+        *self.streams.entry(ticket.connection).or_default() |= subscribes;
+        let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
+        let wants_receipt = !subscribes && takes_receipt(&request, &claim);
+        if let Request::Run { consistency, session, .. } = &mut request {
+            // The client's earlier writes may have gone through another host.
+            *consistency = Consistency::Linearizable;
+            if wants_receipt && let Some((receipt, stamp)) = self.books.issue(now) {
+                *session = Some(stamp);
+                loss = Loss::Traceable(receipt);
+            }
+        }
+        self.requests.insert(ticket, loss);
+        self.emit(Tunnel::Request(ticket, request, claim), out);
+    }
+
+    /// Ends a stream, and forgets its requests.
+    pub fn end(&mut self, stream: u64, out: &mut Traffic) {
+        if self.streams.remove(&stream).is_none() {
+            return;
+        }
+        let ticket = |number| Ticket { connection: stream, number };
+        for (_, loss) in self.requests.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true) {
+            if let Loss::Traceable(receipt) = loss {
+                self.books.forget(receipt);
+            }
+        }
+        self.emit(Tunnel::End(stream), out);
+    }
+
+    /// Notes that an event has come from the host.
+    pub fn note_life(&mut self, now: Time, event: &Tunnel) {
+        // No new tunnel opens while this one leaves, so it must not linger. It waits only for
+        // writes, whose outcome could be lost, and only while the host repeats `Leaving`. A host
+        // does that as long as it reaches a leader.
+        let has_writes = || self.requests.values().any(|&loss| loss != Loss::Harmless);
+        if self.phase != Phase::Leaving || (*event == Tunnel::Leaving && has_writes()) {
+            self.pulse.heard_at = now;
+        }
+    }
+
+    /// Notes that the connection stands, and whether it is encrypted.
+    pub fn on_connected(&mut self, has_tls: bool) {
+        self.has_tls = has_tls;
+    }
+
+    /// Notes that the host serves. Returns whether that is news.
+    pub fn on_alive(&mut self) -> bool {
+        let is_first = self.phase == Phase::Dialling;
+        if is_first {
+            self.phase = Phase::Ready;
+        }
+        is_first
+    }
+
+    /// Stops sending, as the host has asked, and tells it that nothing follows.
+    pub fn on_leaving(&mut self, out: &mut Traffic) {
+        if self.phase != Phase::Leaving {
+            self.phase = Phase::Leaving;
+            self.emit(Tunnel::Leaving, out);
+        }
+    }
+
+    /// Passes on a reply, unless its stream has ended.
+    pub fn on_reply(&mut self, ticket: Ticket, mut reply: Reply, out: &mut Traffic) {
+        let Some(loss) = self.requests.remove(&ticket) else { return };
+        if let Loss::Traceable(receipt) = loss {
+            self.books.forget(receipt);
+            // The client knows nothing of the book.
+            if matches!(reply, Reply::Error(ErrorKind::SessionExpired, _)) {
+                self.books.abandon(receipt.book);
+                reply = interrupted();
+            }
+        }
+        out.replies.push((ticket, reply));
+    }
+
+    /// Ends the requests of a tunnel that has closed. Those with a receipt wait until `deadline`.
+    pub fn on_closed(&mut self, deadline: Time, out: &mut Traffic) {
+        self.phase = Phase::Closed;
+        self.has_tls = false;
+        for (ticket, loss) in std::mem::take(&mut self.requests) {
+            match loss {
+                Loss::Harmless => out.replies.push((ticket, interrupted())),
+                Loss::Traceable(receipt) => self.books.lose(ticket, receipt, deadline),
+                Loss::Unknown => out.replies.push((ticket, unknown())),
+            }
+        }
+        for (stream, has_subscribed) in std::mem::take(&mut self.streams) {
+            if has_subscribed {
+                out.closed.push(stream);
+            }
+        }
+    }
+
+    /// Does what is due. Returns whether a stream that waits for this link may be able to go on.
+    pub fn advance(&mut self, now: Time, timeout: Duration, out: &mut Traffic) -> bool {
+        let mut has_changed = self.dial_at.take_if(|at| *at <= now).is_some();
+        if self.books.has_lost_writes() {
+            out.replies.extend(self.books.expire(now));
+            has_changed |= !self.books.has_lost_writes();
+        }
+        if self.phase == Phase::Closed {
+            return has_changed;
+        }
+        let has_left = self.phase == Phase::Leaving && self.requests.is_empty();
+        let beat = self.pulse.beat(now, timeout);
+        if has_left || beat == Some(Beat::Silence) {
+            self.emit(Tunnel::Closed, out);
+            self.on_closed(now + timeout, out);
+            return true;
+        }
+        if beat == Some(Beat::Alive) {
+            self.emit(Tunnel::Alive, out);
+        }
+        has_changed
+    }
+
+    /// The time at which [`Self::advance`] has more to do.
+    pub fn wake_at(&self) -> Option<Time> {
+        let own = if self.is_open() { Some(self.pulse.due_at) } else { self.dial_at };
+        own.into_iter().chain(self.books.wake_at()).min()
+    }
+}
+
+/// Whether a request can be sent twice without harm.
+fn is_harmless(request: &Request) -> bool {
+    match request {
+        Request::Shards(order) => !matches!(**order, Order::Change(_) | Order::Copy(..)),
+        _ => is_retryable(request),
+    }
+}
+
+/// Whether a request is a write of a client that a session can cover, and that has none of its own.
+/// A script's entry has no stamp, and a blocking pop makes several attempts.
+fn takes_receipt(request: &Request, claim: &Claim) -> bool {
+    let Request::Run { batch, session: None, .. } = request else { return false };
+    batch.is_write()
+        && !batch.has_script()
+        && request.blocking_call().is_none()
+        && claim.calls != Calls::Exempt
+}

@@ -1,0 +1,122 @@
+//! Describes this node's shard.
+
+use crate::group::Group;
+use crate::request::shards::{
+    Change, Details, FIRST_NAME, Map, Node, Overview, Report, SLOTS, Settings, Shard, ShardId,
+    Slots, Standing, Survey,
+};
+use crate::types::hidden::outbox::{OUTBOX, waiting_in};
+
+/// The id of the group's cluster; 0 before it has joined one.
+pub fn id_of(group: &Group) -> ShardId {
+    group.config().cluster.map_or(0, |cluster| cluster.0)
+}
+
+/// The voters, the leader first.
+fn nodes(group: &Group) -> Vec<Node> {
+    let mut voters = group.members();
+    voters.retain(|member| member.voter);
+    voters.sort_by_key(|member| !member.leader);
+    let nodes = voters.into_iter().map(|member| Node {
+        id: member.node,
+        peer_address: member.peer_address,
+        client_address: member.client_address,
+        cluster_port: group.fsm().cluster_port(member.node),
+    });
+    nodes.collect()
+}
+
+/// The overview without the health. A cluster without shards appears as a single one.
+pub fn overview(group: &Group) -> Overview {
+    let own = id_of(group);
+    let mut map = match group.fsm().standing() {
+        Some(standing) => standing.map.clone(),
+        None if group.config().shard.is_some() => Map::default(),
+        None => {
+            let only = Shard { name: FIRST_NAME.into(), slots: Slots::all(), ..Shard::default() };
+            Map { shards: vec![only], ..Map::default() }
+        }
+    };
+    // Such a cluster has no other shard that would have to learn its id after a restore.
+    if let ([only], false) = (&mut map.shards[..], group.fsm().is_sharded()) {
+        only.id = own;
+    }
+    if let Some(listed) = map.shards.iter_mut().find(|shard| shard.id == own) {
+        listed.nodes = nodes(group);
+    }
+    Overview { node: group.raft().id().0, own, map, health: Vec::new() }
+}
+
+pub fn report(group: &Group) -> Report {
+    let (fsm, users, memory) = (group.fsm(), group.users(), group.memory_limit());
+    let shard = Shard {
+        id: id_of(group),
+        name: group.config().shard.clone().unwrap_or_default(),
+        nodes: nodes(group),
+        keys: group.public_keys(),
+        ..Shard::default()
+    };
+    // The tool of version 0.3 compares these very words.
+    let password = if users.admits_any_node() { "no" } else { "a" };
+    let tls = if users.requires_tls { "required" } else { "not required" };
+    let (format, policy) = (fsm.format(), memory.eviction.name());
+    Report {
+        shard,
+        standing: fsm.standing().map(|own| Standing::clone(own)),
+        index: fsm.applied(),
+        keys: fsm.keys(),
+        memory_bytes: fsm.memory_bytes(),
+        limit_bytes: memory.bytes,
+        settings: format!("{format}, {policy}, {password} password, TLS between nodes {tls}"),
+        common_hash: fsm.common_hash(),
+        has_messages: has_messages(group),
+    }
+}
+
+pub fn details(group: &Group) -> Details {
+    let fsm = group.fsm();
+    let marks = fsm.standing().map(|own| own.marks.clone()).unwrap_or_default();
+    Details {
+        lineage: fsm.lineage(),
+        received: fsm.received_slots(),
+        sizes: (0..SLOTS).map(|slot| fsm.size_of_slot(slot)).collect(),
+        is_in_doubt: marks.doubt.is_some(),
+        is_paused: marks.is_paused,
+        is_held: marks.holds.iter().any(|hold| hold.until_ms > fsm.log_time_ms()),
+    }
+}
+
+pub fn settings(group: &Group) -> Settings {
+    Settings {
+        policy: group.memory_limit().eviction.name().to_owned(),
+        notified: group.fsm().notified_classes().to_string(),
+        notifies_all_shards: group.fsm().notifies_all_shards(),
+    }
+}
+
+/// The answer to a probe of the shard `asker`.
+pub fn survey(group: &Group, asker: ShardId) -> Survey {
+    let fsm = group.fsm();
+    let own = fsm.standing();
+    let doubted = own.filter(|own| own.marks.doubt.is_some());
+    Survey {
+        format: fsm.format(),
+        keys: fsm.keys(),
+        memory_bytes: fsm.memory_bytes(),
+        limit_bytes: group.memory_limit().bytes,
+        settings: Some(settings(group)),
+        is_in_doubt: doubted.is_some(),
+        withheld: doubted.map(|own| own.withheld()).unwrap_or_default(),
+        testimony: own.map(|own| own.testimony_on(asker)).unwrap_or_default(),
+    }
+}
+
+/// The change that gives another shard the users and functions of this one.
+pub fn common(group: &Group) -> Change {
+    Change::Common(id_of(group), group.fsm().applied(), group.fsm().common(true).into())
+}
+
+/// Whether the outbox has messages that the first shard has yet to publish.
+pub fn has_messages(group: &Group) -> bool {
+    !waiting_in(&group.fsm().hidden_rows(OUTBOX)).is_empty()
+}

@@ -1,0 +1,101 @@
+//! Executes the orders that aren't changes: what a node answers to other shards and to `cachecli`.
+//!
+//! | file | content |
+//! |---|---|
+//! | `facts` | the descriptions of this shard |
+//! | `slots` | choosing the slots of a move, copying them, and listing their keys |
+
+pub mod facts;
+mod slots;
+
+use std::time::Duration;
+
+use super::errors::{Outcome, unreachable};
+use super::task::TaskContext;
+use crate::group::Group;
+use crate::request::shards::{Change, Map, Order, Overview, Report, ShardId, answer, elsewhere};
+use crate::request::{Answer, Reply, Value};
+use crate::types::hidden::outbox::{OUTBOX, waiting_in};
+
+/// The time between two looks at an outbox whose messages a client waits for.
+const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Executes an order that isn't a change.
+pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
+    // Reports on health must work without a leader, and many probes must cost the shard nothing.
+    if !matches!(order, Order::Layout | Order::Overview | Order::Survey(_)) {
+        cx.catch_up().await?;
+    }
+    Ok(match order {
+        Order::Change(_) => unreachable!("a change goes to the log"),
+        Order::Layout => {
+            let Overview { node, own, map, .. } = cx.look(facts::overview).await;
+            answer(&(node, own, map))
+        }
+        Order::Overview => {
+            let overview = cx.look(facts::overview).await;
+            answer(&Overview { health: cx.net().health(), ..overview })
+        }
+        Order::Survey(_) if !cx.net().own.has_leader => return Err(unreachable()),
+        Order::Survey(asker) => answer(&cx.look(move |group| facts::survey(group, asker)).await),
+        Order::Report => answer(&cx.look(facts::report).await),
+        Order::Details => answer(&cx.look(facts::details).await),
+        Order::Common => answer(&cx.look(facts::common).await),
+        Order::Owner(id) => answer(&cx.look(move |group| group.fsm().owner_of_session(id)).await),
+        Order::Pick(count) => answer(&cx.look(move |group| slots::pick(group, count)).await?),
+        Order::Copy(id, bytes) => answer(&slots::copy(cx, id, bytes).await?),
+        Order::CountKeys(slot) => {
+            let count = cx.look(move |group| slots::count_keys(group, slot as usize)).await;
+            Reply::Answers(vec![Answer::Value(Value::Integer(count as i64))])
+        }
+        Order::Keys(slot, count) => {
+            let names = slots::list_keys(cx, slot as usize, count).await?;
+            Reply::Answers(vec![Answer::Value(Value::List(names))])
+        }
+        Order::Relayed => answer(&await_relay(cx).await?),
+        Order::Hold(holder, is_on) => answer(&hold(cx, holder, is_on).await?),
+    })
+}
+
+/// Waits until the messages that are in the outbox now have left it.
+async fn await_relay(cx: &TaskContext) -> Outcome<()> {
+    let waiting = |group: &Group| waiting_in(&group.fsm().hidden_rows(OUTBOX));
+    let end = cx.deadline();
+    let next_number = cx.look(waiting).await.end;
+    while cx.look(waiting).await.start < next_number {
+        if cx.now() >= end {
+            return Err(unreachable());
+        }
+        cx.sleep(OUTBOX_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Begins, renews or ends the hold of a backup. After the reply, each shard has the slots that it
+/// will keep for as long as the hold lasts.
+async fn hold(cx: &TaskContext, holder: u64, is_on: bool) -> Outcome<()> {
+    if !cx.net().own.is_sharded || !cx.net().is_listed() {
+        return Ok(());
+    }
+    let cx = &cx.within(cx.timeout());
+    cx.order::<()>(cx.first(), Change::Hold(holder, is_on)).await?;
+    if !is_on {
+        return Ok(());
+    }
+    let map = await_map(cx, cx.first(), |map| map.open_move().is_none()).await?;
+    for shard in map.shards.iter().filter(|shard| !shard.slots.is_empty()) {
+        await_map(cx, shard.id, |own| own.moved_at >= map.moved_at).await?;
+    }
+    Ok(())
+}
+
+async fn await_map(cx: &TaskContext, shard: ShardId, fits: impl Fn(&Map) -> bool) -> Outcome<Map> {
+    loop {
+        let report: Report = cx.order(shard, Order::Report).await?;
+        let map = report.standing.unwrap_or_default().map;
+        if fits(&map) {
+            return Ok(map);
+        }
+        cx.retry(cx.deadline(), elsewhere()).await?;
+    }
+}

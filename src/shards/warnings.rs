@@ -1,0 +1,97 @@
+//! What the status of a node says about shards.
+
+use super::net::Net;
+use super::orders::facts;
+use crate::group::Group;
+use crate::request::shards::{Settings, Shard, Slots};
+
+const NOT_ADDED: &str = "this shard isn't added: run `cachecli shards add`, or stop its nodes";
+const RESTORED: &str = "this shard was restored: run `cachecli shards relink`";
+const DISMISSED: &str = "the other shards have replaced or dropped this one: stop its nodes, or run \
+    `cachecli shards relink` with it in place of its successor";
+const OUTDATED: &str = "another shard shows that this one was replaced or put back, so both may serve \
+    the same slots: stop its nodes, or run `cachecli shards relink`";
+
+/// The reason why a node serves no keys, if its cluster should be a shard and isn't.
+pub fn unlisted(group: &Group) -> Option<&'static str> {
+    let Some(own) = group.fsm().standing() else {
+        return group.config().shard.as_ref().and(Some(NOT_ADDED));
+    };
+    if !group.fsm().is_sharded() {
+        return None;
+    }
+    let has_new_id = own.id != facts::id_of(group);
+    // `relink` has stored the new id, but its map hasn't come.
+    let lacks_map = own.map.revision > 0 && own.map.get(own.id).is_none();
+    if has_new_id || lacks_map {
+        return Some(RESTORED);
+    }
+    if own.marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed) {
+        return Some(DISMISSED);
+    }
+    if own.is_listed() { None } else { Some(NOT_ADDED) }
+}
+
+/// All warnings about shards. None of them waits for another shard.
+pub fn all(group: &Group, net: &Net) -> Vec<String> {
+    if let Some(reason) = unlisted(group).filter(|_| group.is_current()) {
+        return vec![reason.to_owned()];
+    }
+    let Some(own) = group.fsm().standing() else { return Vec::new() };
+    let mut warnings = Vec::new();
+    if let Some(doubt) = &own.marks.doubt {
+        let (witness, harm) = (&doubt.witness, harm_of_doubt(&own.withheld()));
+        warnings.push(format!(
+            "shard {witness} has proved that this shard was put back to an old copy, {harm}"
+        ));
+    } else if net.outdated_revision == Some(own.map.revision) {
+        warnings.push(OUTDATED.to_owned());
+    }
+    if !own.map.problem.is_empty() {
+        warnings.push(own.map.problem.clone());
+    }
+    let settings = facts::settings(group);
+    for shard in own.map.shards.iter().filter(|shard| shard.id != own.id) {
+        warnings.extend(of_other(net, shard, &settings));
+    }
+    warnings
+}
+
+/// The end of a warning about a shard that was put back, and doesn't serve these slots.
+fn harm_of_doubt(withheld: &Slots) -> String {
+    let harm = match withheld.count() {
+        0 => "moves, counts and backups fail".to_owned(),
+        count => format!("it doesn't serve {count} of its slots"),
+    };
+    format!("so {harm}: run `cachecli shards relink`")
+}
+
+/// The gravest warning about another shard.
+fn of_other(net: &Net, shard: &Shard, own: &Settings) -> Option<String> {
+    let name = &shard.name;
+    let probes = net.probes.get(&shard.id)?;
+    if probes.is_down() {
+        let count = shard.slots.count();
+        return Some(format!(
+            "shard {name} doesn't answer this node, so its {count} slots are unavailable here: check \
+             its nodes, and the network and the certificates between the shards"
+        ));
+    }
+    let survey = probes.survey.as_ref()?;
+    if survey.is_in_doubt {
+        let harm = harm_of_doubt(&survey.withheld);
+        return Some(format!("shard {name} was put back to an old copy, {harm}"));
+    }
+    let theirs = survey.settings.as_ref()?;
+    let differences = [
+        ("maxmemory-policy", theirs.policy != own.policy),
+        ("notify-keyspace-events", theirs.notified != own.notified),
+        ("notify-all-shards", theirs.notifies_all_shards != own.notifies_all_shards),
+    ];
+    let differing = differences.into_iter().filter_map(|(name, differs)| differs.then_some(name));
+    let settings = Vec::from_iter(differing).join(" and ");
+    if settings.is_empty() {
+        return None;
+    }
+    Some(format!("shard {name} differs from this one in {settings}: use CONFIG SET in each shard"))
+}

@@ -1,0 +1,345 @@
+//! What a shard stores about its place among the others, and what proves that this is out of date.
+
+use bytes::Bytes;
+
+use super::map::{Map, ShardId, Stage};
+use super::set::{SLOTS, Slots};
+use crate::encoding::{Malformed, Reader, Wire, wire_options, wire_structs};
+
+/// What a shard stores about its place among the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Standing {
+    /// The id of its cluster when it was last linked. A restored cluster has another one.
+    pub id: ShardId,
+    /// Its name.
+    pub name: String,
+    /// The only shard whose maps it accepts.
+    pub first: ShardId,
+    /// The slots whose keys it stores.
+    pub slots: Slots,
+    /// A new version is the index of its entry plus this.
+    pub version_offset: u64,
+    /// The first shard's index at which the users and functions were copied.
+    pub common_index: u64,
+    /// Its copy of the map.
+    pub map: Map,
+    /// The parts that need format 4. They are stored, but left out of a report.
+    pub marks: Marks,
+}
+
+/// The parts of a [`Standing`] that format 4 has added.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Marks {
+    /// The log time until which the map may come that `relink` has announced, or 0. Only that map
+    /// may give or take slots without a move.
+    pub relinks_until_ms: u64,
+    /// The ids that the first shard had before its last restores, the newest first.
+    pub former_firsts: Vec<ShardId>,
+    /// The proof that the shard was replaced or put back, if there is one. Only `relink` ends it.
+    pub doubt: Option<Doubt>,
+    /// Whether the operator has paused the moves. Only the first shard has this and the holds.
+    pub is_paused: bool,
+    /// The backups for which moves wait.
+    pub holds: Vec<Hold>,
+}
+
+/// The knowledge that a shard is older than the rest of its cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Doubt {
+    /// The name of the shard that has last shown it.
+    pub witness: String,
+    /// The slots that it stores, and that another shard may own by now.
+    pub slots: Slots,
+    /// Whether the cluster no longer lists it at all.
+    pub is_dismissed: bool,
+}
+
+/// A backup for which moves wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Hold {
+    /// The random number of the tool.
+    pub holder: u64,
+    /// The log time at which the hold ends, unless the tool renews it.
+    pub until_ms: u64,
+}
+
+/// What the map of one shard, the *witness*, says about another shard. It counts only if it has
+/// come with the witness's signature.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Testimony {
+    /// The id of the witness.
+    pub witness: ShardId,
+    /// The present id of its first shard, and the former ones.
+    pub firsts: Vec<ShardId>,
+    /// The revision of its map.
+    pub revision: u64,
+    /// The least version of its map, which each `relink` raises.
+    pub least_version: u64,
+    /// The last revision that has changed the owner of a slot.
+    pub moved_at: u64,
+    /// Whether no further slot was about to move.
+    pub is_balanced: bool,
+    /// The slots of the other shard; `None` if the map doesn't have it.
+    pub slots: Option<Slots>,
+}
+
+impl Standing {
+    /// The name of the hidden key.
+    pub(crate) const KEY: &str = "shard";
+
+    /// Returns the value of the hidden key. Without marks, it is that of format 3.
+    pub fn stored(&self) -> Vec<u8> {
+        let mut bytes = self.encoded();
+        if self.marks != Marks::default() {
+            self.marks.encode(&mut bytes);
+        }
+        bytes
+    }
+
+    /// Reads the value of the hidden key.
+    pub fn from_stored(bytes: Bytes) -> Result<Self, Malformed> {
+        let mut reader = Reader::new(bytes);
+        let mut standing = Self::decode(&mut reader)?;
+        if reader.remaining() > 0 {
+            standing.marks = Marks::decode(&mut reader)?;
+        }
+        reader.finish().map(|()| standing)
+    }
+
+    /// Whether this is the first shard.
+    pub fn is_first(&self) -> bool {
+        self.id == self.first
+    }
+
+    /// Whether the shard is a part of its map, and has no proof of the contrary.
+    pub fn is_listed(&self) -> bool {
+        let is_dismissed = self.marks.doubt.as_ref().is_some_and(|doubt| doubt.is_dismissed);
+        !is_dismissed && self.map.get(self.id).is_some_and(|own| own.stage != Stage::Gone)
+    }
+
+    /// Whether the shard has had no map yet, or knows that it has been removed.
+    pub fn is_free(&self) -> bool {
+        self.map.revision == 0 || self.map.get(self.id).is_some_and(|own| own.stage == Stage::Gone)
+    }
+
+    /// Whether all other shards were removed.
+    pub fn is_alone(&self) -> bool {
+        self.map.shards.len() == 1
+            && self.map.revision > 0
+            && self.is_first()
+            && self.marks.doubt.is_none()
+            && self.slots.count() == SLOTS
+    }
+
+    /// Whether the shard executes commands on the keys of a slot.
+    pub fn serves(&self, slot: usize) -> bool {
+        self.slots.has(slot)
+            && self.is_listed()
+            && self.map.open_move().is_none_or(|open| !open.slots.has(slot))
+            && self.marks.doubt.as_ref().is_none_or(|doubt| !doubt.slots.has(slot))
+    }
+
+    /// All such slots.
+    pub fn served(&self) -> Slots {
+        if !self.is_listed() {
+            return Slots::default();
+        }
+        let moving = self.map.open_move().map(|open| open.slots.clone()).unwrap_or_default();
+        self.trusted().without(&moving)
+    }
+
+    /// The slots whose keys it stores, without those in doubt.
+    fn trusted(&self) -> Slots {
+        match &self.marks.doubt {
+            Some(doubt) => self.slots.without(&doubt.slots),
+            None => self.slots.clone(),
+        }
+    }
+
+    /// The slots that its map gives it, and that it won't serve before `relink`.
+    pub fn withheld(&self) -> Slots {
+        self.map.slots_of(self.id).without(&self.trusted())
+    }
+
+    /// Whether no move may begin at this log time.
+    pub fn is_held(&self, now_ms: u64) -> bool {
+        self.marks.is_paused || self.marks.holds.iter().any(|hold| hold.until_ms > now_ms)
+    }
+
+    /// Returns what this shard knows about another one.
+    pub fn testimony_on(&self, other: ShardId) -> Testimony {
+        Testimony {
+            witness: self.id,
+            firsts: [&[self.first], &self.marks.former_firsts[..]].concat(),
+            revision: self.map.revision,
+            least_version: self.map.least_version,
+            moved_at: self.map.moved_at,
+            is_balanced: self.map.is_balanced(),
+            slots: self.map.get(other).map(|shard| shard.slots.clone()),
+        }
+    }
+
+    /// Returns the doubt that this shard has after a testimony, if that proves anything new.
+    ///
+    /// The standing has to be newer than the testimony. Otherwise it could merely lag behind.
+    pub fn doubt_after(&self, testimony: &Testimony) -> Option<Doubt> {
+        let witness = self.map.get(testimony.witness)?;
+        if !self.is_listed() || self.map.revision == 0 {
+            return None;
+        }
+        // A shard that was removed may belong to another cluster by now, whose revisions mean
+        // nothing here.
+        if !testimony.firsts.contains(&self.first) {
+            return None;
+        }
+        let knows_later_move = testimony.moved_at > self.map.moved_at;
+        let Some(confirmed) = &testimony.slots else {
+            // A witness that merely lags may not have heard of a new shard, but then it hasn't
+            // heard of a later move or relink either.
+            let knows_later_relink = testimony.least_version > self.map.least_version;
+            let witness = witness.name.clone();
+            let dismissal = Doubt { witness, slots: self.slots.clone(), is_dismissed: true };
+            return (knows_later_move || knows_later_relink).then_some(dismissal);
+        };
+        if self.is_first() {
+            // The first shard makes all revisions, so no other can be ahead of it.
+            if !knows_later_move && testimony.revision <= self.map.revision {
+                return None;
+            }
+            // If slots were still moving, the witness may have missed the moves that followed.
+            let kept = if testimony.is_balanced { confirmed } else { &Slots::default() };
+            return self.doubt_with(&witness.name, &self.slots.without(kept));
+        }
+        // Any other shard may lag. But it hears of each move that takes its slots before that move
+        // is decided, and stops serving them then.
+        let taken = self.served().without(confirmed);
+        if !knows_later_move || taken.is_empty() {
+            return None;
+        }
+        self.doubt_with(&witness.name, &taken)
+    }
+
+    /// Returns the doubt with these further slots, unless the shard has it already.
+    pub fn doubt_with(&self, witness: &str, slots: &Slots) -> Option<Doubt> {
+        let Some(known) = &self.marks.doubt else {
+            let witness = witness.to_owned();
+            return Some(Doubt { witness, slots: slots.clone(), is_dismissed: false });
+        };
+        let all = known.slots.with(slots);
+        (all != known.slots).then(|| Doubt { witness: witness.to_owned(), slots: all, ..*known })
+    }
+}
+
+/// The form of format 3, which all programs with shards read.
+impl Wire for Standing {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        self.id.encode(buffer);
+        self.name.encode(buffer);
+        self.first.encode(buffer);
+        self.slots.encode(buffer);
+        self.version_offset.encode(buffer);
+        self.common_index.encode(buffer);
+        self.map.encode(buffer);
+    }
+
+    fn decode(reader: &mut Reader) -> Result<Self, Malformed> {
+        Ok(Self {
+            id: Wire::decode(reader)?,
+            name: Wire::decode(reader)?,
+            first: Wire::decode(reader)?,
+            slots: Wire::decode(reader)?,
+            version_offset: Wire::decode(reader)?,
+            common_index: Wire::decode(reader)?,
+            map: Wire::decode(reader)?,
+            marks: Marks::default(),
+        })
+    }
+}
+
+wire_options!(Standing Doubt Slots);
+
+wire_structs! {
+    Marks { relinks_until_ms, former_firsts, doubt, is_paused, holds }
+    Doubt { witness, slots, is_dismissed }
+    Hold { holder, until_ms }
+    Testimony { witness, firsts, revision, least_version, moved_at, is_balanced, slots }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slots::{Move, Shard};
+
+    /// The standing of shard `id` in a map whose shards 1, 2 and so on end at these slots.
+    fn standing(id: ShardId, revision: u64, ends: &[usize]) -> Standing {
+        let starts = [0].iter().chain(ends);
+        let shards = starts.zip(ends).zip(1..).map(|((&start, &end), id)| Shard {
+            id,
+            name: format!("s{id}"),
+            slots: Slots::of(start..end),
+            ..Shard::default()
+        });
+        let map = Map { revision, moved_at: revision, shards: shards.collect(), ..Map::default() };
+        Standing { id, first: 1, slots: map.slots_of(id), map, ..Standing::default() }
+    }
+
+    fn doubt(own: &Standing, witness: &Standing) -> Option<Doubt> {
+        own.doubt_after(&witness.testimony_on(own.id))
+    }
+
+    #[test]
+    fn a_first_shard_that_is_behind_another_one_doubts_the_slots_that_it_may_have_lost() {
+        let old = standing(1, 10, &[8192, SLOTS]);
+        let balanced = standing(2, 20, &[5462, 10_923, SLOTS]);
+        assert_eq!(doubt(&old, &balanced).unwrap().slots, Slots::of(5462..8192));
+        let moving = standing(2, 20, &[8000, 16_000, SLOTS]);
+        assert_eq!(doubt(&old, &moving).unwrap().slots, old.slots);
+        assert_eq!(doubt(&standing(1, 20, &[8000, SLOTS]), &standing(2, 10, &[8192, SLOTS])), None);
+    }
+
+    #[test]
+    fn another_shard_doubts_only_slots_that_were_taken_without_its_knowledge() {
+        let mut own = standing(2, 10, &[8000, SLOTS]);
+        assert_eq!(doubt(&own, &standing(1, 12, &[7000, SLOTS])), None, "it gains slots");
+        let witness = standing(1, 12, &[8192, SLOTS]);
+        assert_eq!(doubt(&own, &witness).unwrap().slots, Slots::of(8000..8192));
+        own.map.moving = Some(Move { slots: Slots::of(8000..8192), ..Move::default() });
+        assert_eq!(doubt(&own, &witness), None, "it has only missed the decision");
+    }
+
+    #[test]
+    fn a_shard_is_dismissed_neither_by_a_lagging_witness_nor_by_one_of_another_cluster() {
+        let mut own = standing(3, 10, &[5462, 10_923, SLOTS]);
+        assert_eq!(doubt(&own, &standing(2, 10, &[8192, SLOTS])), None);
+        let later = standing(2, 11, &[8192, SLOTS]);
+        assert_eq!(doubt(&own, &Standing { first: 9, ..later.clone() }), None);
+        own.marks.doubt = doubt(&own, &later);
+        assert!(!own.is_listed() && own.served().is_empty());
+    }
+
+    #[test]
+    fn a_first_shard_that_was_replaced_is_dismissed_even_if_it_knew_of_later_moves() {
+        let own = standing(1, 30, &[8000, SLOTS]);
+        let mut witness = Standing { first: 9, ..standing(2, 11, &[8192, SLOTS]) };
+        witness.map.shards[0].id = 9;
+        witness.map.least_version = 1 << 40;
+        assert_eq!(doubt(&own, &witness), None, "the witness may be of another cluster");
+        witness.marks.former_firsts.push(1);
+        assert!(doubt(&own, &witness).unwrap().is_dismissed);
+    }
+
+    #[test]
+    fn marks_are_stored_behind_the_form_of_format_3_and_never_reported() {
+        let plain = standing(1, 10, &[SLOTS]);
+        assert_eq!(plain.stored(), plain.encoded());
+        let mut marked = plain.clone();
+        marked.marks.doubt = marked.doubt_with("b", &Slots::of(1..5));
+        marked.marks.holds.push(Hold { holder: 1, until_ms: 2 });
+        assert_eq!(marked.encoded(), plain.encoded());
+        assert_eq!(Standing::from_stored(marked.stored().into()), Ok(marked));
+    }
+}

@@ -1,0 +1,101 @@
+//! Clients that write and read two keys of different slots in one command, which their node splits.
+//!
+//! Each MSET has keys of its own. A confirmed one has to have set both, and a refused one neither.
+
+use std::collections::BTreeMap;
+
+use raftcache::acl::{Calls, Claim};
+use raftcache::group::{Input, Ticket};
+use raftcache::protocol::resp::find_declaration;
+use raftcache::request::{Answer, Batch, Command, Consistency, ErrorKind, Key, Reply, Request};
+use rand::RngExt;
+use rand::seq::IteratorRandom;
+
+use super::plan::{MS, SECOND};
+use super::world::{Event, World};
+
+/// Each request has a connection with this number plus its own.
+const SPLITS: u64 = 1 << 54;
+
+#[derive(Default)]
+pub struct Splits {
+    /// The MSETs by their numbers, each with whether it has set its keys, once that is known.
+    writes: BTreeMap<u64, Option<bool>>,
+    /// The MGETs without a result, each with whether it has to find its keys.
+    reads: BTreeMap<u64, bool>,
+}
+
+fn keys_of(write: u64) -> [Key; 2] {
+    ["left", "right"].map(|side| Key::new(format!("{side}{write}")))
+}
+
+impl World {
+    pub fn send_split_request(&mut self) {
+        if !self.has_faults {
+            return;
+        }
+        let machine = self.enter_any_machine();
+        let ended =
+            self.splits.writes.iter().filter_map(|(&write, &is_set)| Some((write, is_set?)));
+        match ended.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.4)) {
+            Some((write, is_set)) => self.read_split(machine, write, is_set),
+            None => {
+                let number = self.next_number();
+                self.splits.writes.insert(number, None);
+                let commands = keys_of(number).map(|key| Command::set(key, "v"));
+                self.send_split(machine, number, "mset", commands);
+            }
+        }
+        let longest = if self.shards.map().moving.is_some() { 150 * MS } else { 600 * MS };
+        let pause = self.within((MS, longest));
+        self.after(pause, Event::Split);
+    }
+
+    fn read_split(&mut self, machine: usize, write: u64, is_set: bool) {
+        let number = self.next_number();
+        self.splits.reads.insert(number, is_set);
+        self.send_split(machine, number, "mget", keys_of(write).map(Command::Get));
+    }
+
+    fn send_split(&mut self, machine: usize, number: u64, name: &str, commands: [Command; 2]) {
+        let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
+        let (batch, consistency) = (Batch::all(commands.into()), Consistency::Linearizable);
+        let request = Request::Run { batch, consistency, session: None };
+        let ticket = Ticket { connection: SPLITS + number, number };
+        self.input(
+            machine,
+            Input::Request { ticket, request, claim: Claim { calls, ..Claim::default() } },
+        );
+    }
+
+    pub fn split_reply(&mut self, Ticket { connection, number }: Ticket, reply: &Reply) {
+        if connection != SPLITS + number {
+            return;
+        }
+        if let Some(is_set) = self.splits.writes.get_mut(&number) {
+            *is_set = match reply {
+                Reply::Error(ErrorKind::Unknown, _) => None,
+                Reply::Error(..) => Some(false),
+                _ => Some(true),
+            };
+        } else if let (is_set, Reply::Answers(answers)) =
+            (self.splits.reads.remove(&number).unwrap(), reply)
+        {
+            self.trace.count("split reads");
+            let found =
+                Vec::from_iter(answers.iter().map(|it| matches!(it, Answer::Item(Some(_)))));
+            assert_eq!(found, [is_set; 2], "an MGET contradicts the reply to its MSET");
+        }
+    }
+
+    /// Reads the keys of all writes whose outcome is known. The cluster has to be healthy.
+    pub fn check_splits(&mut self) {
+        self.enter(0);
+        for (write, is_set) in self.splits.writes.clone() {
+            if let Some(is_set) = is_set {
+                self.read_split(self.leader().unwrap_or(0), write, is_set);
+            }
+        }
+        self.run_until(self.now + SECOND, |world| world.splits.reads.is_empty());
+    }
+}

@@ -1,0 +1,79 @@
+//! Keeps slots from moving while the snapshots of several shards are taken.
+//!
+//! The cluster ends a hold that isn't renewed, so a tool that dies holds nothing for long. A backup
+//! doesn't depend on its hold: the snapshots themselves show whether they fit together.
+
+use std::hash::{BuildHasher, RandomState};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use raftcache::client::{Client, Error};
+use raftcache::request::ErrorKind;
+use raftcache::request::shards::HOLD_MS;
+
+use crate::args::Options;
+use crate::shards::{hold, map_at};
+use crate::status::PATIENCE;
+
+const RENEW_AFTER: Duration = Duration::from_millis(HOLD_MS / 5);
+
+/// The time for which the end of a move is waited for.
+const LONGEST_MOVE: Duration = Duration::from_secs(30);
+
+/// A hold that lasts until it is dropped.
+pub struct Hold {
+    end: Sender<()>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Hold {
+    /// Returns once no slot moves, or once it is clear that the cluster can't promise that.
+    pub fn begin(options: &Options) -> Self {
+        let (end, ended) = mpsc::channel();
+        let (begin, begun) = mpsc::channel();
+        let client = options.client(&options.addr);
+        let patience = options.timeout();
+        let thread = thread::spawn(move || keep(client, patience, begin, &ended));
+        // The thread only drops its end of the channel.
+        let _ = begun.recv();
+        Self { end, thread: Some(thread) }
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        // The thread has ended already if there is nothing to hold.
+        let _ = self.end.send(());
+        self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn keep(client: Client, timeout: Duration, begin: Sender<()>, ended: &Receiver<()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime with one thread can always be built");
+    // The download reports a cluster that doesn't answer.
+    let mut client = client.with_timeout(timeout.min(PATIENCE));
+    if !runtime.block_on(map_at(&mut client)).is_ok_and(|(_, map)| map.revision > 0) {
+        return;
+    }
+    let mut client = client.with_timeout(timeout);
+    let holder = RandomState::new().hash_one(()).cast_signed();
+    let start = Instant::now();
+    loop {
+        match runtime.block_on(hold(&mut client, holder, true)) {
+            Err(Error::Refused(ErrorKind::Busy, _)) if start.elapsed() < LONGEST_MOVE => {
+                thread::sleep(RENEW_AFTER / 20);
+            }
+            // Holds need format 4.
+            Err(Error::Refused(ErrorKind::Invalid | ErrorKind::NoPermission, _)) => return,
+            _ => break,
+        }
+    }
+    drop(begin);
+    // A renewal that fails is followed by the next, and a hold that isn't ended expires.
+    while ended.recv_timeout(RENEW_AFTER) == Err(RecvTimeoutError::Timeout) {
+        let _ = runtime.block_on(hold(&mut client, holder, true));
+    }
+    let _ = runtime.block_on(hold(&mut client, holder, false));
+}

@@ -1,0 +1,84 @@
+//! The requests about shards. They travel as commands of Redis with encoded arguments and results.
+
+use std::time::{Duration, Instant};
+
+use raftcache::client::{Client, Error};
+use raftcache::encoding::Wire;
+use raftcache::request::shards::{Details, Map, Order, Overview, Shard, ShardId};
+use raftcache::request::{ErrorKind, Value};
+use tokio::time::sleep;
+
+use crate::args::Options;
+
+/// The time for which a shard without a leader, or slots that can't move, are waited for.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The time between two attempts, and two looks at the map.
+pub const PAUSE: Duration = Duration::from_millis(100);
+
+async fn call<T: Wire>(client: &mut Client, words: &[&[u8]]) -> Result<T, Error> {
+    let reason = match client.run_call(0, words).await? {
+        Value::Bytes(bytes) => match T::decode_all(bytes) {
+            Ok(result) => return Ok(result),
+            Err(error) => format!("the node's reply is {error}"),
+        },
+        Value::Error(reason) => reason,
+        _ => "the node's reply is invalid".to_owned(),
+    };
+    Err(Error::Refused(ErrorKind::Refused, reason))
+}
+
+/// Turns the error with which version 0.3 answers a newer request into `None`.
+pub fn unless_too_new<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Refused(ErrorKind::Invalid, _)) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Returns the id of a node's cluster, and the map as that node knows it. The revision is 0 if the
+/// cluster never had shards.
+pub async fn map_at(client: &mut Client) -> Result<(ShardId, Map), Error> {
+    call(client, &[b"SHARDS", b"MAP"]).await.map(|(_, own, map): (u128, _, _)| (own, map))
+}
+
+/// Returns what a node knows about the health of the shards, unless it runs version 0.3.
+pub async fn overview_at(client: &mut Client) -> Result<Option<Overview>, Error> {
+    unless_too_new(call(client, &[b"SHARDS", b"OVERVIEW"]).await)
+}
+
+/// Returns the details of a shard, unless its node runs version 0.3.
+pub async fn details_at(client: &mut Client) -> Result<Option<Details>, Error> {
+    unless_too_new(order(client, Order::Details).await)
+}
+
+/// Begins or renews the hold with this number, which keeps slots from moving, or ends it.
+pub async fn hold(client: &mut Client, holder: i64, is_on: bool) -> Result<(), Error> {
+    let state: &[u8] = if is_on { b"ON" } else { b"OFF" };
+    call(client, &[b"SHARDS", b"HOLD", holder.to_string().as_bytes(), state]).await
+}
+
+/// Returns a client for the nodes of a shard.
+pub fn client_of(options: &Options, shard: &Shard) -> Client {
+    options.client(&Vec::from_iter(shard.nodes.iter().map(|node| &node.client_address)))
+}
+
+pub async fn order_once<T: Wire>(client: &mut Client, order: &Order) -> Result<T, Error> {
+    call(client, &[b"SHARDS", b"ORDER", &order.encoded()]).await
+}
+
+/// Gives an order, and again while the shard has no leader. No order does harm if it is repeated.
+pub async fn order<T: Wire>(client: &mut Client, order: Order) -> Result<T, Error> {
+    use ErrorKind::{Busy, NoLeader};
+    let start = Instant::now();
+    loop {
+        match order_once(client, &order).await {
+            Err(Error::Unreachable(_) | Error::Unknown(_) | Error::Refused(NoLeader | Busy, _))
+                if start.elapsed() < PATIENCE =>
+            {
+                sleep(PAUSE).await
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! `shards add`, `remove`, `pause` and `resume`.
+
+use std::time::Instant;
+
+use indicatif::{ProgressBar, ProgressStyle};
+use raftcache::request::shards::{Change, FIRST_NAME, MAX_SHARDS, Map, Order, Stage};
+use raftcache::request::{SecurityChange, Value};
+use tokio::time::sleep;
+
+use super::contact::{Contact, Terms};
+use super::orders::{PATIENCE, PAUSE, client_of, order, unless_too_new};
+use super::{fit, refused, relink};
+use crate::args::Options;
+use crate::commands::{Failure, Outcome, Session, done};
+
+const RESTRICTIONS: &str = "While the cluster has more than one shard:
+- In database 0, a transaction, a script, or a command such as RENAME or BRPOP needs all its keys in
+  one slot, as {user1}:a and {user1}:b are. Otherwise it gets CROSSSLOT.
+- MGET, MSET, DEL and flushes work as before, but are atomic only within a slot.
+- CLIENT TRACKING needs a client of Redis Cluster.
+- The databases 1 to 15 stay whole in the first shard.
+The manual's page on shards has the full list.";
+
+const NOTIFICATIONS: &str = "keyspace notifications are on, and a subscriber gets only those of its \
+    node's shard: for those of all shards, run `CONFIG SET notify-all-shards yes`";
+
+pub async fn add(
+    session: &Session,
+    addresses: &[String],
+    is_confirmed: bool,
+    is_forced: bool,
+) -> Outcome {
+    let options = &session.options;
+    let mut first = Contact::first(options).await?;
+    let mut named = Contact::all(options, addresses).await?;
+    let map = first.map();
+    let new_count = named.iter().filter(|contact| map.get(contact.id()).is_none()).count();
+    for contact in &named {
+        if let Some(reason) = obstacle(&first, contact, new_count) {
+            return Err(refused(format!("cannot add {}: {reason}", contact.client.address())));
+        }
+    }
+    let mut planned = map.clone();
+    if map.shards.len() <= 1 {
+        planned.shards = vec![first.sole_shard()];
+    }
+    let unchanged = planned.clone();
+    include(&mut planned, &named);
+    if planned != unchanged && !is_forced {
+        fit::check(options, &planned).await?;
+    }
+    // Scripts have always added a shard again without --yes.
+    let asks = map.revision == 0 || (map.shards.len() == 1 && session.can_ask());
+    if asks && !is_confirmed && !session.agrees(RESTRICTIONS, "Add the shard?")? {
+        return Err(refused("no shard was added"));
+    }
+
+    // A cluster that was restored after its last other shard had left has to list its new id.
+    if first.was_restored() {
+        let mut alone = [Contact::new(options, options.client(&[first.client.address()])).await?];
+        relink::link_all(options, &mut alone, false).await?;
+        first.refresh().await?;
+    }
+    for contact in named.iter_mut().filter(|contact| map.get(contact.id()).is_none()) {
+        inherit(contact, first.terms()).await?;
+        contact.link(first.shard(), 0, true).await?;
+    }
+    if map.revision == 0 {
+        first.link(first.shard(), 0, true).await?;
+    }
+    if hears_one_shard(&mut first).await {
+        eprintln!("cachecli: {NOTIFICATIONS}");
+    }
+    let edit = |map: &mut Map| {
+        include(map, &named);
+        Ok(())
+    };
+    first.edit(edit).await?;
+    let count = watch(&mut first).await?.shards.len();
+    Ok(done(&format!("the slots are spread over {count} shards")))
+}
+
+/// The reason why a cluster can't be added, as one of `new_count` new shards.
+fn obstacle(first: &Contact, new: &Contact, new_count: usize) -> Option<String> {
+    let map = first.map();
+    if new.name() == FIRST_NAME {
+        return Some("start its nodes with --shard and another name".to_owned());
+    }
+    if let Some(listed) = map.get(new.id()) {
+        if !listed.slots.is_empty() && new.map().revision == 0 {
+            return Some("it was put back to an old copy: run `cachecli shards relink`".to_owned());
+        }
+        return (listed.stage == Stage::Gone).then(|| "it is being dropped: try again".to_owned());
+    }
+    if map.shards.iter().any(|shard| shard.name == new.name()) {
+        return Some("its name is taken".to_owned());
+    }
+    if new.report().keys > 0 {
+        return Some("it has keys, and clusters with data can't be merged".to_owned());
+    }
+    if map.shards.len().max(1) + new_count > MAX_SHARDS {
+        return Some(format!("a cluster has at most {MAX_SHARDS} shards"));
+    }
+    let (own, theirs) = (first.terms(), new.terms());
+    let inherited = Terms { policy: own.policy, requires_tls: own.requires_tls, ..theirs };
+    if inherited != own || (theirs.requires_tls && !own.requires_tls) {
+        let (theirs, own) = (&new.report().settings, &first.report().settings);
+        return Some(format!("it has {theirs}; the cluster has {own}"));
+    }
+    None
+}
+
+/// Makes all these shards active ones of the map.
+fn include(map: &mut Map, named: &[Contact]) {
+    for contact in named {
+        match map.shards.iter_mut().find(|listed| listed.id == contact.id()) {
+            Some(listed) => listed.stage = Stage::Active,
+            None => map.shards.push(contact.shard()),
+        }
+    }
+}
+
+/// Gives a new shard the cluster's eviction policy, and its requirement of TLS.
+async fn inherit(new: &mut Contact, cluster: Terms<'_>) -> Result<(), Failure> {
+    // The shard's leader checks the certificates.
+    if cluster.requires_tls && !new.terms().requires_tls {
+        new.client.secure(SecurityChange::RequireTls(true)).await?;
+    }
+    if cluster.policy != new.terms().policy {
+        new.client.run_call(0, &["CONFIG", "SET", "maxmemory-policy", cluster.policy]).await?;
+    }
+    Ok(())
+}
+
+/// Whether keyspace notifications are on, and `notify-all-shards` is off.
+async fn hears_one_shard(first: &mut Contact) -> bool {
+    let mut setting = async |name: &str| match first
+        .client
+        .run_call(0, &["CONFIG", "GET", name])
+        .await
+        .ok()?
+        .unpacked()
+        .ok()?
+    {
+        Value::Map(mut pairs) => pairs.pop().map(|(_, value)| value),
+        _ => None,
+    };
+    let is_on =
+        setting("notify-keyspace-events").await.is_some_and(|it| it != Value::Bytes("".into()));
+    is_on && setting("notify-all-shards").await == Some(Value::Bytes("no".into()))
+}
+
+pub async fn remove(options: &Options, name: &str, is_forced: bool) -> Outcome {
+    let mut first = Contact::first(options).await?;
+    if name == FIRST_NAME {
+        return Err(refused("the first shard stays, because it has the users and the map"));
+    }
+    let Some(listed) = first.map().shards.into_iter().find(|shard| shard.name == name) else {
+        return Err(refused(format!("no shard is named {name}: it may be removed already")));
+    };
+    let is_dead = is_forced && client_of(options, &listed).reach().await.is_err();
+    let mark = |map: &mut Map| {
+        let is_target = map.open_move().is_some_and(|open| open.target == listed.id);
+        if is_dead && !is_target && map.slots_of(listed.id).is_empty() {
+            map.shards.retain(|shard| shard.name != name);
+        }
+        for shard in &mut map.shards {
+            if shard.name == name && shard.stage != Stage::Gone {
+                shard.stage = if is_forced { Stage::Forced } else { Stage::Leaving };
+            }
+        }
+        Ok(())
+    };
+    if listed.stage == Stage::Active && !is_forced {
+        let mut planned = first.map();
+        mark(&mut planned)?;
+        fit::check(options, &planned).await?;
+    }
+    first.edit(mark).await?;
+    if watch(&mut first).await?.shards.iter().any(|shard| shard.name == name) {
+        return Err(refused(format!("shard {name} was added again meanwhile")));
+    }
+    Ok(done(&format!("shard {name} is removed: its nodes can be stopped")))
+}
+
+/// Shows the progress until all slots are where they belong.
+async fn watch(first: &mut Contact) -> Result<Map, Failure> {
+    let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} slots, {eta} left");
+    let bar = ProgressBar::new(0).with_style(style.expect("the template is valid"));
+    let mut last = Map::default();
+    let mut waits_since = Instant::now();
+    loop {
+        let map = first.refresh().await?;
+        let left: u64 = map.excesses().map(|(_, excess)| excess.max(0) as u64).sum();
+        let total = bar.length().unwrap_or(0).max(left);
+        bar.set_length(total);
+        bar.set_position(total - left);
+        if map.problem != last.problem && !map.problem.is_empty() {
+            bar.suspend(|| eprintln!("cachecli: {}", map.problem));
+        }
+        if map.is_balanced() {
+            bar.finish_and_clear();
+            return Ok(map);
+        }
+        if map.moved_at != last.moved_at {
+            waits_since = Instant::now();
+        }
+        if waits_since.elapsed() > PATIENCE && map.open_move().is_none() {
+            first.refresh_all().await?;
+            if !first.details().is_some_and(|details| details.is_held) {
+                return Err(refused(format!(
+                    "no slot has moved for a minute, and {left} are left. The cluster keeps trying: \
+                     `cachecli shards` says why it waits"
+                )));
+            }
+            bar.suspend(|| eprintln!("cachecli: the moves wait for a backup or export"));
+            waits_since = Instant::now();
+        }
+        last = map;
+        sleep(PAUSE).await;
+    }
+}
+
+/// Pauses the moves and waits for the end of the present one, or resumes them.
+pub async fn pause(options: &Options, is_on: bool) -> Outcome {
+    let mut first = Contact::first(options).await?;
+    if first.map().revision == 0 {
+        return Err(refused("the cluster has no shards"));
+    }
+    let result = order::<()>(&mut first.client, Order::Change(Change::Pause(is_on))).await;
+    unless_too_new(result)?
+        .ok_or_else(|| refused("this needs cluster format 4: run `cachecli upgrade`"))?;
+    if !is_on {
+        return Ok(done("the slots can move again"));
+    }
+    let start = Instant::now();
+    while first.refresh().await?.moving.is_some() {
+        if start.elapsed() > PATIENCE {
+            return Err(refused("no further move begins, but the last one waits for a shard"));
+        }
+        sleep(PAUSE).await;
+    }
+    Ok(done("the moves are paused until `cachecli shards resume`"))
+}
