@@ -115,7 +115,7 @@ endif
 # The soak gets no SETTINGS, because their SHARDS would keep it from drawing the number of shards.
 soak: PROFILE = release
 soak: RUN_SOAK = PATH="$(SERVERS)/redis/bin:$$PATH" RESULTS='$(TARGET)/soak' '$(TARGET)/debug/raftcache-soak'
-soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, CONTROL=1
+soak: ## run a mixed application with faults on real processes; MINUTES=20, SEED=7, SHARDS=1, TLS=0, FULL=1, MOVES=1, CONTROL=1
 	$(CARGO) build --locked $(SOAK)
 ifeq ($(CONTROL),)
 	@CONTROL=1 MINUTES= $(RUN_SOAK)

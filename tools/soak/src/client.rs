@@ -81,7 +81,7 @@ pub struct Client<'a> {
 impl<'a> Client<'a> {
     /// Makes a client of the application's user. Numbers beyond the last node wrap around.
     pub fn new(run: &'a Run, workload: &'static str, node: usize) -> Self {
-        let node = node % run.cluster.nodes.len();
+        let node = node % run.cluster.lasting_nodes;
         let login = run.cluster.application.clone();
         Self { run, workload, node, login, connection: None, pid: None }
     }
@@ -103,7 +103,7 @@ impl<'a> Client<'a> {
     /// Closes the connection. The next request goes to the next node.
     pub fn move_on(&mut self) {
         self.close();
-        self.node = (self.node + 1) % self.run.cluster.nodes.len();
+        self.node = (self.node + 1) % self.run.cluster.lasting_nodes;
     }
 
     pub fn read(&mut self, command: Cmd) -> Answer {

@@ -12,6 +12,9 @@ use crate::node::{Node, without_settings};
 use crate::plan::{NODES_PER_SHARD, Plan, REQUEST_TIMEOUT};
 use crate::{Result, control};
 
+/// The name of the shard that comes and goes.
+pub const VISITOR: &str = "visitor";
+
 /// A user's name and password.
 #[derive(Clone)]
 pub struct Login {
@@ -20,8 +23,10 @@ pub struct Login {
 }
 
 pub struct Cluster {
-    /// The nodes of the first shard come first.
+    /// The nodes of the first shard come first, and the visitor last.
     pub nodes: Vec<Node>,
+    /// Their number without the visitor, to which no client connects.
+    pub lasting_nodes: usize,
     /// The logins and the authority's certificate are absent in an open cluster.
     pub admin: Option<Login>,
     pub application: Option<Login>,
@@ -35,14 +40,26 @@ impl Cluster {
         fs::create_dir_all(&plan.folder).map_err(in_folder)?;
         if plan.is_control {
             let nodes = vec![control::node(plan, free_ports(1)?[0])];
-            return Ok(Self { nodes, admin: None, application: None, authority: None });
+            return Ok(Self {
+                nodes,
+                lasting_nodes: 1,
+                admin: None,
+                application: None,
+                authority: None,
+            });
         }
-        let count = plan.shards * NODES_PER_SHARD;
+        let lasting_nodes = plan.shards * NODES_PER_SHARD;
+        let count = lasting_nodes + usize::from(plan.has_visitor);
         let ports = free_ports(2 * count)?;
         let (client_ports, peer_ports) = ports.split_at(count);
         let nodes = (0..count).map(|number| node(plan, number, client_ports, peer_ports[number]));
-        let mut cluster =
-            Self { nodes: nodes.collect(), admin: None, application: None, authority: None };
+        let mut cluster = Self {
+            nodes: nodes.collect(),
+            lasting_nodes,
+            admin: None,
+            application: None,
+            authority: None,
+        };
         if !plan.is_secure {
             return Ok(cluster);
         }
@@ -63,7 +80,12 @@ impl Cluster {
 
     /// Returns the numbers of a shard's nodes.
     pub fn members(&self, shard: usize) -> std::ops::Range<usize> {
-        shard * NODES_PER_SHARD..(shard + 1) * NODES_PER_SHARD
+        shard * NODES_PER_SHARD..self.nodes.len().min((shard + 1) * NODES_PER_SHARD)
+    }
+
+    /// Returns the number of shards, with the visitor.
+    pub fn shard_count(&self) -> usize {
+        self.nodes.len().div_ceil(NODES_PER_SHARD)
     }
 
     /// Runs `cachecli` as the administrator, at the first node.
@@ -104,8 +126,8 @@ pub fn address(port: u16) -> String {
 fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Node {
     let name = format!("node{}", number + 1);
     let shard = number / NODES_PER_SHARD;
-    let members = &client_ports[shard * NODES_PER_SHARD..][..NODES_PER_SHARD];
-    let members: Vec<String> = members.iter().copied().map(address).collect();
+    let members = client_ports[shard * NODES_PER_SHARD..].iter().take(NODES_PER_SHARD);
+    let members: Vec<String> = members.copied().map(address).collect();
     let data = plan.folder.join(&name);
 
     let mut flags: Vec<OsString> = Vec::new();
@@ -114,7 +136,9 @@ fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Nod
     flag("--data-dir", data.clone().into());
     flag("--listen", address(client_ports[number]).into());
     flag("--peer-listen", address(peer_port).into());
-    flag("--join", members.join(",").into());
+    if members.len() > 1 {
+        flag("--join", members.join(",").into());
+    }
     flag("--request-timeout-ms", REQUEST_TIMEOUT.as_millis().to_string().into());
     flag("--max-memory-bytes", plan.memory_limit().to_string().into());
     // A node that repaired itself would hide that a kill has damaged its data.
@@ -124,7 +148,7 @@ fn node(plan: &Plan, number: usize, client_ports: &[u16], peer_port: u16) -> Nod
         flag("--max-memory-policy", "volatile-lru".into());
     }
     if shard > 0 {
-        flag("--shard", "second".into());
+        flag("--shard", if shard < plan.shards { "second" } else { VISITOR }.into());
     }
     if plan.is_secure {
         let certs = plan.folder.join("certs");

@@ -119,9 +119,10 @@ fn exercise(run: &Run, selection: &Selection, ending: &mpsc::Sender<Result<()>>)
     let Selection { steady, surges } = selection;
     both(
         || {
-            in_parallel(steady.len(), |place| {
+            let perform = |place: usize| {
                 steady[place].perform(run, &mut run.plan.rng(steady[place].name, 0));
-            })
+            };
+            both(|| in_parallel(steady.len(), perform), || operator::move_slots(run))
         },
         || {
             if run.plan.is_control {

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use redis::{Cmd, FromRedisValue, InfoDict};
 
-use crate::cluster::address;
+use crate::cluster::{VISITOR, address};
 use crate::plan::{ELECTION_TIMEOUT, REQUEST_TIMEOUT};
+use crate::report::Check;
 use crate::run::Run;
 use crate::{Result, command};
 
@@ -110,6 +111,32 @@ pub fn found(run: &Run) -> Result<()> {
     settle(run)
 }
 
+/// Adds and removes the visitor until the run ends.
+pub fn move_slots(run: &Run) {
+    const DONE: &str = "shards added or removed";
+    let Some(visitor) = run.cluster.nodes.last().filter(|_| run.plan.has_visitor) else { return };
+    let address = address(visitor.port);
+    // A surge may fill the cache while the slots move, so the tool's forecast would mean little.
+    let add = ["shards", "add", "--yes", "--force", &address];
+    let remove = ["shards", "remove", "--force", VISITOR];
+    let mut is_added = false;
+    while run.goes_on_after(1000) {
+        match run.cluster.administer(&run.plan, if is_added { &remove } else { &add }) {
+            // A fault may end the tool, but not the moves.
+            Err(error) if !error.contains("removed already") => {
+                run.tell(error.rsplit("has failed: ").next().unwrap_or_default());
+            }
+            _ => {
+                is_added = !is_added;
+                run.report.count(DONE, 1);
+            }
+        }
+    }
+    if run.report.counted(DONE) == 0 {
+        run.report.fail(Check::Progress, "the visitor never got its slots".to_owned());
+    }
+}
+
 /// Repeats a command of `cachecli` that is refused while a member is still joining.
 fn administer_patiently(run: &Run, arguments: &[&str]) -> Result<()> {
     let start = Instant::now();
@@ -138,7 +165,7 @@ pub fn settle(run: &Run) -> Result<()> {
 
 /// Returns the highest term in each shard.
 pub fn terms(run: &Run) -> Result<Vec<u64>> {
-    let mut terms = vec![0; run.plan.shards];
+    let mut terms = vec![0; run.cluster.shard_count()];
     for (number, node) in run.cluster.nodes.iter().enumerate() {
         let info = Info(Operator::new(run, number).insist(&command!["INFO"])?);
         terms[node.shard] = info.number("raft_term").max(terms[node.shard]);

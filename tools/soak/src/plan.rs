@@ -22,6 +22,8 @@ pub struct Plan {
     /// Whether the patterns run on a real Redis, without faults, TLS or a memory limit.
     pub is_control: bool,
     pub shards: usize,
+    /// Whether a further shard of one node, the *visitor*, is added and removed all the time.
+    pub has_visitor: bool,
     /// Whether the cluster requires TLS and a password, and the application has a restricted user.
     pub is_secure: bool,
     /// Whether the cluster is kept at its memory limit, and evicts keys that have a TTL.
@@ -57,12 +59,15 @@ impl Plan {
         let has_two_shards = choice("SHARDS", "1", "2", rng.bool())?;
         let is_secure = choice("TLS", "0", "1", rng.bool())?;
         let is_full = choice("FULL", "0", "1", rng.bool())?;
+        let has_visitor = choice("MOVES", "0", "1", false)? && !is_control;
         let only = text("ONLY").unwrap_or_default().replace(',', " ");
         Ok(Self {
             seed,
             minutes,
             is_control,
-            shards: if has_two_shards && !is_control { 2 } else { 1 },
+            // Some workloads need commands that only a cluster without shards has.
+            shards: if (has_two_shards || has_visitor) && !is_control { 2 } else { 1 },
+            has_visitor,
             is_secure: is_secure && !is_control,
             is_full: is_full && !is_control,
             only: only.split_whitespace().map(str::to_owned).collect(),
@@ -81,6 +86,9 @@ impl Plan {
             command += " CONTROL=1";
         } else {
             command += &format!(" SHARDS={shards} TLS={tls} FULL={full}");
+        }
+        if self.has_visitor {
+            command += " MOVES=1";
         }
         if !self.only.is_empty() {
             command += &format!(" ONLY={}", self.only.join(","));
@@ -144,7 +152,7 @@ mod tests {
 
     #[test]
     fn the_printed_command_makes_the_same_plan() {
-        let command = plan("SEED=7 SHARDS=2 TLS= ONLY=locks,cache").unwrap().command();
+        let command = plan("SEED=7 MOVES=1 TLS= ONLY=locks,cache").unwrap().command();
         assert!(command.contains("SHARDS=2") && command.ends_with("ONLY=locks,cache"), "{command}");
         assert_eq!(plan(&command).unwrap().command(), command);
     }

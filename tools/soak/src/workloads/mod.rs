@@ -191,5 +191,5 @@ fn noise(rng: &mut Rng, length: u64) -> Vec<u8> {
 
 /// Returns the number of a random node.
 fn any_node(run: &Run, rng: &mut Rng) -> usize {
-    rng.usize(..run.cluster.nodes.len())
+    rng.usize(..run.cluster.lasting_nodes)
 }

@@ -69,7 +69,7 @@ struct Waiter<'a> {
 impl Waiter<'_> {
     /// Runs and judges a task, whose key and channel have this name. Returns `None` after an error.
     fn run_task(&mut self, name: &str, rng: &mut Rng) -> Option<()> {
-        let Run { plan, timeline, report, .. } = self.run;
+        let Run { timeline, report, .. } = self.run;
         for client in [&mut self.worker, &mut self.subscriber, &mut self.reader] {
             client.open().ok()?;
         }
@@ -91,18 +91,11 @@ impl Waiter<'_> {
         // the reply to ECHO shows that it has. Without this, a busy node could read GET first.
         self.subscriber.send(&[command!["ECHO", name], command!["SUBSCRIBE", name]]);
         self.subscriber.receive(Kind::Other, "ECHO").done()?;
-        // With shards, the guarantee begins only with the confirmation.
-        let awaits_confirmation = plan.shards > 1;
-        if awaits_confirmation {
-            self.receive_confirmation(name)?;
-        }
         let value: Option<String> = self.reader.read(command!["GET", name]).reply()?;
         if !is_worker_first {
             self.worker.send(&announcement);
         }
-        if !awaits_confirmation {
-            self.receive_confirmation(name)?;
-        }
+        self.receive_confirmation(name)?;
         self.receive_commit(&announcement)?;
         let messages = self.end_task(name)?;
 

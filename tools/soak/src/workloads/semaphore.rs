@@ -164,7 +164,7 @@ impl Semaphore<'_> {
             let figure = format!("turns, the longest wait for a token (less than {limit})");
             report.peak(&figure, wait.turns as f64);
             if wait.turns == limit {
-                let node = &cluster.nodes[number % cluster.nodes.len()].name;
+                let node = &cluster.nodes[number % cluster.lasting_nodes].name;
                 let text = format!("a client at {node} got no token while others took {limit}");
                 report.suspect(Check::Tokens, span, text);
                 *wait = new_wait;

@@ -81,7 +81,9 @@ fn removals(run: &Run) -> Option<Vec<Vec<u64>>> {
         let info = Operator::new(run, node).info().ok()?;
         Some(info.number("expired_keys") + info.number("evicted_keys"))
     };
-    (0..run.plan.shards).map(|shard| run.cluster.members(shard).map(of_node).collect()).collect()
+    (0..run.cluster.shard_count())
+        .map(|shard| run.cluster.members(shard).map(of_node).collect())
+        .collect()
 }
 
 /// Returns how many of the keys that are due no node has removed between two counts.
