@@ -129,7 +129,7 @@ impl Shards {
         net.own.is_sharded = needs_routes(group);
         net.own.has_users = !group.users().is_initial();
         net.own.notifies_all_shards = fsm.notifies_all_shards();
-        if !fsm.is_applying() {
+        if net.own.is_sharded && !fsm.is_applying() {
             net.own.texts = Texts::of(fsm);
         }
         net.own.has_leader = group.raft().leader().is_some() && group.serves();

@@ -342,7 +342,8 @@ impl EventLoop {
         // An uncommitted entry doesn't count, because it may be replaced.
         self.peers.set_member(raft.applied_membership().contains(raft.id()));
         self.peers.access.observe(router.group());
-        tunnels::dispatch(&self.peers, router.group().fsm(), std::mem::take(&mut effects.tunnels));
+        let standing = router.group().fsm().standing();
+        tunnels::dispatch(&self.peers, standing, std::mem::take(&mut effects.tunnels));
         drop(router);
         // Messages go first, because a commit waits for a follower, whose way is the longer one.
         effects.closed_runs.drain(..).for_each(|(node, run)| self.peers.close_run(node, run));

@@ -20,7 +20,6 @@ use tokio::time::sleep;
 use super::{Peers, dial};
 use crate::encoding::Wire;
 use crate::format::Format;
-use crate::fsm::Fsm;
 use crate::group::{Input, Tunnel, TunnelEnd};
 use crate::protocol::peer::{Hello, Intent, LinkClass, Side, Step, decode_tunnel, encode_tunnel};
 use crate::request::shards::{ShardId, Standing, Testimony};
@@ -59,9 +58,9 @@ impl Tunnels {
     }
 }
 
-/// Carries out the effects of a turn, after which the node has this state.
-pub fn dispatch(peers: &Rc<Peers>, fsm: &Fsm, events: Vec<(u64, Tunnel)>) {
-    if let Some(standing) = fsm.standing() {
+/// Carries out the effects of a turn, after which the node has this standing.
+pub fn dispatch(peers: &Rc<Peers>, standing: Option<&Arc<Standing>>, events: Vec<(u64, Tunnel)>) {
+    if let Some(standing) = standing {
         peers.tunnels.standing.borrow_mut().clone_from(standing);
     }
     let mut outputs = peers.tunnels.outputs.borrow_mut();
