@@ -314,6 +314,10 @@ impl Forwarding {
                 Request::Transfer { to } if is_leader_named(group.raft(), to.as_deref()) => {
                     clients.reply(group, pending.ticket, Reply::Done);
                 }
+                // A leader never removes itself. It hands over, and leaves that to the next one.
+                Request::Leave { name } if group.is_member_called(sent.path.leader, name) => {
+                    clients.queue.requeue(pending);
+                }
                 request if !sent.is_traced && !is_retryable(request) => {
                     clients.tell(pending.ticket, Outcome::Unknown, group.applied());
                 }

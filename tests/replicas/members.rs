@@ -179,6 +179,19 @@ fn a_new_node_does_not_delay_writes_while_a_voter_is_down() {
     }
 }
 
+/// The follower may learn of the new leader before the old one's refusal arrives, or instead.
+#[test]
+fn a_leader_is_removed_through_a_follower_that_gets_no_reply_from_it() {
+    let mut cluster = Cluster::upgraded(4);
+    let leader = cluster.leader().unwrap();
+    let through = *cluster.nodes.keys().rfind(|&&node| node != leader).unwrap();
+    let leaving = cluster.send(through, 1, leave(leader));
+    cluster.run_until("the handover", |cluster| cluster.raft(leader).is_transferring());
+    cluster.cut(leader, through);
+    assert_eq!(cluster.wait_for(leaving), Reply::Done);
+    assert_eq!(members(&mut cluster).split(' ').count(), 3);
+}
+
 /// The leader is removed under load, and then the next leader. Each write through the other nodes
 /// takes effect exactly once.
 #[test]
