@@ -17,7 +17,7 @@ struct Mark {
     last: Index,
     /// The work that the node had done until then.
     done_bytes: u64,
-    /// The largest piece of work since then: a job, or what one turn has applied.
+    /// The largest piece of work since then: one entry, or what one turn has applied.
     largest_bytes: u64,
 }
 
@@ -27,6 +27,9 @@ pub struct Costs {
     /// The time until which its ordering thread is applying entries.
     pub busy_until: u64,
     done_bytes: u64,
+    /// The last applied entry, and the work on the next one, which may take several turns and jobs.
+    applied: Index,
+    entry_bytes: u64,
     /// The ends that its log has had while it led, as far as they are not applied yet.
     marks: VecDeque<Mark>,
 }
@@ -34,8 +37,9 @@ pub struct Costs {
 impl Costs {
     fn add(&mut self, bytes: u64) {
         self.done_bytes += bytes;
+        self.entry_bytes += bytes;
         for mark in &mut self.marks {
-            mark.largest_bytes = mark.largest_bytes.max(bytes);
+            mark.largest_bytes = mark.largest_bytes.max(self.entry_bytes);
         }
     }
 }
@@ -54,9 +58,14 @@ impl World {
         let (applied, last) = (process.raft().applied().index, process.raft().last().index);
         // A new leader can't help the backlog that it has inherited.
         let admits_writes = process.leads() && process.router.group().is_current();
+        let is_applying = process.router.group().fsm().is_applying();
         let costs = &mut process.costs;
         costs.busy_until = busy_until;
         costs.add(bytes);
+        if std::mem::replace(&mut costs.applied, applied) != applied {
+            // The turn may have begun the next entry too.
+            costs.entry_bytes = if is_applying { bytes } else { 0 };
+        }
         if !admits_writes {
             return costs.marks.clear();
         }

@@ -22,7 +22,7 @@ use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
 use crate::mutants::{self, Mutant};
-use crate::request::{Access, Batch, Call, Command, Key, Verb};
+use crate::request::{Access, Batch, Call, Command, DATABASES, Key, Verb};
 use crate::types::{Budget, Flags};
 
 /// No bound for a key or a command is higher, so that sums of bounds can't overflow.
@@ -269,8 +269,8 @@ impl Forecast {
             | Command::Count { .. }
             | Command::CountExpiring { .. }
             | Command::Operation(_)
-            | Command::Delete(_)
-            | Command::Clear { .. } => {}
+            | Command::Delete(_) => {}
+            Command::Clear { db } => sum.cost.work_bytes += clearing_bytes(fsm, *db),
             Command::Scan { .. } | Command::ScanKind { .. } => {
                 sum.cost.work_bytes += (command.work() * COMMAND_COST_BYTES) as u64;
             }
@@ -443,6 +443,14 @@ impl Forecast {
             }
         }
     }
+}
+
+/// The work of clearing one database, or all. A large one is only set aside, which takes no time.
+fn clearing_bytes(fsm: &Fsm, only: Option<u8>) -> u64 {
+    let cleared = (0..DATABASES).filter(|&db| only.is_none_or(|only| only == db));
+    let small = cleared.filter(|&db| fsm.store.is_cleared_key_by_key(db));
+    let totals = small.map(|db| fsm.store.totals_of(db));
+    totals.map(|totals| totals.keys * COMMAND_COST_BYTES as u64 + totals.memory_bytes).sum()
 }
 
 /// Whether a call overwrites a key, whatever that holds.

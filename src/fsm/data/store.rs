@@ -196,8 +196,7 @@ impl Store {
     /// hash table, which takes 768 KiB even when it is empty. Otherwise a client that sets a key
     /// and clears the database, again and again, would allocate a new table each time.
     pub fn clear_some(&mut self, db: u8) -> Option<usize> {
-        let totals = self.totals_of(db);
-        if totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES {
+        if self.is_cleared_key_by_key(db) {
             if let Some(item) = self.database(db)?.slots.choose(0, 0) {
                 let (name, bytes) = (item.name().to_vec(), item.memory_bytes());
                 // One event stands for all keys.
@@ -214,6 +213,12 @@ impl Store {
         }
         self.end_oversized_walk();
         None
+    }
+
+    /// Whether [`Self::clear_some`] removes single keys, because the database is small.
+    pub(crate) fn is_cleared_key_by_key(&self, db: u8) -> bool {
+        let totals = self.totals_of(db);
+        totals.keys <= SMALL_DATABASE_KEYS && totals.memory_bytes <= SMALL_DATABASE_BYTES
     }
 
     /// Frees memory of cleared databases and cancelled snapshots, about as much as `budget_keys`

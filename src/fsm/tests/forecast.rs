@@ -153,3 +153,14 @@ fn small_results_of_a_large_source_stay_short_in_a_pipeline() {
         assert!(cost.work_bytes < 10_000, "{cost:?}");
     }
 }
+
+#[test]
+fn clearing_a_small_database_counts_the_work_on_its_keys() {
+    let mut node = node();
+    (0..1000).for_each(|number| _ = node.run(1, Command::set(key(&format!("k{number}")), "v")));
+    let work = |node: &_, db| cost_of(node, vec![Command::Clear { db }], Measuring::NEVER);
+    assert!(work(&node, Some(1)).work_bytes < 1000);
+    let estimated_bytes = work(&node, None).work_bytes;
+    assert!(estimated_bytes > 256_000, "{estimated_bytes}");
+    assert_eq!(work(&node, Some(0)).work_bytes, estimated_bytes);
+}
