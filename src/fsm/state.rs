@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::data::store::Store;
 use super::data::{hash, item};
+use super::entries::command::to_wall_ms;
 use super::entries::limits::Limits;
 use super::entries::memory::MemorySettings;
 use super::execution::execute::Progress;
@@ -257,9 +258,10 @@ impl Fsm {
         self.store.notifies_all_shards
     }
 
-    /// Notes in the events that the entry with this index is next.
-    pub(crate) fn mark_entry(&mut self, index: u64) {
-        self.store.events.emit(|| Event::Entry(index));
+    /// Notes in the events that the entry with this index and stamp is next.
+    pub(crate) fn mark_entry(&mut self, index: u64, stamp_ms: u64) {
+        let wall_ms = to_wall_ms(stamp_ms, self.wall_offset_ms);
+        self.store.events.emit(|| Event::Entry { index, wall_ms });
     }
 
     /// The events that aren't taken yet.

@@ -1,6 +1,12 @@
-//! The named connections of a node, which CLIENT LIST also shows on the other members.
+//! The named connections of a node, which CLIENT LIST also shows on all other nodes.
+
+use std::time::Duration;
 
 use crate::encoding::{Malformed, Reader, wire_structs};
+
+/// The time by which each connection in a list delays the next list, so that describing and sending
+/// thousands of connections takes a small part of a node's time.
+pub(crate) const PAUSE_PER_CLIENT: Duration = Duration::from_micros(500);
 
 /// A connection that has a name.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -74,6 +74,8 @@ pub enum Order {
     CountKeys(u32),
     /// Returns at most this many names of keys in a slot, as a list.
     Keys(u32, u64),
+    /// Returns the named connections of the shard's node with this id, as far as they are known.
+    Clients(u128),
 }
 
 /// An entry of the log that concerns shards.
@@ -170,7 +172,7 @@ impl Order {
             // A node answers this only for its own clients, and stores nothing.
             Self::Overview => Format::V3,
             Self::Survey(_) | Self::Details | Self::Relayed => Format::V4,
-            Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) => Format::V4,
+            Self::Hold(..) | Self::CountKeys(_) | Self::Keys(..) | Self::Clients(_) => Format::V4,
         }
     }
 }
@@ -224,6 +226,7 @@ wire_enum! { Order, "unknown order";
     11 (Order::Hold(holder, is_on)) holder, is_on;
     12 (Order::CountKeys(slot)) slot;
     13 (Order::Keys(slot, count)) slot, count;
+    14 (Order::Clients(node)) node;
 }
 
 wire_enum! { Change, "unknown change of a shard";

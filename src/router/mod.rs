@@ -75,7 +75,7 @@
 //! | `receipts` | what the leader remembers about forwarded requests, in case a link breaks |
 //! | `path` | whether requests reach the leader directly, or by way of a third node |
 //! | `clients` | turns outcomes into replies, for a client or for the node that forwarded the request |
-//! | `subscribers`, `topics`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
+//! | `subscribers`, `subscription_starts`, `topics`, `audiences` | subscriptions on their way through the log, and the delivery of messages |
 //! | `held_messages` | the messages that wait until a SUBSCRIBE is confirmed |
 //! | `trackers` | the keys that clients have cached, and their invalidations |
 //! | `delayed_replies` | the leader's replies that wait for such an invalidation |
@@ -110,6 +110,7 @@ mod router;
 mod seniority;
 mod sentinel;
 mod subscribers;
+mod subscription_starts;
 mod topics;
 mod trackers;
 mod wait_queues;

@@ -36,7 +36,7 @@ pub struct Monitor {
     /// The time since which this node has no path to a leader.
     pub leaderless_since: Option<Time>,
     /// Whether it has caught up since its start.
-    pub has_caught_up: bool,
+    has_caught_up: bool,
     commits: Option<Commits>,
     /// The latest term whose leader has named its silent members, and those members.
     reported: (Term, Vec<NodeId>),
@@ -69,6 +69,15 @@ impl Monitor {
             let earlier = self.commits.map_or(commit, |known| known.later);
             self.commits = Some(Commits { earlier, later: commit, later_at: now });
         }
+    }
+
+    /// The highest index that is known to be committed, given the node's `own`. `None` says that the
+    /// node has heard from no leader since its start, so that its own may be arbitrarily old.
+    pub fn recent_commit(&self, own: Index) -> Option<Index> {
+        if self.has_caught_up {
+            return Some(own);
+        }
+        self.commits.map(|commits| commits.later.max(own))
     }
 
     /// Notes the state in which a turn has left the group. Returns whether it has just caught up.

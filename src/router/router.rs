@@ -30,6 +30,7 @@ use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::Time;
+use crate::request::client_list::ClientList;
 use crate::request::event::Event;
 use crate::request::sentinel::Directory;
 use crate::request::{
@@ -126,6 +127,11 @@ impl Router {
         self.pathfinder.path(self.group.raft())
     }
 
+    /// Takes the named connections of this node, for the CLIENT LIST of other shards.
+    pub(crate) fn set_own_clients(&mut self, list: Arc<ClientList>) {
+        self.shards.hold_clients(self.group.raft().id(), list);
+    }
+
     /// Takes a turn: takes the inputs, reads the clock, and handles the inputs as of that time.
     pub fn turn(
         &mut self,
@@ -138,7 +144,7 @@ impl Router {
         self.clients.waiters.now = now.time;
         self.clients.seniority.wake_at = None;
         let commit = self.group.raft().commit().max(self.forwarding.highest_applied);
-        self.subscribers.known_commit = self.monitor.has_caught_up.then_some(commit);
+        self.subscribers.starts.begin_turn(self.monitor.recent_commit(commit), now.wall_ms);
         let news = self.shards.begin_turn(&self.group, now);
         if news.has_more_notifiers {
             self.subscribers.disconnect_notified(&mut self.clients);

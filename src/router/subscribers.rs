@@ -5,9 +5,8 @@
 //! stream of its own, which keeps their order beyond the end of their connection.
 //!
 //! Clients send SUBSCRIBE, don't wait, and read on another connection whether they are too late for
-//! the message. That read sees the entries that were committed when the SUBSCRIBE arrived, but maybe
-//! no later one. So the node *collects* the messages of all later entries, and delivers them after
-//! the confirmation.
+//! the message. So the node *collects* the messages that such a read may not have seen, and delivers
+//! them after the confirmation. `subscription_starts` says where that begins.
 //!
 //! A removal never fails. If its event doesn't come in time, it takes effect here at once, and is
 //! repeated until the log has it. A connection that may have missed a message is closed.
@@ -18,6 +17,7 @@ use std::time::Duration;
 use super::audiences::Audiences;
 use super::clients::Clients;
 use super::held_messages::HeldMessages;
+use super::subscription_starts::Starts;
 use super::topics::{Stage, Standing, Topics, standing_in};
 use crate::group::{Group, SharedPush, Ticket};
 use crate::mutants::{self, Mutant};
@@ -55,13 +55,6 @@ struct Pending {
     is_collecting: bool,
 }
 
-/// A request that will collect the messages of the entries after an index.
-#[derive(Debug)]
-struct Start {
-    sequence: u64,
-    after: Index,
-}
-
 /// A step of the delivery, in the order of the log.
 #[derive(Debug)]
 enum Step {
@@ -85,11 +78,7 @@ pub struct Subscribers {
     topics: BTreeMap<u64, Topics>,
     pub audiences: Audiences,
     held: HeldMessages,
-    /// The highest index that the node knew to be committed before this turn. A later one won't do:
-    /// a read may have been answered between the arrival of a request and the turn that takes it.
-    /// `None` until the node has caught up after its start, since it would collect old messages.
-    pub known_commit: Option<Index>,
-    starts: VecDeque<Start>,
+    pub starts: Starts,
     /// The number of the last request in [`STREAM`]. The next two maps go by these numbers.
     sequence: u64,
     pending: BTreeMap<u64, Pending>,
@@ -133,11 +122,6 @@ impl Subscribers {
         !self.topics.is_empty()
     }
 
-    /// Whether a request waits for the entry at which it begins to collect messages.
-    pub fn awaits_entry(&self) -> bool {
-        !self.starts.is_empty()
-    }
-
     pub fn is_subscriber(&self, connection: u64) -> bool {
         self.topics.contains_key(&connection)
     }
@@ -173,8 +157,8 @@ impl Subscribers {
         }
         let sequence = self.sequence + 1;
         self.pending.insert(sequence, pending);
-        if let Some(after) = self.known_commit.filter(|_| adds(&replicated)) {
-            self.starts.push_back(Start { sequence, after });
+        if adds(&replicated) {
+            self.starts.add(sequence);
         }
         Some(self.send_changes(group, connection, sequence, replicated))
     }
@@ -348,7 +332,7 @@ impl Subscribers {
     pub fn take_events(&mut self, mut events: Vec<Event>) {
         use Event::{Entry, Gap, Message, Stalled, Subscriptions};
         events.retain(|event| {
-            matches!(event, Entry(_) | Message { .. } | Subscriptions { .. } | Gap | Stalled)
+            matches!(event, Entry { .. } | Message { .. } | Subscriptions { .. } | Gap | Stalled)
         });
         if mutants::on(Mutant::MessagesReversed) {
             events.reverse();
@@ -365,12 +349,12 @@ impl Subscribers {
         }
         self.backlog_bytes += events.iter().map(size_bytes).sum::<usize>();
         for event in events {
-            let Entry(index) = event else {
+            let Entry { index, wall_ms } = event else {
                 self.backlog.push_back(Step::Event(event));
                 continue;
             };
-            while let Some(start) = self.starts.pop_front_if(|start| start.after.0 < index) {
-                self.backlog.push_back(Step::Collect(start.sequence));
+            while let Some(sequence) = self.starts.take_due(Index(index), wall_ms) {
+                self.backlog.push_back(Step::Collect(sequence));
             }
         }
     }
@@ -394,7 +378,7 @@ impl Subscribers {
             let late = Vec::from_iter(self.pending.extract_if(.., |_, it| it.deadline <= now));
             late.into_iter().for_each(|(_, pending)| self.give_up(clients, pending, None));
         }
-        while self.starts.pop_front_if(|it| !self.pending.contains_key(&it.sequence)).is_some() {}
+        self.starts.drop_ended(|sequence| !self.pending.contains_key(&sequence));
         clients.pushes.append(&mut self.pushes);
         clients.replies.append(&mut self.replies);
         if self.backlog.len() + self.pending.len() + self.removals.len() > 0 {

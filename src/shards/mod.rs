@@ -47,6 +47,7 @@
 //! | `host` | the host's end of tunnels |
 //! | `task` | what a task can wait for |
 //! | `compound` | the requests of clients that take several steps or shards |
+//! | `client_lists` | the named connections of other shards |
 //! | `route` | the way of a request |
 //! | `ledger`, `connection` | the order of a client's requests, and their repetition |
 //! | `orders` | what a node answers to other shards and to `cachecli` |
@@ -59,6 +60,7 @@
 #![doc = include_str!("../docs/shards.md")]
 
 mod book;
+mod client_lists;
 mod compound;
 mod connection;
 mod duties;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::client_lists::ClientLists;
 use super::errors::unknown;
 use super::health::Probes;
 use super::link::{Link, Traffic};
@@ -79,6 +80,7 @@ pub struct Net {
     pub testimonies: BTreeMap<ShardId, Testimony>,
     /// The revision of a map that is proved to be out of date, in a format that can't store that.
     pub outdated_revision: Option<u64>,
+    pub client_lists: ClientLists,
     last_number: u64,
 
     /// The inputs for this node's router.

@@ -17,7 +17,9 @@ use super::warnings;
 use crate::acl::Claim;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Ticket, TunnelEnd};
+use crate::raft::NodeId;
 use crate::request::call::pubsub::changes_of;
+use crate::request::client_list::ClientList;
 use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::{Availability, Batch, ErrorKind, Reply, Request};
 use crate::types::Unblock;
@@ -76,6 +78,12 @@ impl Shards {
             counts.shards_down += u64::from(probes.is_down());
             counts.slots_unavailable += if probes.is_down() { slots } else { withheld } as u64;
         }
+    }
+
+    /// Takes the named connections of a node of this shard, which other shards may fetch.
+    pub fn hold_clients(&mut self, node: NodeId, list: Arc<ClientList>) {
+        let net = &mut *self.net.borrow_mut();
+        net.client_lists.hold(node, list, net.now);
     }
 
     /// Whether a read may skip this layer.
@@ -411,6 +419,7 @@ impl Shards {
         effects.paused.append(&mut self.ledger.paused);
         effects.replies.append(&mut self.ledger.replies);
         effects.closed.append(&mut net.traffic.closed);
+        effects.client_lists.append(&mut net.client_lists.fetched);
         effects.tunnels = std::mem::take(&mut net.traffic.events);
         effects.drained &= self.host.is_empty() && self.ledger.bytes == 0;
         let has_work = !self.inputs.is_empty() || !net.woken.is_empty() || !net.local.is_empty();

@@ -243,3 +243,21 @@ fn a_node_that_catches_up_after_its_start_collects_no_old_messages() {
     cluster.run_ms(100);
     assert_eq!(received(&cluster, follower, 1), [0]);
 }
+
+/// The SUBSCRIBE comes before the node has heard from the leader, while it catches up, or later.
+#[test]
+fn a_starting_node_collects_the_messages_from_the_moment_that_it_reads_subscribe() {
+    for delay_ms in 0..120 {
+        let mut cluster = start(|_| ());
+        let [leader, follower, _] = cluster.roles();
+        let journal = cluster.kill(follower);
+        cluster.call(leader, 0, message(1));
+        cluster.run_ms(150);
+        cluster.start(follower.0, journal);
+        cluster.run_ms(delay_ms);
+        cluster.send(leader, 0, message(2));
+        subscribe(&mut cluster, follower, 1);
+        cluster.run_ms(10);
+        assert_eq!(received(&cluster, follower, 1), [2], "after {delay_ms} ms");
+    }
+}

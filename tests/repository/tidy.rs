@@ -88,7 +88,7 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "shards",
-        "errors pulse book link health texts net messages host task compound route ledger connection orders duties \
+        "errors pulse book link health texts net messages host task client_lists compound route ledger connection orders duties \
          warnings turns",
     ),
     (
@@ -110,7 +110,7 @@ const FOLDERS: [(&str, &str); 7] = [
     (
         "router",
         "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers \
-         forward_ids receipts clients audiences topics held_messages subscribers sentinel delayed_replies \
+         forward_ids receipts clients audiences topics held_messages subscription_starts subscribers sentinel delayed_replies \
          forward patience router",
     ),
     (

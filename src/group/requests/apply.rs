@@ -232,7 +232,7 @@ fn begin(
     let writer = core.interests.writers.then(writer).flatten();
     core.fsm.set_writer(writer);
     if core.interests.entries {
-        core.fsm.mark_entry(id.index.0);
+        core.fsm.mark_entry(id.index.0, proposal.stamp_ms);
     }
     Some(proposal)
 }

@@ -77,6 +77,8 @@ pub struct Survey {
     pub withheld: Slots,
     /// What its map says about the shard that has asked.
     pub testimony: Testimony,
+    /// Its nodes that have a list of named connections.
+    pub listing_nodes: Vec<u128>,
 }
 
 /// What a node knows about a shard from its probes.
@@ -160,7 +162,10 @@ wire_structs! {
     SlotSize { keys, memory_bytes }
     Details { lineage, received, sizes, is_in_doubt, is_paused, is_held }
     Settings { policy, notified, notifies_all_shards }
-    Survey { format, keys, memory_bytes, limit_bytes, settings, is_in_doubt, withheld, testimony }
+    Survey {
+        format, keys, memory_bytes, limit_bytes, settings, is_in_doubt, withheld, testimony,
+        listing_nodes
+    }
     Health { shard, is_down, has_tls, survey }
     Overview { node, own, map, health }
 }

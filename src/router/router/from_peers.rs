@@ -1,5 +1,7 @@
 //! Handles the messages of other nodes, and the requests that they forward.
 
+use std::sync::Arc;
+
 use super::Router;
 use crate::group::{Forward, Input, Now, PeerMessage};
 use crate::raft::NodeId;
@@ -9,7 +11,7 @@ use crate::router::forward_ids::Sender;
 
 impl Router {
     pub(super) fn on_peer(&mut self, now: Now, from: NodeId, message: PeerMessage) {
-        let Self { group, clients, pathfinder, monitor, .. } = self;
+        let Self { group, clients, pathfinder, monitor, shards, .. } = self;
         clients.peers.set_reachable(group.raft(), from, true);
         monitor.on_message(group.raft(), now.time, from, &message);
         match message {
@@ -24,6 +26,7 @@ impl Router {
             PeerMessage::PassOn(to, inner) => clients.pass_on(group, from, to, inner),
             PeerMessage::Clients(list) => {
                 if group.raft().membership().contains(from) {
+                    shards.hold_clients(from, Arc::clone(&list));
                     clients.lists.push((from, list));
                 }
             }

@@ -34,7 +34,7 @@ impl Router {
             messages: subscribers.listens(),
             keys: tracks || !clients.waiters.is_empty(),
             writers: tracks,
-            entries: subscribers.awaits_entry(),
+            entries: !subscribers.starts.is_empty(),
         });
         group.serve(now, turn, &mut WhileApplying { forwarding, clients });
         self.pass_on_events(now.time);

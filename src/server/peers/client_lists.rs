@@ -1,4 +1,5 @@
-//! Sends the list of this node's named connections to the other members, from format 4 on.
+//! Sends the list of this node's named connections to the other members, from format 4 on. The router
+//! gets it too, because other shards fetch it there.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,13 +11,11 @@ use crate::format::Format;
 use crate::frontend::Shared;
 use crate::group::{Group, PeerMessage};
 use crate::raft::NodeId;
-use crate::request::client_list::ClientList;
+use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
 use crate::router::Router;
 
-/// The time between two looks for a change. It grows with the list, so that describing thousands of
-/// connections takes a small part of the node's time.
+/// The time between two looks for a change, if the list is empty.
 const PAUSE: Duration = Duration::from_millis(200);
-const PAUSE_PER_CLIENT: Duration = Duration::from_micros(500);
 
 /// An unchanged list is sent again after this time, for its `idle` and for nodes that have restarted.
 const REFRESH_AFTER: Duration = Duration::from_secs(1);
@@ -37,10 +36,11 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shar
     let (mut pause, mut refresh_at) = (PAUSE, None);
     loop {
         tokio::time::sleep(pause).await;
-        let (router, now) = (router.borrow(), Instant::now());
+        let (mut router, now) = (router.borrow_mut(), Instant::now());
         let receivers = receivers(router.group());
         let is_due = || shared.named.take_change() || refresh_at.is_some_and(|at| at <= now);
-        if receivers.is_empty() || !is_due() {
+        let is_alone = receivers.is_empty() && !router.group().fsm().is_sharded();
+        if is_alone || !is_due() {
             continue;
         }
         let clients = shared.named_clients(now);
@@ -48,7 +48,9 @@ pub async fn run(router: Rc<RefCell<Router>>, peers: Rc<Peers>, shared: Arc<Shar
         let interval = REFRESH_AFTER.max(pause);
         refresh_at = (!clients.is_empty()).then_some(now + interval);
         let valid_ms = (interval * VALID_REFRESHES).as_millis() as u32;
-        let message = PeerMessage::Clients(Arc::new(ClientList { valid_ms, clients }));
+        let list = Arc::new(ClientList { valid_ms, clients });
+        router.set_own_clients(Arc::clone(&list));
+        let message = PeerMessage::Clients(list);
         let readers = receivers.into_iter().filter(|&to| router.group().may_send(to, &message));
         let messages = readers.map(|to| (to, message.clone())).collect();
         drop(router);

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::client_lists;
 use super::net::Net;
 use super::orders::{self, facts};
 use super::task::{Principal, Task, TaskContext, poll};
@@ -34,6 +35,7 @@ enum Duty {
     Probe(ShardId),
     KeepBooks(ShardId),
     Examine(ShardId),
+    FetchClients(ShardId),
     Relay,
     NamePort,
     Execute(Ticket),
@@ -123,6 +125,7 @@ impl Duties {
         }
         self.assign_probes(net, group);
         self.examine_testimonies(net, group);
+        self.fetch_clients(net);
         let leads = group.raft().leader() == Some(group.raft().id());
         let leads_shard = leads && group.is_current() && group.serves() && net.borrow().is_listed();
         self.assign_coordinator(net, group, leads_shard);
@@ -178,6 +181,14 @@ impl Duties {
                 let examine = async |cx: &TaskContext| probes::examine(cx, testimony).await;
                 self.start(net, Duty::Examine(witness), examine);
             }
+        }
+    }
+
+    fn fetch_clients(&mut self, net: &Rc<RefCell<Net>>) {
+        let shards = std::mem::take(&mut net.borrow_mut().client_lists.offered_by);
+        for shard in shards {
+            let fetch = async move |cx: &TaskContext| client_lists::fetch(cx, shard).await;
+            self.start(net, Duty::FetchClients(shard), fetch);
         }
     }
 

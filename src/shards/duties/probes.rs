@@ -33,6 +33,9 @@ fn note(net: &mut Net, shard: ShardId, begun_at: Time, result: Outcome<Survey>) 
     match result {
         Ok(survey) => {
             net.testimonies.insert(shard, survey.testimony.clone());
+            if shard != net.own.id && !survey.listing_nodes.is_empty() {
+                net.client_lists.offered_by.insert(shard);
+            }
             probes.on_answer(survey);
         }
         Err(_) => probes.on_failure(begun_at, net.now, net.timeout),

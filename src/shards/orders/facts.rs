@@ -95,7 +95,7 @@ pub fn settings(group: &Group) -> Settings {
 }
 
 /// The answer to a probe of the shard `asker`.
-pub fn survey(group: &Group, asker: ShardId) -> Survey {
+pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey {
     let fsm = group.fsm();
     let own = fsm.standing();
     let doubted = own.filter(|own| own.marks.doubt.is_some());
@@ -108,6 +108,7 @@ pub fn survey(group: &Group, asker: ShardId) -> Survey {
         is_in_doubt: doubted.is_some(),
         withheld: doubted.map(|own| own.withheld()).unwrap_or_default(),
         testimony: own.map(|own| own.testimony_on(asker)).unwrap_or_default(),
+        listing_nodes,
     }
 }
 

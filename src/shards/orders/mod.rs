@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::errors::{Outcome, unreachable};
 use super::task::TaskContext;
 use crate::group::Group;
+use crate::raft::NodeId;
 use crate::request::shards::{Change, Map, Order, Overview, Report, ShardId, answer, elsewhere};
 use crate::request::{Answer, Reply, Value};
 use crate::types::hidden::outbox::{OUTBOX, waiting_in};
@@ -23,7 +24,7 @@ const OUTBOX_INTERVAL: Duration = Duration::from_millis(1);
 /// Executes an order that isn't a change.
 pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
     // Reports on health must work without a leader, and many probes must cost the shard nothing.
-    if !matches!(order, Order::Layout | Order::Overview | Order::Survey(_)) {
+    if !matches!(order, Order::Layout | Order::Overview | Order::Survey(_) | Order::Clients(_)) {
         cx.catch_up().await?;
     }
     Ok(match order {
@@ -37,7 +38,15 @@ pub async fn execute(cx: &TaskContext, order: Order) -> Outcome {
             answer(&Overview { health: cx.net().health(), ..overview })
         }
         Order::Survey(_) if !cx.net().own.has_leader => return Err(unreachable()),
-        Order::Survey(asker) => answer(&cx.look(move |group| facts::survey(group, asker)).await),
+        Order::Survey(asker) => {
+            let now = cx.now();
+            let listing_nodes = cx.net().client_lists.listing_nodes(now);
+            answer(&cx.look(move |group| facts::survey(group, asker, listing_nodes)).await)
+        }
+        Order::Clients(node) => {
+            let now = cx.now();
+            answer(&cx.net().client_lists.list_of(NodeId(node), now))
+        }
         Order::Report => answer(&cx.look(facts::report).await),
         Order::Details => answer(&cx.look(facts::details).await),
         Order::Common => answer(&cx.look(facts::common).await),

@@ -75,3 +75,27 @@ fn shards_that_differ_in_their_settings_are_a_warning() {
     check(&mut shards.client(1), "CONFIG SET maxmemory-policy allkeys-lru => +OK");
     shards.all.nodes[0].wait_warning("shard b differs from this one in maxmemory-policy");
 }
+
+#[test]
+fn client_list_shows_the_named_connections_of_the_living_nodes_of_all_shards() {
+    let mut shards = Shards::start(2, 2, &[]);
+    shards.add(1);
+    let mut workers = Vec::from_iter(shards.all.nodes.iter().map(|it| RespClient::to(&it.address)));
+    for (number, worker) in workers.iter_mut().enumerate() {
+        check(worker, &format!("CLIENT SETNAME w{number} => +OK"));
+    }
+    let wait_for = |asker: &mut RespClient, names: &[&str]| {
+        eventually(&format!("{names:?} in CLIENT LIST"), || {
+            let list = ask(asker, "CLIENT LIST");
+            let all = list.split(' ').filter_map(|field| field.strip_prefix("name="));
+            let mut found = Vec::from_iter(all.filter(|name| !name.is_empty()));
+            found.sort_unstable();
+            if found == names { Ok(()) } else { Err(list.clone()) }
+        });
+    };
+    workers.iter_mut().for_each(|worker| wait_for(worker, &["w0", "w1", "w2", "w3"]));
+    workers.pop();
+    wait_for(&mut workers[0], &["w0", "w1", "w2"]);
+    shards.all.nodes[2].kill9();
+    wait_for(&mut workers[0], &["w0", "w1"]);
+}
