@@ -8,7 +8,7 @@ use raftcache::command_line;
 use raftcache::server::commands::CommandLine;
 use raftcache::server::config::{EXIT_WITH_STDIN, variables};
 use raftcache::server::system::allocator::Allocator;
-use raftcache::server::system::{logging, os};
+use raftcache::server::system::{logging, os, panics};
 use raftcache::server::{Flags, ServerConfig, run};
 
 #[global_allocator]
@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     if let Some(command) = command {
         print_warnings();
         match command.run() {
+            Ok(next_step) if next_step.is_empty() => {}
             Ok(next_step) => println!("{next_step}"),
             Err(reason) => return fail(&reason),
         }
@@ -40,6 +41,7 @@ fn main() -> ExitCode {
         let file = log_file.unwrap_or_default();
         return fail(&format!("cannot write to {} (--log-file): {error}", file.display()));
     }
+    panics::explain_in_log(flags.data_dir.clone());
     for warning in variables::warnings_of_node() {
         log::warn!("{warning}");
     }

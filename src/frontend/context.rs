@@ -159,6 +159,7 @@ impl NodeContext for Context<'_> {
             format: counts.format,
             notified: counts.notified,
             notifies_all_shards: counts.notifies_all_shards,
+            history_since_ms: counts.history_since_ms,
             tracked: counts.tracked,
             shards: counts.shards,
             election_timeout: counts.election_timeout,

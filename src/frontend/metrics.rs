@@ -386,6 +386,8 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     seconds(registry, "last_snapshot_duration", "Time to write the last snapshot", took);
     let help = "Unix time of the last complete backup from this process; 0 if there was none";
     seconds(registry, "last_backup_timestamp", help, counts.last_backup_ms as f64 / 1000.0);
+    let help = "Unix time from which on this node's history has every state; 0 without --history";
+    seconds(registry, "history_since_timestamp", help, counts.history_since_ms as f64 / 1000.0);
     let help = "0 if this node refuses requests because its state may be wrong; see /status";
     gauge(registry, "serving", help, u64::from(counts.serves));
 }

@@ -22,7 +22,7 @@ const MAX_CODE_BYTES: usize = 32;
 /// The code words of the node's own errors. They are exempt from the limit, so that scripts can't
 /// hide them from an alert.
 const OWN_CODES: &str = "BUSY CLUSTERDOWN CROSSSLOT ERR EXECABORT LOADING MISCONF MOVED NOAUTH NOPERM \
-    NOSCRIPT OOM TRYAGAIN UNKNOWN WRONGPASS WRONGTYPE";
+    NOSCRIPT OOM READONLY TRYAGAIN UNKNOWN WRONGPASS WRONGTYPE";
 
 /// The code under which errors count once there are too many different ones.
 const OTHER_CODE: &str = "OTHER";

@@ -99,6 +99,16 @@ impl SnapshotHead {
         to_wall_ms(self.log_time_ms, self.wall_offset_ms)
     }
 
+    /// The wall clock minus log time, in milliseconds.
+    pub(crate) fn wall_offset_ms(&self) -> i64 {
+        self.wall_offset_ms
+    }
+
+    /// The memory that the keys count for.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.totals.iter().fold(0, |sum, totals| sum.saturating_add(totals.memory_bytes))
+    }
+
     /// The users at the index of the snapshot.
     pub fn users(&self) -> &Users {
         &self.users

@@ -15,6 +15,7 @@ use crate::request::event::Event;
 use crate::request::notification::Classes;
 use crate::request::tracking::Writer;
 use crate::request::{ElectionTimeout, Expected, Key, SessionStamp};
+use crate::types::hidden::import::Mode;
 
 /// The maximum number of expired keys that an entry removes, and of idle sessions. All nodes must
 /// use the same number, so changing it means changing the format of the log.
@@ -238,14 +239,19 @@ impl Fsm {
         self.memory_bytes().saturating_sub(self.keys() * (item::OVERHEAD_BYTES * 2 / 3)) >> 20 << 20
     }
 
-    /// Whether an import follows its source, so that no key may expire.
-    pub(crate) fn follows_source(&self) -> bool {
-        self.store.grace_ms > 0
+    /// Whether an import has begun and not ended.
+    pub(crate) fn is_importing(&self) -> bool {
+        self.store.import_mode.is_some()
     }
 
-    /// Whether an import has begun and not ended. Eviction could then take half of a collection.
-    pub(crate) fn is_importing(&self) -> bool {
-        self.store.is_importing
+    /// The mode of such an import.
+    pub(crate) fn import_mode(&self) -> Option<Mode> {
+        self.store.import_mode
+    }
+
+    /// The cluster's time at the last command, in milliseconds since 1970; 0 if there was none.
+    pub(crate) fn written_ms(&self) -> u64 {
+        to_wall_ms(self.log_time_ms, self.wall_offset_ms)
     }
 
     /// The keyspace notifications that the cluster sends.

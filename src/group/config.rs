@@ -7,8 +7,8 @@ use super::time::clock_note::ClockNote;
 use crate::format::Program;
 use crate::lua::stack::Interpreter;
 use crate::raft::ClusterId;
-use crate::request::MemoryLimit;
 use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
+use crate::request::{Key, MemoryLimit};
 
 /// The settings of a replica.
 #[derive(Debug, Clone)]
@@ -83,6 +83,8 @@ pub struct Config {
     pub built_ms: u64,
     /// Runs scripts. Without one, they are refused.
     pub interpreter: Option<Interpreter>,
+    /// A key whose write makes a node with debug assertions panic, so that tests can try the way out.
+    pub planted_panic: Option<Key>,
 }
 
 impl Config {
@@ -104,6 +106,7 @@ impl Config {
             boot: 0,
             built_ms: 0,
             interpreter: None,
+            planted_panic: None,
             request_timeout: Duration::from_secs(3),
             lost_after: Duration::from_secs(60),
             snapshot_log_bytes: 64 << 20,

@@ -85,6 +85,9 @@ pub struct Counts {
     pub last_snapshot_took: Duration,
     /// When a client last finished a backup from it, in milliseconds since 1970; 0 if none has.
     pub last_backup_ms: u64,
+    /// The time from which on `cached rewind` can give each of its states, in milliseconds since 1970;
+    /// 0 without `--history`.
+    pub history_since_ms: u64,
     /// The counts about its subscribers.
     pub subscribers: SubscriberCounts,
 }

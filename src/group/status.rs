@@ -9,6 +9,7 @@ use super::core::Counts;
 use super::group::Group;
 use super::integrity::clone_check::RunVerdict;
 use super::integrity::evidence::{Evidence, Run};
+use super::members::lookup::member_called;
 use super::members::upgrade::explain_too_old;
 use super::time::clock_note::ClockNote;
 use super::time::log_clock::Now;
@@ -20,6 +21,7 @@ use crate::request::call::pubsub;
 use crate::request::{
     Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
+use crate::types::hidden::import::Mode;
 
 /// The share of the memory limit, in percent, from which the status has a warning.
 const MEMORY_WARNING_PERCENT: u64 = 90;
@@ -52,6 +54,11 @@ impl Group {
     /// The consensus module, read-only.
     pub fn raft(&self) -> &Raft {
         &self.core.raft
+    }
+
+    /// Whether an operator who writes this text means this member.
+    pub(crate) fn is_member_called(&self, node: NodeId, text: &str) -> bool {
+        member_called(self.raft().membership(), text, None) == Ok(Some(node))
     }
 
     /// This node's estimate of log time.
@@ -276,11 +283,16 @@ impl Group {
                  raise --max-memory-bytes, or let any key be evicted"
             ));
         }
-        if self.core.leads && self.core.fsm.is_importing() {
-            let held = if self.core.fsm.follows_source() { "expires or " } else { "" };
+        if let Some(mode) = self.core.fsm.import_mode().filter(|_| self.core.leads) {
+            let effect = match mode {
+                Mode::Merge => "no slot moves",
+                Mode::Copy => "no key is evicted",
+                Mode::Follow => "no key expires or is evicted",
+                Mode::FollowReadOnly => "clients can't write, and no key expires or is evicted",
+            };
             warn(&format!(
-                "an import is unfinished, so no key {held}is evicted: if `cachecli import` doesn't \
-                 run, start it again, or accept the data as it is with `cachecli import --finish`"
+                "an import is unfinished, so {effect}: if `cachecli import` doesn't run, start it \
+                 again, or accept the data as it is with `cachecli import --finish`"
             ));
         }
         if let Some(refusal) = self.snapshots.warning() {

@@ -272,6 +272,12 @@ mutants! {
     ChainPassesCollection,
     /// A step of an import runs at any position, so one that is sent again is applied twice.
     ImportStepRepeated,
+    /// A write of a client is taken while an import is to keep them out.
+    ReadOnlyImportWritten,
+    /// A rewind applies an entry that a later leader has replaced.
+    ReplacedEntryRewound,
+    /// A rewind applies the uncommitted entries before a gap, which the gap may have replaced.
+    ReplacedTailRewound,
     /// Keys expire while an import follows its source, which may have renewed them.
     FollowedKeysExpire,
     /// A shard applies a write to a slot that it doesn't serve, because it trusts the sender's map.

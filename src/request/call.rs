@@ -8,5 +8,7 @@
 pub mod pubsub;
 
 #[doc(hidden)]
+pub use crate::types::hidden::import::Mode as ImportMode;
+#[doc(hidden)]
 pub use crate::types::rdb::{export, file as rdb};
 pub use crate::types::{Call, Unblock};

@@ -56,6 +56,7 @@ pub struct Router {
     shards: Shards,
     bundles: Bundles,
     windows: Windows,
+    history_since_ms: u64,
 }
 
 impl Router {
@@ -76,6 +77,7 @@ impl Router {
             shards: Shards::default(),
             bundles: Bundles::default(),
             windows: Windows::default(),
+            history_since_ms: 0,
         }
     }
 
@@ -88,6 +90,7 @@ impl Router {
     pub fn counts(&self) -> Counts {
         let mut counts = self.group.counts(self.forwarding.total);
         self.shards.count(&mut counts);
+        counts.history_since_ms = self.history_since_ms;
         let (waiters, blocking_keys) = self.clients.waiters.counts();
         let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
@@ -112,6 +115,11 @@ impl Router {
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
     pub fn set_checked(&mut self, problems: Vec<Problem>) {
         self.monitor.problems.checked = problems;
+    }
+
+    /// Takes the time from which on the node's history has all states, or 0 if there is none.
+    pub(crate) fn set_history_since(&mut self, wall_ms: u64) {
+        self.history_since_ms = wall_ms;
     }
 
     fn status(&self, now: Now) -> Status {

@@ -2,11 +2,13 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::StartError;
 use super::config::ServerConfig;
 use super::config::credentials::Credentials;
 use super::config::extras::Extras;
+use super::disk::history::Keeper;
 use super::disk::journal::{Unjoined, wal_config};
 use super::disk::set_aside::{self, keys_set_aside, names_in, own_names, unexpected_file};
 use super::disk::{clock_file, evidence_file, permissions};
@@ -36,6 +38,8 @@ pub struct Started {
     pub disk: StdDisk,
     /// The node keys.
     pub keys: KeyFile,
+    /// The keeper of old segments and snapshots, if the node has a history.
+    pub(super) history: Option<Arc<Keeper>>,
 }
 
 impl Started {
@@ -88,6 +92,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
         run: config.run,
         machine_limit_bytes: Some(config.machine_limit_bytes),
     };
+    let history = Keeper::start(&disk, Extras::of(&config.data_dir).history, config.segment_bytes);
     let (mut journal, mut unjoined) = (None, None);
     let (recovered, fsm, newest_snapshot) = match identity.cluster {
         Some(cluster) => {
@@ -115,7 +120,7 @@ pub fn open(config: &ServerConfig) -> Result<Started, StartError> {
             config.name
         );
     }
-    Ok(Started { group, journal, unjoined, own, disk, keys })
+    Ok(Started { group, journal, unjoined, own, disk, keys, history })
 }
 
 /// Makes a node without a cluster the founder of one with these voters.
@@ -166,6 +171,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         boot: os::boot_id(),
         built_ms: env!("RAFTCACHE_BUILT_MS").parse().expect("the build script has set a number"),
         interpreter: Some(crate::group::Interpreter::new(Some(super::system::uptime))),
+        planted_panic: super::system::panics::planted(),
         ..defaults
     }
 }

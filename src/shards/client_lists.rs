@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::task::TaskContext;
 use crate::raft::{NodeId, Time};
-use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::request::shards::{Order, ShardId};
+use crate::request::client_list::ClientList;
+use crate::request::shards::ShardId;
 
 /// The list of a node of this shard.
 #[derive(Debug)]
@@ -49,16 +48,4 @@ impl ClientLists {
         let valid_ms = held.valid_until.since(now).as_millis() as u32;
         ClientList { valid_ms, clients: held.list.clients.clone() }
     }
-}
-
-/// Fetches the lists of another shard once. After long lists, it delays the next time.
-pub async fn fetch(cx: &TaskContext, shard: ShardId) {
-    let survey = cx.net().probes.get(&shard).and_then(|probes| probes.survey.clone());
-    let mut longest = 0;
-    for node in survey.unwrap_or_default().listing_nodes {
-        let Ok(list) = cx.order::<ClientList>(shard, Order::Clients(node)).await else { return };
-        longest = longest.max(list.clients.len());
-        cx.net().client_lists.fetched.push((NodeId(node), Arc::new(list)));
-    }
-    cx.sleep(PAUSE_PER_CLIENT * longest as u32).await;
 }

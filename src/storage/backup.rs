@@ -7,11 +7,11 @@
 
 use std::io::Read;
 
+use super::replay::Replay;
 use crate::format::Format;
-use crate::fsm::{Fsm, Limits, Proposal, Restore, SnapshotHead, SnapshotProgress};
+use crate::fsm::{Fsm, Limits, Restore, SnapshotHead};
 use crate::raft::{
-    ClusterId, DiskWrite, EntryId, HardState, Index, Member, Membership, Payload, SnapshotMeta,
-    Term, WriteSeq,
+    DiskWrite, EntryId, HardState, Index, Member, Membership, SnapshotMeta, Term, WriteSeq,
 };
 use crate::request::SecurityChange;
 use crate::wal::stream::Stream;
@@ -23,9 +23,6 @@ pub const SEED: &str = "restored";
 
 /// The name of the seed while it is written.
 pub const UNFINISHED_SEED: &str = "restoring";
-
-/// The number of keys in a block of a seed that is made from a journal.
-const PIECE_KEYS: usize = 1024;
 
 /// A backup that is read once, from its first byte to its last.
 pub type Backup<R> = SnapshotReader<Stream<R>>;
@@ -68,13 +65,19 @@ pub fn plant<D: Disk, F: DiskFile>(
     }
     let loading = Restore::new(backup.state().clone(), Limits::default());
     let mut loading = loading.map_err(|error| backup.damaged(error))?;
-    write_seed(disk, backup.cluster(), &meta, &head, |writer| {
+    let temporary = UNFINISHED_SEED.to_owned();
+    let writer =
+        SnapshotWriter::create_as(disk, temporary, backup.cluster(), &meta, &head.encoded());
+    let mut writer = writer?.in_format(head.format);
+    let copy = || {
         while let Some(block) = backup.next_block()? {
             writer.write_block(&block)?;
             loading.push(block).map_err(|error| backup.damaged(error))?;
         }
-        loading.finish().map_err(|error| backup.damaged(error))
-    })
+        let fsm = loading.finish().map_err(|error| backup.damaged(error))?;
+        writer.finish_as(SEED).map(|()| fsm)
+    };
+    copy().inspect_err(|_| writer.abandon())
 }
 
 /// Applies the whole journal of a stopped member, and stores the result as the seed. Entries that
@@ -82,57 +85,12 @@ pub fn plant<D: Disk, F: DiskFile>(
 pub fn plant_journal<D: Disk>(disk: &D, config: wal::Config) -> Result<Fsm> {
     let cluster = config.cluster;
     let (_, recovered, fsm) = Wal::open_with(disk.clone(), config, super::restore)?;
-    let mut fsm = fsm.unwrap_or_else(|| Fsm::new(Limits::default()));
-    let empty = || SnapshotMeta { last: EntryId::ZERO, membership: Membership::default() };
-    let mut meta = recovered.snapshot.unwrap_or_else(empty);
+    let mut replay = Replay::new(recovered.snapshot.zip(fsm));
     for entry in recovered.entries {
-        let index = entry.id.index.0;
-        meta.last = entry.id;
-        match entry.payload {
-            Payload::Command(command) => {
-                let explain = |error| format!("entry {} can't be decoded: {error}", entry.id);
-                let proposal = Proposal::decode(command)
-                    .map_err(|error| WalError::damaged(disk.path(""), 0, explain(error)))?;
-                fsm.apply(index, &proposal);
-            }
-            Payload::Format { format, secret } => fsm.apply_format(index, format, secret),
-            Payload::Membership(membership) => {
-                meta.membership = membership;
-                fsm.apply_non_command(index);
-            }
-            Payload::Noop => fsm.apply_non_command(index),
-        }
+        replay.apply(entry).map_err(|what| WalError::damaged(disk.path(""), 0, what))?;
     }
-    let head = fsm.begin_snapshot();
-    write_seed(disk, cluster, &meta, &head, |writer| {
-        // No entry is applied meanwhile, so the snapshot is never abandoned.
-        while let SnapshotProgress::Piece(piece) = fsm.next_snapshot_piece(PIECE_KEYS) {
-            let mut block = Vec::new();
-            piece.encode(&mut block);
-            writer.write_block(&block)?;
-        }
-        Ok(fsm)
-    })
-}
-
-/// Writes the seed. If `write_blocks` fails, nothing of it remains.
-fn write_seed<D: Disk, T>(
-    disk: &D,
-    cluster: ClusterId,
-    meta: &SnapshotMeta,
-    head: &SnapshotHead,
-    write_blocks: impl FnOnce(&mut SnapshotWriter<D>) -> Result<T>,
-) -> Result<T> {
-    let mut writer = SnapshotWriter::create_as(
-        disk,
-        UNFINISHED_SEED.to_owned(),
-        cluster,
-        meta,
-        &head.encoded(),
-    )?
-    .in_format(head.format);
-    let written = write_blocks(&mut writer).and_then(|it| writer.finish_as(SEED).map(|()| it));
-    written.inspect_err(|_| writer.abandon())
+    replay.write(disk, cluster, UNFINISHED_SEED, SEED)?;
+    Ok(replay.fsm)
 }
 
 /// The index at which the log of a new cluster begins, if its seed ends at `highest`, was last
@@ -198,8 +156,8 @@ mod tests {
     use crate::acl::Users;
     use crate::faulty_disk::{Crash, FaultyDisk};
     use crate::format::Secret;
-    use crate::fsm::Action;
-    use crate::raft::{Entry, NodeId};
+    use crate::fsm::{Action, Proposal};
+    use crate::raft::{ClusterId, Entry, NodeId, Payload};
     use crate::request::security::{LoginMode, PasswordHash};
     use crate::request::{Answer, Batch, Command, Condition, Expiry, Key, Reply};
     use crate::storage::{self, Founding};

@@ -22,11 +22,15 @@
 //! | [`gathering`] | how long to wait for further writes before a sync |
 //! | [`snapshots`] | encoding, writing, reading and checking snapshot files |
 //! | [`backup`] | checking a backup, and founding a new cluster from one |
+//! | `replay` | applying entries outside of a node, and writing the result as a snapshot file |
+//! | [`history`] | listing old entries, rebuilding an earlier state, and choosing the files to keep for that |
 
 pub mod backup;
 pub mod gathering;
+pub mod history;
 pub mod journal;
 pub mod open;
+mod replay;
 pub mod snapshots;
 
 pub use gathering::Gathering;

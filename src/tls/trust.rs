@@ -5,8 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection};
 
+use super::credentials::Files;
 use super::pem::PemFile;
 use super::verify::{Peer, Verifier};
 use super::{Session, TlsError, provider};
@@ -32,6 +34,20 @@ impl Trust {
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports them");
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         Ok(Self(Arc::new(builder.with_no_client_auth())))
+    }
+
+    /// Also shows this certificate to a server that asks for one. Both files are PEM.
+    pub fn with_certificate(
+        self,
+        certificate: impl AsRef<Path>,
+        key: impl AsRef<Path>,
+    ) -> Result<Self, TlsError> {
+        let (certificate, key) =
+            (PemFile::read(certificate.as_ref())?, PemFile::read(key.as_ref())?);
+        let (key, _) = Files { certificate, key, authorities: None }.certified_key()?;
+        let mut config = ClientConfig::clone(&self.0);
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(key));
+        Ok(Self(Arc::new(config)))
     }
 
     /// Begins a session with the server at `HOST:PORT`. Its certificate has to name that host.

@@ -106,6 +106,16 @@ impl Call {
         !matches!(self.0.definition.code, Code::Query(_))
     }
 
+    /// Whether the call sends a message, which changes no key.
+    pub(crate) fn publishes(&self) -> bool {
+        self.definition().has(Flags::PUBLISHES)
+    }
+
+    /// Whether only nodes make this call.
+    pub(crate) fn is_internal(&self) -> bool {
+        self.definition().has(Flags::INTERNAL)
+    }
+
     /// Whether the call needs Lua.
     pub fn is_script(&self) -> bool {
         self.0.definition.script().is_some()

@@ -65,7 +65,8 @@ commands! {
     "XCLAIM key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] \
      [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]"
     "xclaim" -6 [] [Write Stream Fast] [UPDATE.at(1)] => Change(claims::xclaim),
-        uses_reserve: true, visits: Words::len, event: None, returns: Some(Words::len);
+        uses_reserve: true, visits: Words::len, event: None, returns: Some(Words::len),
+        options_since: claims::format_of_claim;
     /// Removes entries by their ids.
     "XDEL key id [id ...]"
     "xdel" -3 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(xdel);

@@ -68,7 +68,11 @@ impl<D: Disk> Wal<D> {
     pub fn compact(&mut self) -> Result<()> {
         self.check_running()?;
         self.compaction_due = false;
-        let result = self.remove_segments().and_then(|()| self.remove_snapshots());
+        if let Some(last) = self.contents.replaced_until {
+            self.disk.note_gap(last);
+        }
+        // A history takes a snapshot here as proof that the journal has all entries behind it.
+        let result = self.remove_snapshots().and_then(|()| self.remove_segments());
         self.stop_on_error(result)
     }
 
@@ -79,7 +83,7 @@ impl<D: Disk> Wal<D> {
                 return Ok(());
             }
             let name = segment::name(self.segments[0].header.number);
-            self.disk.remove(&name).at("remove", || self.disk.path(&name))?;
+            self.disk.retire(&name).at("remove", || self.disk.path(&name))?;
             self.disk.sync_dir().synced(|| self.disk.path(""))?;
             self.segments.pop_front();
             self.contents.forget_before(first);
@@ -100,8 +104,12 @@ impl<D: Disk> Wal<D> {
 
     fn remove_snapshots(&self) -> Result<()> {
         let Some(oldest) = self.contents.kept.iter().last() else { return Ok(()) };
-        self.remove_leftovers(|name| {
-            snapshot_file::id(name).is_some_and(|id| id.index < oldest.index)
-        })
+        let is_older =
+            |name: &&String| snapshot_file::id(name).is_some_and(|id| id.index < oldest.index);
+        let names = self.disk.list().at("list", || self.disk.path(""))?;
+        for name in names.iter().filter(is_older) {
+            self.disk.retire(name).at("remove", || self.disk.path(name))?;
+        }
+        Ok(())
     }
 }

@@ -97,6 +97,8 @@ pub struct Contents {
     pub hard_state: HardState,
     /// The snapshots that must exist.
     pub kept: KeptSnapshots,
+    /// The index of the last snapshot that has replaced the whole log, if a segment still shows it.
+    pub replaced_until: Option<Index>,
     first: Index,
     last: EntryId,
     terms: VecDeque<EntryId>,
@@ -194,8 +196,8 @@ impl Contents {
 
     /// Replaces the whole log by a snapshot that ends with `last`.
     pub fn restart_after(&mut self, last: EntryId) {
-        let bytes = self.bytes;
-        *self = Self { bytes, ..Self::new(self.hard_state, KeptSnapshots::only(last), last) };
+        let empty = Self::new(self.hard_state, KeptSnapshots::only(last), last);
+        *self = Self { bytes: self.bytes, replaced_until: Some(last.index), ..empty };
     }
 
     /// The last index that may be deleted. Without an older snapshot the node may have to fall back

@@ -23,7 +23,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 
+use super::archive::{Archive, with_space};
 use super::record::SECTOR_BYTES;
+use crate::raft::Index;
 
 /// A directory. Clones stand for the same directory.
 pub trait Disk: Clone + Send + 'static {
@@ -39,6 +41,12 @@ pub trait Disk: Clone + Send + 'static {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes a segment or a snapshot that compaction has made unnecessary. It may be kept elsewhere.
+    fn retire(&self, name: &str) -> io::Result<()> {
+        self.remove(name)
+    }
+    /// Learns that the log lacks entries up to this index, because a snapshot has replaced them.
+    fn note_gap(&self, _last: Index) {}
     /// Makes all created, renamed and removed names durable.
     fn sync_dir(&self) -> io::Result<()>;
     /// The path of a file, for messages.
@@ -127,6 +135,7 @@ struct Shared {
     root: PathBuf,
     directory: File,
     calls: SystemCalls,
+    archive: OnceLock<Arc<dyn Archive>>,
     /// The operating system releases the lock when the last clone is dropped, or when the process
     /// ends in any way.
     lock: File,
@@ -160,7 +169,17 @@ impl StdDisk {
             Err(TryLockError::Error(error)) => return Err(error),
         }
         let directory = File::open(&root)?;
-        Ok(Self { shared: Arc::new(Shared { root, directory, calls, lock }) })
+        let archive = OnceLock::new();
+        Ok(Self { shared: Arc::new(Shared { root, directory, calls, archive, lock }) })
+    }
+
+    /// Gives the retired files to an archive from now on. Only the first call counts.
+    pub(crate) fn set_archive(&self, archive: Arc<dyn Archive>) {
+        self.shared.archive.get_or_init(|| archive);
+    }
+
+    fn archive(&self) -> Option<&dyn Archive> {
+        self.shared.archive.get().map(Arc::as_ref)
     }
 
     /// Releases the lock, or takes it again. Without it, the caller must not use the files.
@@ -175,7 +194,8 @@ impl StdDisk {
 
     fn file(&self, file: File) -> StdFile {
         let (direct, content) = (Default::default(), Mutex::new(Content::Unsynced));
-        StdFile { file, direct, content, calls: self.shared.calls }
+        let archive = self.shared.archive.get().cloned();
+        StdFile { file, direct, content, calls: self.shared.calls, archive }
     }
 }
 
@@ -245,6 +265,7 @@ pub struct StdFile {
     direct: [OnceLock<Option<File>>; 2],
     content: Mutex<Content>,
     calls: SystemCalls,
+    archive: Option<Arc<dyn Archive>>,
 }
 
 impl StdFile {
@@ -295,7 +316,8 @@ impl Disk for StdDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<StdFile> {
-        Ok(self.file(create_private(&self.shared.root, name, true)?))
+        let create = || create_private(&self.shared.root, name, true);
+        Ok(self.file(with_space(self.archive(), create)?))
     }
 
     fn open(&self, name: &str) -> io::Result<StdFile> {
@@ -312,6 +334,17 @@ impl Disk for StdDisk {
         // frees its space in the background.
         let _open_file = self.open(name);
         fs::remove_file(self.shared.root.join(name))
+    }
+
+    fn retire(&self, name: &str) -> io::Result<()> {
+        if self.archive().is_some_and(|archive| archive.take(name)) {
+            return Ok(());
+        }
+        self.remove(name)
+    }
+
+    fn note_gap(&self, last: Index) {
+        self.archive().inspect(|archive| archive.note_gap(last));
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -350,7 +383,7 @@ impl DiskFile for StdFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let _changing = self.change();
-        self.file.write_all_at(bytes, offset)
+        with_space(self.archive.as_deref(), || self.file.write_all_at(bytes, offset))
     }
 
     fn write_uncached_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -376,7 +409,7 @@ impl DiskFile for StdFile {
 
     fn reserve(&self, end: u64, bytes: u64) -> io::Result<bool> {
         let _changing = self.change();
-        (self.calls.reserve)(&self.file, end, bytes)
+        with_space(self.archive.as_deref(), || (self.calls.reserve)(&self.file, end, bytes))
     }
 
     fn sync_data(&self) -> io::Result<()> {

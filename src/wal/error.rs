@@ -167,6 +167,6 @@ impl<T> Context<T> for io::Result<T> {
 }
 
 /// Whether there is no space, on the disk or in the user's quota.
-fn is_full(error: &io::Error) -> bool {
+pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -12,6 +12,7 @@
 //!  journal-…01  …02  …    the segments; batches are added to the last one
 //!  journal-next.tmp       the next segment, prepared in advance: a file of zeros
 //!  snapshot-INDEX-TERM    the two newest snapshots, named after their last entry
+//!  history/               with `--history`, older segments and snapshots; a start never reads it
 //! ```
 //!
 //! The log is kept from the older snapshot on, so that a node can start from either.
@@ -45,6 +46,8 @@
 //! | `contents` | which entries the journal holds, and where |
 //! | `read` | reading entries back |
 //! | `compaction` | deleting what snapshots cover |
+//! | `archive` | keeping those files instead |
+//! | `past` | reading the segments of any node without changing them |
 //! | [`snapshot_file`] | the format of snapshots, and how they are written, read and received |
 //! | `temporary_file`, [`stream`] | writing a snapshot under a temporary name; reading one from a pipe |
 //! | [`identity`] | the file that says which node and cluster the directory belongs to |
@@ -82,16 +85,18 @@
 //! instead. Nothing is compressed.
 
 mod append;
+pub(crate) mod archive;
 mod compaction;
 mod contents;
 pub mod disk;
 mod error;
 pub mod identity;
 mod mark;
+pub(crate) mod past;
 mod read;
 mod record;
 mod recovery;
-mod segment;
+pub(crate) mod segment;
 pub mod snapshot_file;
 pub mod stream;
 mod temporary_file;
@@ -251,8 +256,11 @@ impl<D: Disk> Wal<D> {
             // it with the records. So a record has to say it first.
             wal.save_kept_snapshots(kept)?;
         }
+        // Compaction retires the snapshots before the kept ones.
+        let oldest = kept.iter().last().map_or(Index(0), |oldest| oldest.index);
         wal.remove_leftovers(|name| {
-            snapshot_file::id(name).is_some_and(|id| kept.iter().all(|kept| kept != id))
+            let is_abandoned = |id: EntryId| id.index >= oldest && kept.iter().all(|it| it != id);
+            snapshot_file::id(name).is_some_and(is_abandoned)
         })?;
         wal.compact()?;
         let (snapshot, state) = found.snapshot.unzip();

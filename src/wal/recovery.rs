@@ -212,10 +212,7 @@ fn open_segment<D: Disk>(disk: &D, config: &Config, number: u64) -> Result<Segme
     let path = || disk.path(&name);
     let file = disk.open(&name).at("open", path)?;
     let size = file.size().at("get the size", path)?;
-    let mut sector = vec![0; size.min(SECTOR_BYTES as u64) as usize];
-    file.read_at(0, &mut sector).read_back(0, path)?;
-    let header = Header::decode(sector.into());
-    let header = header.map_err(|error| WalError::damaged(path(), 0, error))?;
+    let header = Header::read(&file, path)?;
     if (header.cluster, header.node) != (config.cluster, config.node) {
         let what = format!("belongs to node {} of cluster {}", header.node, header.cluster);
         return Err(WalError::Foreign { file: path(), what });

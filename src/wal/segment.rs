@@ -48,7 +48,7 @@ use bytes::{BufMut, Bytes};
 
 use super::contents::KeptSnapshots;
 use super::disk::{Disk, DiskFile};
-use super::error::{Context, Result};
+use super::error::{Context, Result, WalError};
 use super::record::{Position, SECTOR_BYTES, SegmentTag};
 use crate::encoding::{Malformed, Reader};
 use crate::raft::entry::{decode_id, encode_id};
@@ -124,6 +124,14 @@ impl Header {
         let crc = checksum(&sector);
         LittleEndian::write_u32(&mut sector[12..16], crc);
         sector
+    }
+
+    /// Reads the header of an open segment. Errors call the file `path`.
+    pub fn read(file: &impl DiskFile, path: impl Fn() -> String) -> Result<Self> {
+        let size = file.size().at("get the size", &path)?;
+        let mut sector = vec![0; size.min(SECTOR_BYTES as u64) as usize];
+        file.read_at(0, &mut sector).read_back(0, &path)?;
+        Self::decode(sector.into()).map_err(|error| WalError::damaged(path(), 0, error))
     }
 
     /// Decodes what [`Header::encode`] has written.

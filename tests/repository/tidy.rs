@@ -88,13 +88,13 @@ const FOLDERS: [(&str, &str); 7] = [
     ),
     (
         "shards",
-        "errors pulse book link health texts net messages host task client_lists compound route ledger connection orders duties \
+        "errors pulse book link health texts client_lists net messages host task compound route ledger connection orders duties \
          warnings turns",
     ),
     (
         "group",
         "auth/key_ring auth/key_holders integrity/evidence time/log_clock time/clock_note config \
-         requests/pending requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
+         requests/pending requests/applying requests/long_calls snapshots/jobs messages pushes tunnels effects capacity/key_usage capacity/eviction \
          capacity/backlog capacity/ceiling \
          requests/reads requests/writes requests/large_entry auth/early_users snapshots/replay \
          requests/interests core requests/listener \

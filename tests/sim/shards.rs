@@ -99,6 +99,8 @@ impl World {
         self.rest_all(true);
         // Stalled disks and tunnels, and the operator's last orders, may need this long to finish.
         self.run_until(self.now + 4 * SECOND, |_| false);
+        // A tunnel that was opened during a fault is given up after half the request timeout.
+        self.run_until(self.now.max(self.tunnels.troubled_until() + 2 * SECOND), |_| false);
         self.in_each_shard(Self::end_rollout);
         self.in_each_shard(Self::wait_until_healthy);
         self.rest_all(false);

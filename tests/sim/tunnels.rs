@@ -45,6 +45,11 @@ pub struct Tunnels {
 }
 
 impl Tunnels {
+    /// The time at which the last fault ends.
+    pub fn troubled_until(&self) -> u64 {
+        self.troubles.values().map(|&(_, until)| until).max().unwrap_or(0)
+    }
+
     /// Lets nothing arrive in a shard, or leave it, until this time.
     pub fn cut_off(&mut self, shard: usize, until: u64) {
         self.troubles.insert(shard, (Trouble::CutOff, until));

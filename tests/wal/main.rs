@@ -8,3 +8,4 @@ mod damage;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/faulty_disk.rs"]
 mod faulty_disk;
+mod rewind;

@@ -62,6 +62,7 @@ impl Args {
         let mut args: Self = command_line::parse(crate::help::arrange(program), &arranged.args)?;
         args.may_have_password = arranged.may_have_password;
         args.options.addr = args.options.address_lists.concat();
+        args.options.db = args.options.chosen_db.unwrap_or(0);
         Ok(args)
     }
 }
@@ -141,8 +142,12 @@ pub struct Options {
     #[arg(long, global = true, value_name = "MS", default_value_t = 5000,
           value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
-    /// The database, 0 to 15
-    #[arg(long, global = true, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..16))]
+    /// The database, 0 to 15. By default it is 0, and import and export take all
+    #[arg(long = "db", global = true, value_name = "DB")]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..16))]
+    pub chosen_db: Option<u8>,
+    /// That database, or 0.
+    #[arg(skip)]
     pub db: u8,
     /// Keys are given in hexadecimal digits, such as ff00
     #[arg(long, global = true)]
@@ -332,7 +337,7 @@ pub enum Command {
     /// The backup holds every write that was acknowledged before the command began. `cached
     /// restore` founds a new cluster from it.
     Backup(Backup),
-    /// Copy the data of a Redis or an RDB file, also without downtime
+    /// Copy the data of a Redis, an RDB file or a backup, also without downtime
     ///
     /// It takes all databases, deadlines and functions. What it can't take is named, and then the
     /// exit code is 4.

@@ -135,7 +135,10 @@ fn gather(
     let runtime = runtime.expect("a runtime with one thread can always be built");
     let _hold = (product != Product::OneShard).then(|| Hold::begin(options));
     let (mut options, mut parts) = (options.clone(), Vec::new());
-    let mut writer = if let Product::Rdb(it) = product { Some(Writer::new(it)) } else { None };
+    let mut writer = match product {
+        Product::Rdb(dialect) => Some(Writer::new(dialect).only(options.chosen_db)),
+        Product::Backup | Product::OneShard => None,
+    };
     loop {
         let target = target_after(&parts)?;
         let (part, mut attempt) = download::run(&runtime, &options, writer, &target, name)?;

@@ -17,8 +17,8 @@ use crate::args::{Command, Options, Output, TlsPolicy, Words, without_tls_scheme
 use crate::failover::KnownMembers;
 use crate::output::{self, Shown, item_json};
 use crate::{
-    across, backup, bench, can_stop, cert, diagnosis, export, import, load, login, passwd,
-    security, seed, shards, status, subscribe, upgrade,
+    across, backup, bench, can_stop, cert, diagnosis, export, global_options, import, load, login,
+    passwd, security, seed, shards, status, subscribe, upgrade,
 };
 
 /// Why a command failed.
@@ -211,6 +211,7 @@ impl Session {
     }
 
     async fn execute(&mut self, command: Command) -> Outcome {
+        global_options::check(&self.options, &command)?;
         match command {
             Command::Set { key, value, ttl, keep_ttl, nx, xx } => {
                 let expiry = ttl.map_or(Expiry::Never, after);

@@ -1,36 +1,64 @@
-//! `import`: copies the data of a Redis or Valkey, or of an RDB file, into the cluster.
+//! `import`: copies the data of a Redis or Valkey, of an RDB file or of a backup into the cluster.
 //!
-//! The position that the cluster stores is `copy RUN STEP` or `follow RUN STEP`. After the first
-//! copy of `--follow`, the place in the source's stream is added to it.
+//! A source is examined first, and then turned into *records*, which the writer sends in *steps*. Each
+//! step is a transaction that also stores the import's *position*, so it takes effect exactly once.
+//!
+//! | file | content |
+//! |---|---|
+//! | `link`, `server` | a connection; the address and the login of a running source |
+//! | `copy`, `files` | reading a running source; reading an RDB file or a backup |
+//! | `selection`, `examine` | the keys to take; the reasons not to trust a source |
+//! | `source` | opening and reading any of them |
+//! | `position`, `target` | the steps, and their repetition after a failure |
+//! | `writer` | the commands for each record |
+//! | `stream`, `follow` | the commands of a replication stream; the cut-over |
+//! | `verify` | comparing instead of writing |
 
+mod copy;
+mod examine;
+mod files;
 mod follow;
 mod link;
+mod position;
+mod selection;
+mod server;
 mod source;
+mod stream;
 mod target;
+mod verify;
+mod writer;
 
-use std::fs::File;
-use std::io::{self, Seek};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use raftcache::client::Error;
-use raftcache::request::call::rdb::{Converter, Key, Record};
+use raftcache::format::Format;
+use raftcache::request::call::ImportMode;
+use raftcache::request::shards::Shard;
 use serde_json::json;
 
+use crate::across;
+use crate::args::Options;
 use crate::commands::{Failure, Outcome, Session, done};
 use crate::output::Shown;
-use follow::Place;
-use link::Reply;
-use source::{Server, read_file};
+use follow::Follower;
+use position::{Place, Position};
+use selection::{Selection, Share};
+use server::{Info, Server};
+use source::{Kind, Source, Stop};
 use target::Target;
+use writer::Writer;
 
 /// The time for which a silent source, or a cluster without a leader, is waited for.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The time between two attempts.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// At most this many keys are named. A source may have millions that are left out.
+const MAX_NAMED: u64 = 1000;
 
 /// The variable with the password of the source.
 pub const SOURCE_PASSWORD: &str = "CACHECLI_SOURCE_PASSWORD";
@@ -39,39 +67,128 @@ const EXISTS: &str = "it exists already, and --replace isn't given";
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Import {
-    /// redis://USER:PASSWORD@HOST:PORT, rediss://… for TLS, an RDB file, or - for standard input
+    /// redis://USER:PASSWORD@HOST:PORT, rediss://… for TLS, an RDB file, a backup, or - for standard
+    /// input
     ///
-    /// A file may be compressed with gzip. CACHECLI_SOURCE_PASSWORD can hold the password.
+    /// The address may be that of a sentinel, or of any node of a Redis Cluster. A file may be
+    /// compressed with gzip, and the backups of shards are in a directory. CACHECLI_SOURCE_PASSWORD
+    /// can hold the password.
     #[arg(required_unless_present = "finish")]
     source: Option<PathBuf>,
     /// Overwrite keys and functions that exist
     #[arg(long)]
     replace: bool,
     /// Go on as a replica of the source until Ctrl-C. The cluster must have no keys
-    #[arg(long, conflicts_with = "replace")]
+    #[arg(long, conflicts_with_all = ["replace", "matched", "excluded", "shard"])]
     follow: bool,
+    /// With --follow, refuse the writes of clients with READONLY until the import is finished
+    #[arg(long, requires = "follow")]
+    read_only: bool,
+    /// Write nothing, but compare the source with the cluster and name the keys that differ
+    #[arg(long, conflicts_with_all = ["replace", "follow"])]
+    verify: bool,
+    /// Take only the keys that match this pattern, and no functions. Can be given several times
+    #[arg(long = "match", value_name = "PATTERN")]
+    matched: Vec<OsString>,
+    /// Leave out the keys that match this pattern. Can be given several times
+    #[arg(long = "exclude", value_name = "PATTERN")]
+    excluded: Vec<OsString>,
+    /// Take only this database of the source. It goes to --db, or else to the one with its number
+    #[arg(long, value_name = "DB")]
+    source_db: Option<u64>,
+    /// Take only the keys that this shard of the cluster has to have now, and no functions
+    #[arg(long, value_name = "NAME")]
+    shard: Option<String>,
+    /// Take data that is known to be stale, or only a part
+    #[arg(long)]
+    accept_stale: bool,
+    /// The name of the master, if the source is a sentinel that has several
+    #[arg(long, value_name = "NAME")]
+    source_master: Option<String>,
     /// Trust only these authorities (PEM) for the source's certificate
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
+    /// A client certificate (PEM) for the source
+    #[arg(long, value_name = "FILE", requires = "source_key")]
+    source_cert: Option<PathBuf>,
+    /// Its private key (PEM)
+    #[arg(long, value_name = "FILE", requires = "source_cert")]
+    source_key: Option<PathBuf>,
     /// End an import that can't go on, and keep what it has written
-    #[arg(long, conflicts_with_all = ["source", "follow", "replace"])]
+    #[arg(long, conflicts_with_all = ["source", "follow", "replace", "verify"])]
     finish: bool,
+}
+
+impl Import {
+    /// Whether keys are chosen by patterns.
+    pub fn has_patterns(&self) -> bool {
+        !self.matched.is_empty() || !self.excluded.is_empty()
+    }
+
+    fn selection(&self, options: &Options, shards: &[Shard]) -> Result<Selection, Failure> {
+        let bytes =
+            |all: &[OsString]| all.iter().map(|it| it.as_encoded_bytes().to_vec()).collect();
+        let share_of = |name: &String| match shards.iter().position(|shard| shard.name == *name) {
+            Some(place) => Ok(Share { slots: shards[place].slots.clone(), is_first: place == 0 }),
+            None => Err(Failure::Usage(format!(
+                "there is no shard {name:?}: `cachecli shards` lists them"
+            ))),
+        };
+        Ok(Selection {
+            matched: bytes(&self.matched),
+            excluded: bytes(&self.excluded),
+            source_db: self.source_db,
+            is_source_db_guessed: false,
+            target_db: options.chosen_db,
+            share: self.shard.as_ref().map(share_of).transpose()?,
+        })
+    }
 }
 
 /// Executes `import`. It blocks, so it has a thread of its own.
 pub async fn run(session: &mut Session, plan: &Import) -> Outcome {
+    if session.is_prompt && plan.source.as_ref().is_some_and(|path| path.as_os_str() == "-") {
+        return Err(Failure::Usage("standard input holds commands: name a file".to_owned()));
+    }
     // The other members take over if the named nodes die.
     let members = session.client.members().await.unwrap_or_default();
-    let (options, is_prompt) = (&session.options, session.is_prompt);
+    let (_, shards) = across::shards(session).await.unwrap_or_default();
+    let has_format_4 = has_format_4(session, plan).await?;
+    let options = &session.options;
     let addresses =
         options.addr.iter().cloned().chain(members.into_iter().map(|it| it.client_address));
-    let work = || Job::new(Target::new(options, addresses.collect()), plan).run(is_prompt);
-    std::thread::scope(|scope| scope.spawn(work).join().expect("a panic ends the process"))
+    let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
+    let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
+    let mut writer = Writer::new(Target::new(options, addresses.collect()), progress.clone());
+    writer.has_format_4 = has_format_4;
+    let outcome = crate::backup::on_own_thread(|| Job { plan, options, shards, writer }.run());
+    progress.finish_and_clear();
+    outcome
 }
 
-/// Tells the user of data that is left out. A source may have millions of such keys.
+/// Asks for the cluster's format. Before format 4, it neither keeps out nor counts the writes of other
+/// clients.
+async fn has_format_4(session: &mut Session, plan: &Import) -> Result<bool, Failure> {
+    let advice = "needs format 4: run `cachecli upgrade` once all nodes run version 0.4";
+    match session.client.version().await {
+        Ok(version) if version.format >= Format::V4 => Ok(true),
+        Ok(_) if plan.read_only => Err(Failure::Condition(format!("--read-only {advice}"))),
+        Ok(_) if plan.follow => {
+            examine::warn(format!("noticing a client that writes here too early {advice}"));
+            Ok(false)
+        }
+        Err(error) if plan.read_only => Err(error.into()),
+        Ok(_) | Err(_) => Ok(false),
+    }
+}
+
+/// The wall clock, in milliseconds since 1970.
+fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
+/// Tells the user of data that is left out.
 fn name_loss(what: &str) {
-    const MAX_NAMED: u64 = 1000;
     static NAMED: AtomicU64 = AtomicU64::new(0);
     match NAMED.fetch_add(1, Ordering::Relaxed) {
         ..MAX_NAMED => eprintln!("cachecli: left out: {what}"),
@@ -80,224 +197,160 @@ fn name_loss(what: &str) {
     }
 }
 
-#[derive(Default)]
-struct Counts {
-    /// The keys that were sent, also if the cluster has refused them.
-    keys: u64,
-    libraries: u64,
-    /// The commands of the replication stream.
-    commands: u64,
-    /// The things that weren't sent.
-    lost: u64,
+/// The error for a source that wasn't read to its end. The whole keys before that place are stored.
+fn explain_stop(stop: Stop, name: &str, writer: &mut Writer) -> Failure {
+    let error = match stop {
+        Stop::Unreadable(error) => error,
+        Stop::Failed(failure) => return failure,
+    };
+    let has_sent = writer.counts.keys > 0 || writer.next.step > 1;
+    writer.drop_large();
+    if has_sent && let Err(failure) = writer.flush() {
+        return failure;
+    }
+    let written = match writer.counts.keys {
+        0 => "nothing was written".to_owned(),
+        keys => format!("up to {keys} keys were written, and stay"),
+    };
+    Failure::Damaged(format!("cannot import {name}: {error}; {written}"))
 }
 
 struct Job<'a> {
     plan: &'a Import,
-    target: Target<'a>,
-    /// The name of the source in errors, without its password.
-    name: String,
-    run: u64,
-    steps: u64,
-    counts: Counts,
-    /// The database of the key that is being written; `None` if that key is left out.
-    db: Option<u64>,
-    stream_db: u64,
-    progress: ProgressBar,
+    options: &'a Options,
+    /// The shards, the first one first. There are none if the cluster has no map.
+    shards: Vec<Shard>,
+    writer: Writer<'a>,
 }
 
-impl<'a> Job<'a> {
-    fn new(target: Target<'a>, plan: &'a Import) -> Self {
-        let style = ProgressStyle::with_template("{spinner} {bytes} {wide_bar} {msg}");
-        let progress = ProgressBar::no_length().with_style(style.expect("the template is valid"));
-        let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
-        let (name, steps, counts, db, stream_db) = Default::default();
-        Self { plan, target, name, run, steps, counts, db, stream_db, progress }
-    }
-
-    fn run(mut self, is_prompt: bool) -> Outcome {
-        let (start, Import { follow, source_ca, .. }) = (Instant::now(), self.plan);
-        let Some(path) = &self.plan.source else {
-            self.target.restart()?;
-            return self.finish().map(|()| done("no import is under way now"));
+impl Job<'_> {
+    fn run(mut self) -> Outcome {
+        let (start, plan) = (Instant::now(), self.plan);
+        let Some(path) = &plan.source else {
+            self.writer.target.restart()?;
+            return self.writer.finish().map(|()| done("no import is under way now"));
         };
-        let server = Server::parse(&path.to_string_lossy(), source_ca.as_deref())?;
-        self.name = server.as_ref().map_or(path.display().to_string(), |it| it.address.clone());
-        let result = match &server {
-            Some(server) => {
-                let unreachable = |why| {
-                    let reason = format!("{}: {why}", self.name);
-                    Error::Unreachable(reason.replace("--tls-ca", "--source-ca"))
-                };
-                let info = server.connect().and_then(|mut it| it.ask(&[b"INFO", b"cluster"]));
-                if info.map_err(unreachable)?.text().contains("cluster_enabled:1") {
-                    eprintln!("cachecli: this is one shard of a Redis Cluster: import each master");
-                }
-                match self.begin()? {
-                    place if *follow => self.follow(server, place),
-                    _ => self.convert(|converter, progress| server.copy(converter, progress)),
-                }
-            }
-            None if *follow => return Err(Failure::Usage("--follow needs redis://…".to_owned())),
-            None if path.as_os_str() != "-" => {
-                let file = self.open_checked(path)?;
-                self.begin()?;
-                self.convert(|converter, progress| read_file(progress.wrap_read(file), converter))
-            }
-            None if is_prompt => {
-                return Err(Failure::Usage(
-                    "standard input holds commands: name a file".to_owned(),
-                ));
-            }
-            None => {
-                self.name = "standard input".to_owned();
-                self.begin()?;
-                self.convert(|converter, it| read_file(it.wrap_read(io::stdin()), converter))
-            }
+        let selection = plan.selection(self.options, &self.shards)?;
+        let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
+        if plan.verify {
+            self.writer.target.ask(0, &[b"PING"])?;
+            let node = Server::of_node(self.options, self.writer.target.address());
+            return verify::run(source, &node, &self.writer.progress);
+        }
+        self.writer.selection = source.selection.clone();
+        self.writer.next.route = source.selection.route();
+        self.writer.replaces = plan.replace;
+        self.writer.next.mode = match (plan.follow, plan.read_only) {
+            (true, true) => ImportMode::FollowReadOnly,
+            (true, false) => ImportMode::Follow,
+            (false, _) if source.is_backup() => ImportMode::Merge,
+            (false, _) => ImportMode::Copy,
         };
-        self.progress.finish_and_clear();
-        // An import that has written nothing leaves no trace, and a full cache has to evict again.
-        let is_full = matches!(&result, Err(Failure::Condition(it)) if it.starts_with("OOM"));
-        if result.is_err() && self.steps == 1 && Place::of(&self.target.position).is_none() {
-            let _ = self.finish();
-        } else if is_full && !follow {
-            self.target.restart()?;
-            self.finish()?;
-        }
-        result?;
-        let failures = self.target.state()?.1;
-        self.finish()?;
-        let Counts { keys, libraries, commands, lost } = self.counts;
-        let (keys, lost) = (keys.saturating_sub(failures), lost + failures);
-        let seconds = start.elapsed().as_secs_f64();
-        let followed = if *follow { format!(", {commands} commands") } else { String::new() };
-        let text = format!(
-            "imported {keys} keys, {libraries} libraries{followed} in {seconds:.1} s; {lost} left out"
-        );
-        let json = json!({
-            "keys": keys, "libraries": libraries, "commands": commands, "left_out": lost,
-            "seconds": seconds,
-        });
-        Ok(Shown::text(text, json).exiting(if lost > 0 { 4 } else { 0 }))
-    }
-
-    /// Opens a file, and reads it once without writing anything, unless it is a pipe.
-    fn open_checked(&self, path: &PathBuf) -> Result<File, Failure> {
-        let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", self.name));
-        let mut file = File::open(path).map_err(unreadable)?;
-        if let Some(found) = file.metadata().ok().filter(|it| it.is_file()) {
-            self.progress.set_length(found.len());
-            self.progress.set_message("checking");
-            let mut converter = Converter { replaces: false, take: &mut |_| Ok(()) };
-            read_file(self.progress.wrap_read(&file), &mut converter)
-                .map_err(|it| self.failed(it))?;
-            self.progress.reset();
-            file.rewind().map_err(unreadable)?;
-        }
-        Ok(file)
+        let place = self.begin(&source)?;
+        let result = match &source.kind {
+            Kind::Servers(servers, _) if plan.follow => {
+                Follower::new(plan, &source, servers[0].server.clone(), &mut self.writer).run(place)
+            }
+            _ => self.copy(&mut source),
+        };
+        result.map_err(|failure| self.give_up(failure))?;
+        self.conclude(start)
     }
 
     /// Stores the first position, or returns the place at which `--follow` goes on.
-    fn begin(&mut self) -> Result<Option<Place>, Failure> {
-        let failures = self.target.restart()?;
-        if self.target.position.starts_with("follow ") {
-            let place = Place::of(&self.target.position).filter(|_| failures == 0);
+    fn begin(&mut self, source: &Source) -> Result<Option<Place>, Failure> {
+        let failures = self.writer.target.restart()?;
+        let stored = self.writer.target.position.clone();
+        let stored_mode = ImportMode::of(stored.as_bytes());
+        if stored_mode.is_some_and(ImportMode::follows) {
             let reason = "an earlier import with --follow is unfinished, and this one can't \
                           continue it: end it with `cachecli import --finish`";
-            let place = place.filter(|_| self.plan.follow).map(Some);
-            return place.ok_or_else(|| Failure::Condition(reason.to_owned()));
-        } else if !self.target.position.is_empty() {
-            self.finish()?;
+            // Leaving the flag out must not open the cluster before the import is finished.
+            if stored_mode == Some(ImportMode::FollowReadOnly) {
+                self.writer.next.mode = ImportMode::FollowReadOnly;
+            }
+            let stored_route = Position::parse(&stored).and_then(|position| position.route);
+            if self.plan.follow && stored_route != self.writer.next.route {
+                let flags = stored_route
+                    .map_or("neither --source-db nor --db".to_owned(), |route| {
+                        format!("--source-db {} --db {}", route.from, route.to)
+                    });
+                return Err(Failure::Condition(format!("{reason}, or give {flags} as it did")));
+            }
+            let place = Position::place_in(&stored).filter(|_| self.plan.follow && failures == 0);
+            return place.map(Some).ok_or_else(|| Failure::Condition(reason.to_owned()));
         }
-        self.step("")?;
-        self.target.settle().map(|()| None)
+        if let Kind::Servers(servers, _) = &source.kind
+            && let Some(here) = Info::of(&self.writer.target.ask(0, &[b"INFO", b"memory"])?)
+        {
+            let shards = self.shards.len().max(1);
+            examine::check_fit(servers, &here, shards, &source.selection, self.plan.replace)?;
+        }
+        if stored_mode.is_some() {
+            self.writer.finish()?;
+        }
+        self.writer.flush().map(|()| None).map_err(|failure| self.give_up(failure))
     }
 
-    /// Sends the pending commands. `place` is the end of their position.
-    fn step(&mut self, place: &str) -> Result<(), Failure> {
-        let mode = if self.plan.follow { "follow" } else { "copy" };
-        self.steps += 1;
-        self.target.step(format!("{mode} {:x} {}{place}", self.run, self.steps - 1))
+    fn copy(&mut self, source: &mut Source) -> Result<(), Failure> {
+        let writer = &mut self.writer;
+        match source.read(writer.product(), &mut |record| writer.take(record)) {
+            Ok(()) => writer.flush(),
+            Err(stop) => Err(explain_stop(stop, &source.name, writer)),
+        }
     }
 
-    fn finish(&mut self) -> Result<(), Failure> {
-        self.target.step(String::new()).and_then(|()| self.target.settle())
+    /// Ends a failed import if it has written nothing, or if a full cache has to evict again.
+    fn give_up(&mut self, failure: Failure) -> Failure {
+        let writer = &mut self.writer;
+        let is_full = matches!(&failure, Failure::Condition(text) if text.starts_with("OOM"));
+        let has_only_begun =
+            writer.next.step == 1 && Position::place_in(&writer.target.position).is_none();
+        let may_end = has_only_begun || (is_full && !self.plan.follow);
+        if may_end
+            && writer.target.restart().is_ok()
+            && Position::parse(&writer.target.position).is_none_or(|it| it.run == writer.next.run)
+        {
+            let _ = writer.finish();
+        }
+        if !is_full {
+            return failure;
+        }
+        Failure::Condition(format!(
+            "{failure} The data doesn't fit, so only some of its keys are imported: raise maxmemory, \
+             and import it again"
+        ))
     }
 
-    /// The error for a source that can't be read any further.
-    fn failed(&self, error: io::Error) -> Failure {
-        let Counts { keys, commands, .. } = self.counts;
-        let written = match keys + commands {
-            0 => "nothing was written".to_owned(),
-            _ => format!("up to {keys} keys and {commands} commands were written, and stay"),
+    /// Ends a complete import, and describes it.
+    fn conclude(mut self, start: Instant) -> Outcome {
+        self.writer.check_libraries()?;
+        let counted = self.writer.target.state()?.failures;
+        self.writer.finish()?;
+        let counts = &self.writer.counts;
+        let (failures, foreign_writes) = match self.plan.follow {
+            // A failed command would have ended the import.
+            true => (0, counted + counts.foreign_library_changes),
+            false => (counted.saturating_sub(counts.explained_failures), 0),
         };
-        Failure::Damaged(format!("cannot import {}: {error}; {written}", self.name))
-    }
-
-    /// Writes all records that `read` makes.
-    fn convert(
-        &mut self,
-        read: impl FnOnce(&mut Converter, &ProgressBar) -> io::Result<()>,
-    ) -> Result<(), Failure> {
-        let (mut failure, progress, replaces) = (None, self.progress.clone(), self.plan.replace);
-        let take = &mut |record: Record| {
-            self.take(record).map_err(|it| failure = Some(it)).map_err(|()| "stopped".into())
-        };
-        let result = read(&mut Converter { replaces, take }, &progress);
-        failure.map_or(Ok(()), Err)?;
-        if result.is_ok() || self.counts.keys > 0 {
-            self.step("").and_then(|()| self.target.settle())?;
+        let (keys, lost) = (counts.keys.saturating_sub(failures), counts.lost + failures);
+        let (libraries, commands) = (counts.libraries.len(), counts.commands);
+        let seconds = start.elapsed().as_secs_f64();
+        let followed =
+            if self.plan.follow { format!(", {commands} commands") } else { String::new() };
+        let mut text = format!(
+            "imported {keys} keys, {libraries} libraries{followed} in {seconds:.1} s; {lost} left out"
+        );
+        if foreign_writes > 0 {
+            text += &format!(
+                "; but other clients have written here {foreign_writes} times, so the data may \
+                 differ: `cachecli import --verify` names the keys"
+            );
         }
-        result.map_err(|error| self.failed(error))
-    }
-
-    fn take(&mut self, record: Record) -> Result<(), Failure> {
-        match record {
-            Record::Key(db) => {
-                self.db = Some(db.into());
-                self.counts.keys += 1;
-            }
-            Record::LargeKey(db, name) => {
-                let db = db.into();
-                if self.plan.replace {
-                    self.target.push(db, &[b"DEL", name], 0);
-                } else {
-                    // A scan may list a key twice, so the pending commands count too.
-                    self.step("")?;
-                    if self.target.ask(db, &[b"EXISTS", name])?.text() != "0" {
-                        self.db = None;
-                        return self.take(Key { db, name, deadline_ms: None }.lost(EXISTS));
-                    }
-                }
-                self.db = Some(db);
-                self.counts.keys += 1;
-            }
-            Record::Command(words, memory_bytes) => {
-                let Some(db) = self.db else { return Ok(()) };
-                // This command takes back a large key that can't be completed.
-                self.counts.keys -= u64::from(words[0] == b"DEL");
-                self.target.push(db, words, memory_bytes);
-                if self.target.is_full() {
-                    self.progress.set_message(format!("{} keys", self.counts.keys));
-                    self.step("")?;
-                }
-            }
-            Record::Library(text) => {
-                let mut words = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
-                words.retain(|it| self.plan.replace || it != b"REPLACE");
-                match self.target.ask(0, &words)? {
-                    // An earlier attempt may have loaded it.
-                    Reply::Error(error) if !self.target.has_library(text)? => {
-                        self.take(Record::Lost(format!("a library: {error}")))?;
-                    }
-                    _ => self.counts.libraries += 1,
-                }
-            }
-            Record::Lost(what) => {
-                self.counts.lost += 1;
-                self.progress.suspend(|| name_loss(&what));
-            }
-            Record::StreamDatabase(db) => self.stream_db = db,
-        }
-        Ok(())
+        let json = json!({
+            "keys": keys, "libraries": libraries, "commands": commands, "left_out": lost,
+            "seconds": seconds, "other_writes": foreign_writes,
+        });
+        Ok(Shown::text(text, json).exiting(if lost + foreign_writes > 0 { 4 } else { 0 }))
     }
 }

@@ -16,6 +16,7 @@ mod data_words;
 mod diagnosis;
 mod export;
 mod failover;
+mod global_options;
 mod help;
 mod import;
 mod input;

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::client::Error;
-use raftcache::format::Program;
+use jiff::Timestamp;
+use raftcache::client::{Client, Error};
+use raftcache::format::{Format, Program};
 use raftcache::request::shards::Shard;
 use raftcache::request::{ErrorKind, EvictionPolicy, MemberInfo, Security, Status, Version};
 use serde_json::{Value, json};
@@ -42,6 +43,8 @@ pub struct Node {
     pub security: Option<Security>,
     /// The eviction policy, if the node has its own and has told it.
     pub policy: Option<EvictionPolicy>,
+    /// The time from which on its history has every state, if it has one and has told it.
+    history_since: Option<Timestamp>,
     /// The name of its shard, in the status of a cluster with shards.
     shard: Option<String>,
 }
@@ -115,7 +118,26 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
         let asked = tokio::time::timeout(timeout, memory::ask_policy(&member.client_address));
         policy = asked.await.ok().flatten();
     }
-    Node { member, status, stranger, version, security, policy, shard: None }
+    let mut history_since = None;
+    if version.as_ref().is_some_and(|it| it.program.reads >= Format::V4) {
+        history_since = ask_history(&mut client).await;
+    }
+    Node { member, status, stranger, version, security, policy, history_since, shard: None }
+}
+
+async fn ask_history(client: &mut Client) -> Option<Timestamp> {
+    let info = client.run_call(0, &["INFO", "raftcache"]).await.ok()?;
+    let mut lines = str::from_utf8(info.text()?).ok()?.lines();
+    let seconds = lines.find_map(|line| line.strip_prefix("raft_history_since:")?.parse().ok())?;
+    Timestamp::from_second(seconds).ok().filter(|_| seconds > 0)
+}
+
+/// A line for each node that has a history.
+fn histories(nodes: &[Node]) -> String {
+    let line = |node: &Node| {
+        Some(format!("history: {} reaches back to {}\n", node.name(), node.history_since?))
+    };
+    nodes.iter().filter_map(line).collect()
 }
 
 /// Asks a node for the members, and then every member for its status. The result is sorted by name.
@@ -184,7 +206,9 @@ pub async fn show(session: &mut Session) -> Outcome {
         latest = latest.or(applied.filter(|it| it.0 > 0).max_by_key(|it| it.0));
         has_leader &= nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
     }
-    let note = security::summary(&reports, latest.map(|(_, security)| security)) + &note;
+    let note = security::summary(&reports, latest.map(|(_, security)| security))
+        + &histories(&nodes)
+        + &note;
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
     let exit = if has_leader && is_whole && !is_split { 0 } else { UNHEALTHY };
@@ -333,6 +357,7 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
             json["clock_offset_ms"] = status.clock_offset_ms.into();
             json["cluster"] = format!("{:032x}", status.cluster).into();
             json["warnings"] = json!(status.warnings);
+            json["history_since_ms"] = json!(node.history_since.map(Timestamp::as_millisecond));
         }
         Err(error) => {
             json["role"] = "unreachable".into();

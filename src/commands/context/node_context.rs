@@ -46,6 +46,8 @@ pub struct NodeInfo {
     pub notified: Classes,
     /// Whether a subscriber gets those of all shards.
     pub notifies_all_shards: bool,
+    /// The time from which on the history has every state, in milliseconds since 1970, or 0.
+    pub history_since_ms: u64,
     /// The counts about CLIENT TRACKING.
     pub tracked: Tracked,
     /// The number of shards in the map, or 0 without one.

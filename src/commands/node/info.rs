@@ -287,7 +287,7 @@ fn latency_stats(facts: &Facts<'_>, text: &mut String) {
     }
 }
 
-fn raftcache(Facts { status, .. }: &Facts<'_>, text: &mut String) {
+fn raftcache(Facts { status, node, .. }: &Facts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
@@ -296,6 +296,7 @@ fn raftcache(Facts { status, .. }: &Facts<'_>, text: &mut String) {
         ("raft_commit", &status.commit),
         ("raft_applied", &status.applied),
         ("raft_members", &status.members.len()),
+        ("raft_history_since", &(node.history_since_ms / 1000)),
     ];
     put(text, fields);
 }

@@ -179,12 +179,15 @@ fn part(value: &[u8], from: i64, to: i64) -> &[u8] {
 /// the client would wait forever.
 pub const NO_VALID_REPLY: &str = "UNKNOWN the node lost the answer";
 
+/// The code words with which a reason may begin already.
+const OWN_WORDS: [&str; 4] = ["MOVED ", "CROSSSLOT ", "TRYAGAIN ", "READONLY "];
+
 /// Writes the error of a request that failed as a whole. `UNKNOWN` isn't a code word of Redis, so
 /// no client library repeats the command on its own. Any other reply becomes [`NO_VALID_REPLY`].
 pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
     let Reply::Error(kind, reason) = reply else { return out.error(NO_VALID_REPLY) };
     let word = match kind {
-        _ if ["MOVED ", "CROSSSLOT ", "TRYAGAIN "].iter().any(|it| reason.starts_with(it)) => {
+        _ if OWN_WORDS.iter().any(|it| reason.starts_with(it)) => {
             return out.error(reason);
         }
         ErrorKind::NoLeader | ErrorKind::NotServing => "CLUSTERDOWN",

@@ -34,6 +34,7 @@ use crate::request::shards::{SlotSize, Standing};
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
+use crate::types::hidden::import::Mode;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
 /// the keys did.
@@ -74,8 +75,8 @@ pub struct Store {
     pub(super) due_ms: u64,
     /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
     pub(in crate::fsm) grace_ms: u64,
-    /// Whether an import has begun and not ended.
-    pub(in crate::fsm) is_importing: bool,
+    /// The mode of the import that has begun and not ended, if there is one.
+    pub(in crate::fsm) import_mode: Option<Mode>,
     /// A copy of the hidden standing of a shard.
     pub(in crate::fsm) standing: Option<Arc<Standing>>,
     /// The client of the current entry.

@@ -1,12 +1,42 @@
 //! Recognises the steps of an [import](crate::types::hidden::import) in a batch.
 
-use crate::request::{Batch, Command};
-use crate::types::hidden::import::{POSITION_BYTES, follows, is_step};
+use crate::mutants::{self, Mutant};
+use crate::request::{Batch, Command, Verb};
+use crate::types::hidden::import::{Mode, POSITION_BYTES, follows, is_step};
+
+/// The error for a write that an import keeps out. Clients of Redis know its first word.
+pub(crate) const READ_ONLY: &str = "READONLY an import is unfinished, not applied: wait for its end, \
+                                    or end it with `cachecli import --finish`";
 
 /// Returns the old and the new position, if a command is IMPORT STEP.
 pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
     let Command::Call(call) = command else { return None };
     is_step(call.declaration()).then(|| [&call.words()[2], &call.words()[3]])
+}
+
+/// Whether an import in this mode keeps a batch out of the log. Messages and subscriptions pass, and
+/// so does a script, whose own commands are judged one by one.
+pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
+    if mutants::on(Mutant::ReadOnlyImportWritten) {
+        return false;
+    }
+    if mode != Some(Mode::FollowReadOnly) || batch.commands.first().and_then(step_of).is_some() {
+        return false;
+    }
+    batch.commands.iter().any(|command| match command {
+        Command::Call(call) if call.is_script() => false,
+        Command::Call(call) => {
+            call.is_write() && !call.named_keys().is_empty() && !call.publishes()
+        }
+        Command::Many(many) => matches!(many.verb(), Verb::Set | Verb::Delete),
+        _ => command.is_write(),
+    })
+}
+
+/// Whether a batch is a step of an import that keeps the writes of clients out.
+pub(crate) fn is_read_only_step(batch: &Batch) -> bool {
+    let step = batch.commands.first().and_then(step_of);
+    step.is_some_and(|[_, new]| Mode::of(new) == Some(Mode::FollowReadOnly))
 }
 
 /// Checks the place of a step in its batch. One that changes the grace has to be alone, or the

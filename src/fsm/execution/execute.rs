@@ -46,6 +46,8 @@ pub struct Progress {
     is_previewed: bool,
     /// The seed of the next random choice in a script; 0 if the entry has none.
     pub(in crate::fsm) seed: u64,
+    /// During an import, the hash of the clients' keys before the first command.
+    pub(super) keys_hash_before: u64,
 }
 
 impl Progress {
@@ -155,8 +157,11 @@ impl<'a> Execution<'a> {
                 return Some(Reply::too_large_to_answer(limit_bytes));
             }
         }
+        if self.store.import_mode.is_some() && !self.resumes() {
+            self.progress.keys_hash_before = self.hash_of_keys();
+        }
         let answers = self.execute_all(&batch.commands, false)?;
-        if self.store.is_importing {
+        if self.store.import_mode.is_some() {
             self.count_failures(batch, &answers);
         }
         Some(match self.has_room_for_answers() || self.progress.is_previewed {

@@ -3,8 +3,12 @@
 //! While an import follows its source, the source may have renewed a key whose deadline has passed
 //! here. So keys and fields get a *grace*: they outlive their deadlines, and only the source's own
 //! deletions remove them. The grace begins on an empty data set, so no expired key comes back.
+//!
+//! Any other write then makes the data differ from the source. From format 4 on it is counted, or the
+//! leader keeps it out of the log.
 
 use super::execute::Execution;
+use crate::format::Format;
 use crate::fsm::data::item::{NEVER, NewItem};
 use crate::fsm::entries::import_step::step_of;
 use crate::mutants::{self, Mutant};
@@ -23,6 +27,11 @@ impl Execution<'_> {
         })
     }
 
+    /// A hash that changes with each key of the clients, but not with the hidden database.
+    pub(super) fn hash_of_keys(&self) -> u64 {
+        (0..HIDDEN).map(|db| self.store.totals_of(db).hash).fold(0, u64::wrapping_add)
+    }
+
     /// Adds the failures in a step to the import's count, because its reply may be lost. Another
     /// client's flush counts too, or an import could go on without the keys that it had copied.
     pub(super) fn count_failures(&mut self, batch: &Batch, answers: &[Answer]) {
@@ -35,6 +44,9 @@ impl Execution<'_> {
         }
         let count = match batch.commands.first().and_then(step_of) {
             Some(_) => answers.iter().filter(|answer| has_failed(answer)).count(),
+            None if self.format >= Format::V4 && follows(self.store.import().position) => {
+                usize::from(self.hash_of_keys() != self.progress.keys_hash_before)
+            }
             None => batch.commands.iter().filter(|it| matches!(it, Command::Clear { .. })).count(),
         };
         if count > 0 {

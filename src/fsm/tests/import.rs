@@ -2,7 +2,10 @@
 
 use super::calls::{call, node, shown};
 use super::*;
+use crate::format::{Format, Secret};
+use crate::fsm::entries::import_step::is_kept_out;
 use crate::request::{Call, Ttl, Value};
+use crate::types::hidden::import::Mode;
 use crate::types::tests::show;
 
 const NOW: u64 = 1_800_000_000_000;
@@ -68,4 +71,31 @@ fn a_step_comes_first_and_changes_the_grace_only_alone() {
     assert!(!is_allowed(vec![step("follow 1", ""), increment("n", 1)]));
     assert!(!is_allowed(vec![step("", "copy 1"), call("EVAL return 0")]));
     assert!(!is_allowed(vec![step("", &"x".repeat(257))]));
+}
+
+#[test]
+fn a_read_only_import_keeps_out_every_write_but_its_own() {
+    let is_out = |commands| is_kept_out(Some(Mode::FollowReadOnly), &Batch::all(commands));
+    let writes = [increment("n", 1), call("LPOP l"), Command::Clear { db: None }];
+    for write in writes {
+        assert!(is_out(vec![Command::Get(key("k")), write.clone()]), "{write:?}");
+        assert!(!is_out(vec![step("follow read-only 1", "follow read-only 2"), write.clone()]));
+        assert!(!is_kept_out(Some(Mode::Follow), &Batch::of(write)));
+    }
+    assert!(!is_out(vec![Command::Get(key("k")), call("LLEN l"), call("PUBLISH news text")]));
+}
+
+#[test]
+fn from_format_4_on_a_write_beside_a_followed_import_is_counted_if_it_changes_a_key() {
+    for (format, counted) in [(Format::V3, 0), (Format::V4, 2)] {
+        let mut node = Node::new();
+        node.fsm.apply_format(1, format, Some(Secret(7)));
+        node.run(NOW, step("", "follow 1"));
+        run_all(&mut node, vec![step("follow 1", "follow 2"), call("RPUSH jobs a b")]);
+        for write in [call("LPOP jobs"), call("LPOP idle"), increment("n", 1)] {
+            node.run(NOW, write);
+        }
+        let state = Value::List(vec![Value::Bytes("follow 2".into()), Value::Integer(counted)]);
+        assert_eq!(shown(node.ask(0, call("IMPORT STATE"))), show(&state), "{format:?}");
+    }
 }

@@ -13,14 +13,16 @@ use crate::group::time::log_clock::Now;
 use crate::mutants::{self, Mutant};
 use crate::raft::Role;
 use crate::request::EvictionPolicy;
+use crate::types::hidden::import::Mode;
 
 /// The largest number of victims that a write can choose for itself.
 const MAX_VICTIMS_PER_WRITE: usize = 32;
 
-/// Whether the policy allows eviction. It doesn't during an import, which could lose half of a
-/// collection.
+/// Whether the policy allows eviction. It doesn't while another program's data is imported, which
+/// has to arrive whole.
 pub fn is_allowed(core: &Core) -> bool {
-    core.config.memory.eviction != EvictionPolicy::NoEviction && !core.fsm.is_importing()
+    core.config.memory.eviction != EvictionPolicy::NoEviction
+        && core.fsm.import_mode().is_none_or(|mode| mode == Mode::Merge)
 }
 
 /// Whether eviction is allowed and will free memory, as far as is known.

@@ -4,7 +4,6 @@
 //! `--id` keeps its first address as its name when it moves. So a request that fits several members
 //! is refused. A member and the one that is to replace it count as one.
 
-use crate::group::Group;
 use crate::mutants::{self, Mutant};
 use crate::raft::{Member, Membership, NodeId};
 
@@ -47,11 +46,4 @@ pub fn member_called(
     find_member(membership, fits).map_err(|candidates| {
         format!("{text:?} fits several members: {candidates}; name one by its identity")
     })
-}
-
-impl Group {
-    /// Whether an operator who writes this text means this member.
-    pub(crate) fn is_member_called(&self, node: NodeId, text: &str) -> bool {
-        member_called(self.raft().membership(), text, None) == Ok(Some(node))
-    }
 }

@@ -5,7 +5,7 @@
 
 pub(super) mod joining;
 pub(super) mod lag;
-mod lookup;
+pub(super) mod lookup;
 pub(super) mod rebuild;
 pub(super) mod removal;
 pub(super) mod replacement;

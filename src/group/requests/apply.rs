@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::applying::Applying;
 use super::listener::{BetweenEntries, Listener};
 use super::pending::Ticket;
 use super::streams::Streams;
@@ -64,6 +65,7 @@ impl Applier {
                 prefetched = prefetch_committed(core);
             }
             prefetched -= 1;
+            let _applying = Applying::begin(core.applied.index.next());
             // The events of a resumed entry are the only ones that aren't taken yet.
             let first_event = if resumes { 0 } else { core.fsm.events().len() };
             // Each entry gets the whole limit, so that a short one is never split.
@@ -137,6 +139,10 @@ impl Applier {
         };
         let reply = core.fsm.apply_part(id.index.0, &proposal, max_bytes);
         core.out.applied_bytes += core.fsm.last_work_bytes();
+        debug_assert!(
+            core.config.planted_panic.as_ref().is_none_or(|key| core.fsm.find(key).is_none()),
+            "the key for which a test has planted a panic is written"
+        );
         if let Action::Run { batch, .. } | Action::Scripted { batch, .. } = &proposal.action
             && matches!(reply, None | Some(Reply::Answers(_)))
         {

@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 
+use super::applying::Applying;
 use super::pending::Ticket;
 use crate::fsm::{Fsm, Job};
 use crate::mutants::{self, Mutant};
-use crate::raft::Time;
+use crate::raft::{Index, Time};
 use crate::request::{Batch, ErrorKind, Reply};
 
 /// A turn serves reads until their calls have taken the rows of this many long ones.
@@ -28,7 +29,10 @@ pub struct Work {
 #[derive(Debug)]
 enum Owner {
     /// The entry that is applied in part, with a number that tells its job from earlier ones.
-    Entry(u64),
+    Entry {
+        number: u64,
+        index: Index,
+    },
     Query(Ticket),
     Script,
 }
@@ -55,6 +59,10 @@ impl Work {
 
     /// Does the work. This can take seconds.
     pub fn run(mut self) -> Self {
+        let _applying = match self.owner {
+            Owner::Entry { index, .. } => Some(Applying::begin(index)),
+            Owner::Query(_) | Owner::Script => None,
+        };
         self.job.run();
         self
     }
@@ -126,7 +134,8 @@ impl LongCalls {
     pub fn next_for_entry(&mut self, fsm: &mut Fsm) -> Option<Work> {
         let job = fsm.take_job()?;
         self.last_entry_job += 1;
-        Some(Work { owner: Owner::Entry(self.last_entry_job), job })
+        let index = Index(fsm.applied()).next();
+        Some(Work { owner: Owner::Entry { number: self.last_entry_job, index }, job })
     }
 
     /// Hands out the next query, if the worker is free.
@@ -145,10 +154,10 @@ impl LongCalls {
                 self.is_query_running = false;
                 return Some((ticket, job.into_reply()));
             }
-            Owner::Entry(number) if number == self.last_entry_job => fsm.finish_job(job),
-            Owner::Entry(_) if mutants::on(Mutant::StaleJobAccepted) => fsm.finish_job(job),
+            Owner::Entry { number, .. } if number == self.last_entry_job => fsm.finish_job(job),
+            Owner::Entry { .. } if mutants::on(Mutant::StaleJobAccepted) => fsm.finish_job(job),
             // A snapshot has replaced the state to which this job belonged.
-            Owner::Entry(_) | Owner::Script => {}
+            Owner::Entry { .. } | Owner::Script => {}
         }
         None
     }

@@ -4,6 +4,7 @@
 //! the state machine. It hands outcomes to the router, and knows no connection.
 
 pub(super) mod apply;
+pub(crate) mod applying;
 pub(super) mod await_durable;
 pub(super) mod committed;
 pub(crate) mod deadlines;

@@ -6,14 +6,17 @@
 use super::pending::PendingRequest;
 use super::scripts::{Scripts, Tried};
 use crate::acl::Calls;
+use crate::format::Format;
 use crate::fsm::Proposal;
 use crate::fsm::costs::forecast::{Basis, Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::costs::preview;
+use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out, is_read_only_step};
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::sessions::SESSION_BYTES;
 use crate::group::capacity::admission::{OUT_OF_MEMORY, Verdict, check_disks, judge, judge_memory};
 use crate::group::core::Core;
+use crate::group::members::upgrade::explain_format;
 use crate::group::time::log_clock::Now;
 use crate::request::shards::{Change, Order};
 use crate::request::{Batch, ErrorKind, Reply, Request};
@@ -45,6 +48,12 @@ pub fn prepare(
     scripts.follow_term(core);
     if scripts.is_running() {
         return continue_on_preview(core, scripts, now, pending);
+    }
+    if let Some(reason) = refusal_for_import(core, &pending.request) {
+        let denial = pending.claim.check(core.users(), &pending.request).err();
+        return Some(Prepared::Refused(
+            denial.map_or(Reply::Error(ErrorKind::Refused, reason), Reply::from),
+        ));
     }
     // The last cost spares a new estimate or trial in each turn of the wait.
     if let Some(cost) = pending.cost
@@ -94,6 +103,18 @@ pub fn prepare(
         return continue_on_preview(core, scripts, now, pending);
     }
     conclude(core, pending, verdict, cost)
+}
+
+/// The reason why a write is refused because of an import that keeps out the writes of clients.
+fn refusal_for_import(core: &Core, request: &Request) -> Option<String> {
+    let Request::Run { batch, session, .. } = request else { return None };
+    // A leader of an older version wouldn't keep them out.
+    if core.fsm.format() < Format::V4 {
+        return is_read_only_step(batch).then(|| explain_format(core, Format::V4));
+    }
+    // A retry only gets the reply to a write that has had its effect.
+    let is_retry = || session.is_some_and(|stamp| core.fsm.is_retry(stamp));
+    (is_kept_out(core.fsm.import_mode(), batch) && !is_retry()).then(|| READ_ONLY.to_owned())
 }
 
 /// Continues the batch that has the end of the log, and judges it when it has finished.

@@ -27,6 +27,7 @@ use crate::format::Format;
 use crate::fsm::costs::forecast::{Cost, Measuring, Reserve};
 use crate::fsm::costs::growth::growth_bytes;
 use crate::fsm::costs::preview::{Delay, Preview};
+use crate::fsm::entries::import_step::{READ_ONLY, is_kept_out};
 use crate::fsm::{Action, Job, Proposal, to_wall_ms};
 use crate::group::capacity::admission::check_log;
 use crate::group::core::Core;
@@ -366,6 +367,9 @@ fn check_commands(core: &Core, batch: &Batch, place: Option<Place>) -> Result<()
     }
     if batch.commands.iter().any(|it| matches!(it, Command::Clear { .. })) {
         return Err(Stop("ERR FLUSHDB and FLUSHALL can't run with a script, not applied".into()));
+    }
+    if is_kept_out(core.fsm.import_mode(), batch) {
+        return Err(Stop(READ_ONLY.to_owned()));
     }
     if batch.format() > core.fsm.format() {
         let advice = explain_format(core, batch.format());

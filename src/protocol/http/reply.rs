@@ -111,11 +111,12 @@ impl ReplyFormat {
             }
             (_, Reply::GuardFailed) => Response::error(409, "the key has another version"),
             (Self::Status, Reply::Status(status)) => {
-                let (format, security) = (node_context.node_info().format, node_context.security());
-                Response::json(
-                    200,
-                    &json::status(status, format, &security, &node_context.health()),
-                )
+                let (node, security) = (node_context.node_info(), node_context.security());
+                let mut body = json::status(status, node.format, &security, &node_context.health());
+                if node.history_since_ms > 0 {
+                    body["history_since_ms"] = node.history_since_ms.into();
+                }
+                Response::json(200, &body)
             }
             (Self::Metrics { is_open_metrics }, Reply::Status(status)) => {
                 Response::metrics(node_context.metrics(status, *is_open_metrics), *is_open_metrics)

@@ -1,11 +1,15 @@
 //! The subcommands of `cached`: the ways back after a disaster.
 //!
-//! Each one locks the data directory of a stopped node, and leaves a file there that the next start
-//! acts on. None changes the replicated state itself.
+//! `history` and `rewind` only read a data directory, so its node may run. Each of the others locks
+//! the directory of a stopped node, and leaves a file there that the next start acts on. None changes
+//! the replicated state itself.
 
+pub mod history;
 pub mod key_reset;
 pub mod password_reset;
+mod past;
 pub mod restore;
+pub mod rewind;
 
 use std::ffi::OsString;
 
@@ -36,7 +40,7 @@ impl CommandLine {
         let command = Command::augment_subcommands(Flags::command())
             .args_conflicts_with_subcommands(true)
             .disable_help_subcommand(true)
-            .subcommand_help_heading("Commands for a stopped node");
+            .subcommand_help_heading("Commands on a data directory");
         command_line::parse(command, args).map_err(|mut error| {
             use ErrorKind::{ArgumentConflict, InvalidSubcommand, UnknownArgument};
             let is_unknown = match error.kind() {
@@ -57,16 +61,21 @@ impl CommandLine {
 pub enum Command {
     Restore(restore::Restore),
     Recover(restore::Recover),
+    History(history::ListHistory),
+    Rewind(rewind::Rewind),
     ResetPassword(password_reset::ResetPassword),
     NewNodeKey(key_reset::NewNodeKey),
 }
 
 impl Command {
-    /// Runs the command. Returns what the operator has to do next, or what is wrong.
+    /// Runs the command. Returns what the operator has to do next, or what is wrong. The text is
+    /// empty if the command has used standard output itself.
     pub fn run(self) -> Result<String, String> {
         match self {
             Self::Restore(command) => command.run(),
             Self::Recover(command) => command.run(),
+            Self::History(command) => command.run(),
+            Self::Rewind(command) => command.run(),
             Self::ResetPassword(command) => command.run(),
             Self::NewNodeKey(command) => command.run(),
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 
 use super::addresses::parse_address;
+use super::history::HistoryFlags;
 use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::sentinel::DEFAULT_NAME;
@@ -72,6 +73,10 @@ pub struct ClientFlags {
     /// Its nodes have a --join list of their own, and serve no keys before `cachecli shards add`.
     #[arg(long, env = "CACHED_SHARD", value_name = "NAME", value_parser = one_word)]
     pub(super) shard: Option<String>,
+
+    // These are here because a new field in `Flags` would break programs that build it.
+    #[command(flatten)]
+    pub(super) history: HistoryFlags,
 }
 
 fn one_word(text: &str) -> Result<String, &'static str> {

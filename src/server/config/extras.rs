@@ -12,6 +12,7 @@ use clap::{Arg, CommandFactory};
 
 use super::Flags;
 use crate::command_line::variable;
+use crate::storage::history::retention::Limits;
 
 static BY_DATA_DIR: Mutex<BTreeMap<PathBuf, Extras>> = Mutex::new(BTreeMap::new());
 
@@ -28,6 +29,8 @@ pub struct Extras {
     pub listen_cluster: Option<String>,
     /// The value of `--shard`.
     pub shard: Option<String>,
+    /// The values of `--history` and `--history-bytes`, if there is a history.
+    pub history: Option<Limits>,
 }
 
 impl Extras {
@@ -39,7 +42,8 @@ impl Extras {
         let sentinel_name = Some(clients.sentinel_name.clone());
         let (listen_cluster, shard) = (clients.listen_cluster.clone(), clients.shard.clone());
         let missing_password = credentials.missing_password();
-        Self { files, missing_password, sentinel_name, listen_cluster, shard }
+        let history = clients.history.limits();
+        Self { files, missing_password, sentinel_name, listen_cluster, shard, history }
     }
 
     /// Takes the files from the variables, for a subcommand, which doesn't get the node's flags.

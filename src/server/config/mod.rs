@@ -9,6 +9,7 @@ mod clients;
 pub mod credentials;
 pub(super) mod extras;
 mod flags;
+mod history;
 mod peer_limits;
 pub mod variables;
 

@@ -41,7 +41,7 @@ pub fn discard(file: File) {
 /// Frees a file step by step; closing it frees the last step. If another reader has the file open,
 /// or if the system can't tell, this does nothing and returns false. The whole file is then freed
 /// at once, when it is closed everywhere.
-fn free(file: &File) -> bool {
+pub(super) fn free(file: &File) -> bool {
     let is_ours = os::is_open_here_only(file);
     let mut bytes = file.metadata().map_or(0, |file| file.len());
     while is_ours && bytes > STEP_BYTES {

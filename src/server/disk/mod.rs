@@ -6,6 +6,8 @@
 pub mod clock_file;
 pub mod discard;
 pub mod evidence_file;
+pub(super) mod folder;
+pub(super) mod history;
 pub mod journal;
 pub mod permissions;
 pub mod set_aside;

@@ -206,6 +206,9 @@ impl EventLoop {
         let (tls, file) = (config.tls.clone(), config.data_dir.join(clock_file::NAME));
         spawn_local(checks::run(Rc::clone(&router), Rc::clone(&peers), tls, file));
         spawn_local(client_lists::run(Rc::clone(&router), Rc::clone(&peers), Arc::clone(&shared)));
+        if let Some(history) = started.history {
+            spawn_local(history.report(Rc::clone(&router)));
+        }
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             config: config.clone(),

@@ -9,7 +9,7 @@
 
 use std::cell::RefCell;
 use std::fs::read_to_string;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -53,6 +53,43 @@ pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
 /// The lowest memory limit of the control groups of a process and of all groups above them, or
 /// `u64::MAX` if none has one. A container may see its own group at the `root`, whatever its path.
 fn cgroup_limit(root: &Path, groups: &str) -> u64 {
+    limited_cgroups(root, groups).iter().map(|group| group.limit_bytes).min().unwrap_or(u64::MAX)
+}
+
+/// The memory that the machine and the container have free now; `None` if the system doesn't tell.
+/// Cached files count as free.
+pub(crate) fn free_bytes() -> Option<u64> {
+    let of_machine = number_in(Path::new("/proc/meminfo"), "MemAvailable:").map(|kib| kib << 10);
+    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let groups = limited_cgroups(Path::new("/sys/fs/cgroup"), &groups);
+    groups.iter().map(LimitedCgroup::free_bytes).chain(of_machine).min()
+}
+
+/// The number that follows a word at the beginning of a line of a file.
+fn number_in(file: &Path, word: &str) -> Option<u64> {
+    let text = read_to_string(file).ok()?;
+    let mut lines = text.lines().map(str::split_whitespace);
+    lines
+        .find_map(|mut words| words.next().filter(|&it| it == word).and(words.next()?.parse().ok()))
+}
+
+/// A control group with a limit on memory.
+struct LimitedCgroup {
+    folder: PathBuf,
+    limit_bytes: u64,
+}
+
+impl LimitedCgroup {
+    fn free_bytes(&self) -> u64 {
+        let stat = |word| number_in(&self.folder.join("memory.stat"), word);
+        // The second name is that of version 1.
+        let used_bytes = stat("anon").or_else(|| stat("total_rss")).unwrap_or(0);
+        let shared_bytes = stat("total_shmem").or_else(|| stat("shmem")).unwrap_or(0);
+        self.limit_bytes.saturating_sub(used_bytes + shared_bytes)
+    }
+}
+
+fn limited_cgroups(root: &Path, groups: &str) -> Vec<LimitedCgroup> {
     let mut files = Vec::new();
     for line in groups.lines() {
         let [_, controllers, path] = line.splitn(3, ':').collect::<Vec<_>>()[..] else { continue };
@@ -68,8 +105,11 @@ fn cgroup_limit(root: &Path, groups: &str) -> u64 {
             files.extend(names.iter().map(|name| root.join(mount).join(group).join(name)));
         }
     }
-    let limit = |file| read_to_string(file).ok()?.trim().parse().ok();
-    files.into_iter().filter_map(limit).min().unwrap_or(u64::MAX)
+    let limited = |file: PathBuf| {
+        let limit_bytes = read_to_string(&file).ok()?.trim().parse().ok()?;
+        Some(LimitedCgroup { folder: file.parent()?.to_owned(), limit_bytes })
+    };
+    files.into_iter().filter_map(limited).collect()
 }
 
 /// Returns memory for as long as the node runs, less often if the last attempt had little effect.

@@ -7,6 +7,7 @@ pub mod listen;
 pub mod logging;
 pub mod memory;
 pub mod os;
+pub mod panics;
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};

@@ -216,6 +216,19 @@ pub fn machine_memory_bytes() -> u64 {
     2 << 30
 }
 
+/// The bytes that this user may still write to the file system of a path.
+#[cfg(target_os = "linux")]
+pub(crate) fn free_disk_bytes(path: &std::path::Path) -> Option<u64> {
+    let found = rustix::fs::statvfs(path).ok().filter(|found| found.f_blocks > 0)?;
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+/// Other systems don't tell.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn free_disk_bytes(_: &std::path::Path) -> Option<u64> {
+    None
+}
+
 /// Raises the limit on open files to the maximum that this process may have. Returns the limit, or
 /// `None` if there is none.
 #[cfg(target_os = "linux")]

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::client_lists;
 use super::net::Net;
 use super::orders::{self, facts};
 use super::task::{Principal, Task, TaskContext, poll};
@@ -187,7 +186,7 @@ impl Duties {
     fn fetch_clients(&mut self, net: &Rc<RefCell<Net>>) {
         let shards = std::mem::take(&mut net.borrow_mut().client_lists.offered_by);
         for shard in shards {
-            let fetch = async move |cx: &TaskContext| client_lists::fetch(cx, shard).await;
+            let fetch = async move |cx: &TaskContext| probes::fetch_client_lists(cx, shard).await;
             self.start(net, Duty::FetchClients(shard), fetch);
         }
     }

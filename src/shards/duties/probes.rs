@@ -1,10 +1,12 @@
 //! Asks a shard again and again whether it serves, and what it knows about this one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::format::Format;
 use crate::group::Group;
-use crate::raft::Time;
+use crate::raft::{NodeId, Time};
+use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
 use crate::request::shards::{Change, Order, Report, ShardId, Survey, Testimony};
 use crate::shards::errors::Outcome;
 use crate::shards::net::Net;
@@ -91,4 +93,16 @@ pub async fn examine(cx: &TaskContext, testimony: Testimony) {
             "another shard has proved that this one was replaced or put back: see its status"
         );
     }
+}
+
+/// Fetches the lists of connections that the last probe has named. After long lists, it delays the next time.
+pub async fn fetch_client_lists(cx: &TaskContext, shard: ShardId) {
+    let survey = cx.net().probes.get(&shard).and_then(|probes| probes.survey.clone());
+    let mut longest = 0;
+    for node in survey.unwrap_or_default().listing_nodes {
+        let Ok(list) = cx.order::<ClientList>(shard, Order::Clients(node)).await else { return };
+        longest = longest.max(list.clients.len());
+        cx.net().client_lists.fetched.push((NodeId(node), Arc::new(list)));
+    }
+    cx.sleep(PAUSE_PER_CLIENT * longest as u32).await;
 }

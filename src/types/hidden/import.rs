@@ -41,6 +41,7 @@ pub const POSITION_BYTES: usize = 256;
 pub struct State<'a> {
     pub position: &'a [u8],
     /// The number of commands in the import's transactions that have failed or stored nothing.
+    /// Writes of other clients can count too; `fsm/execution/import.rs` says when.
     pub failures: u64,
 }
 
@@ -69,7 +70,44 @@ pub fn is_step(command: &Declaration) -> bool {
 
 /// Whether this is the position of an import that follows its source.
 pub fn follows(position: &[u8]) -> bool {
-    position.starts_with(b"follow ")
+    Mode::of(position).is_some_and(Mode::follows)
+}
+
+/// The kind of an import, which the first words of its position name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// It makes one copy of another program's data, none of which may be evicted meanwhile.
+    Copy,
+    /// It adds the keys of a backup to a cluster that is in use, so eviction goes on.
+    Merge,
+    /// It follows its source, so no key expires or is evicted.
+    Follow,
+    /// It also keeps out the writes of clients. This needs format 4.
+    FollowReadOnly,
+}
+
+impl Mode {
+    /// The mode of a position; `None` if no import is under way.
+    pub fn of(position: &[u8]) -> Option<Self> {
+        let is_named = |mode: &Self| position.starts_with(mode.prefix().as_bytes());
+        let named = [Self::FollowReadOnly, Self::Follow, Self::Merge].into_iter().find(is_named);
+        named.or((!position.is_empty()).then_some(Self::Copy))
+    }
+
+    /// The beginning of its positions.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Self::Copy => "copy ",
+            Self::Merge => "merge ",
+            Self::Follow => "follow ",
+            Self::FollowReadOnly => "follow read-only ",
+        }
+    }
+
+    /// Whether the import goes on as a replica of its source.
+    pub fn follows(self) -> bool {
+        matches!(self, Self::Follow | Self::FollowReadOnly)
+    }
 }
 
 fn state(_: &Words, data: &Data) -> Outcome {

@@ -53,6 +53,8 @@ pub(crate) struct TimedField;
 pub struct Writer {
     dialect: Dialect,
     context: Context,
+    /// The only database whose keys are written, if not all are.
+    only_db: Option<u8>,
     /// The selected database; `None` before the first key.
     db: Option<u8>,
     pending: Vec<u8>,
@@ -70,7 +72,13 @@ impl Writer {
             Dialect::Valkey => b"VALKEY080",
         };
         let (context, counts) = Default::default();
-        Self { dialect, context, db: None, pending: magic.into(), checksum: 0, counts }
+        let (only_db, db, pending) = (None, None, magic.into());
+        Self { dialect, context, only_db, db, pending, checksum: 0, counts }
+    }
+
+    /// Leaves out the keys of all other databases, if one is given.
+    pub fn only(self, db: Option<u8>) -> Self {
+        Self { only_db: db, ..self }
     }
 
     /// Goes on with data of the log time `now_ms`, when the wall clock is `offset_ms` ahead.
@@ -87,6 +95,8 @@ impl Writer {
                 self.pending.extend(libraries::encode(data, text).expect(UNLIMITED));
                 self.counts.libraries += 1;
             }
+            return Ok(());
+        } else if self.only_db.is_some_and(|only| only != db) {
             return Ok(());
         } else if has_expired(object, data.now_ms) {
             self.counts.expired += 1;

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! A small collection becomes one RESTORE. A large one becomes many commands while it is read, so
-//! its size doesn't matter.
+//! its size doesn't matter. These build it under a temporary name, so that it can appear at once.
 
+mod digest;
 mod parts;
 
 use std::io::{self, Read};
@@ -17,10 +18,12 @@ use crc::{Digest, Table};
 use super::read::{Decoder, Part, Sink};
 use super::{CHECKSUM, DAMAGED, Outcome, REDIS_8_8, TOO_LARGE, VALKEY_9};
 use super::{build, code, ensure, memory_limit, open_intact, seal};
-use crate::types::base::key::{DATABASES, MAX_TIME_MS};
+use crate::slots::slot_of;
+use digest::Digester;
 use parts::Parts;
 
 pub use super::libraries::from_payload as libraries_in;
+pub use crate::types::base::key::MAX_TIME_MS;
 
 /// The limits of a collection that becomes a RESTORE: in the file, and in memory.
 const WHOLE_BYTES: u64 = 256 << 10;
@@ -49,21 +52,60 @@ pub(super) const END: u8 = 255;
 /// A piece of a source.
 #[derive(Debug)]
 pub enum Record<'a> {
-    /// The database of a key that the next command writes.
-    Key(u8),
-    /// The database and the name of a key that the next commands add to.
-    LargeKey(u8, &'a [u8]),
+    /// A key that the next command writes.
+    Key(&'a Key<'a>),
+    /// A key that the next commands build under this temporary name.
+    LargeKey(&'a Key<'a>, &'a str),
+    /// The end of those commands. If a loss comes instead, the value is incomplete.
+    LargeKeyEnd,
+    /// A key, and a hash of its value that doesn't depend on the encoding. It is `None` if all its
+    /// fields have expired.
+    Digest(&'a Key<'a>, Option<u64>),
     /// The words of a command, and the memory that it needs beyond them.
     Command(&'a [&'a [u8]], usize),
     /// The text of a library of functions.
     Library(&'a [u8]),
     /// A description of data that can't be imported.
     Lost(String),
+    /// A description of something that isn't imported, and is no data.
+    Notice(String),
+    /// The reason why the file has only a part of its server's data.
+    Partial(Partial),
     /// The database in which the replication stream after this file begins.
     StreamDatabase(u64),
 }
 
+/// What shows that a file has only a part of its server's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Partial {
+    /// It is the base of an append-only file, whose later writes are in other files.
+    AppendOnlyBase,
+    /// It is of one node of a Redis Cluster.
+    ClusterNode,
+    /// It is of a replica that has lost its master.
+    CutOffReplica,
+}
+
+/// What a converter makes of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Product {
+    /// Commands that leave an existing key as it is.
+    Additions,
+    /// Commands that replace an existing key.
+    Replacements,
+    /// A [`Record::Digest`], without the fields that expire by this Unix time.
+    Digests(u64),
+}
+
+/// The name under which a large key is built. It is in the same slot, as RENAME needs with shards.
+fn temporary_name(name: &[u8]) -> String {
+    let slot = slot_of(name);
+    let tag = (0_u32..).find(|tag| slot_of(tag.to_string().as_bytes()) == slot);
+    format!("cachecli-import:{{{}}}", tag.expect("each slot has a number"))
+}
+
 /// A key of the source.
+#[derive(Debug)]
 pub struct Key<'a> {
     /// Its database.
     pub db: u64,
@@ -74,17 +116,24 @@ pub struct Key<'a> {
 }
 
 impl Key<'_> {
+    /// Names the key for the user, with a remark on it.
+    pub fn describe(&self, remark: &str) -> String {
+        let name = self.name[..self.name.len().min(200)].escape_ascii();
+        format!("key \"{name}\" of database {}: {remark}", self.db)
+    }
+
     /// Says why the key is left out.
     pub fn lost(&self, reason: &str) -> Record<'static> {
-        let name = self.name[..self.name.len().min(200)].escape_ascii();
-        Record::Lost(format!("key \"{name}\" of database {}: {reason}", self.db))
+        Record::Lost(self.describe(reason))
     }
 }
 
 /// Turns a file or payloads into records.
 pub struct Converter<'a> {
-    /// Whether the command of a [`Record::Key`] replaces an existing key.
-    pub replaces: bool,
+    /// The kind of records that a key becomes.
+    pub product: Product,
+    /// Whether a key is wanted. The others give no record.
+    pub selects: &'a dyn Fn(&Key) -> bool,
     /// The receiver of the records. An error of it ends the conversion.
     pub take: &'a mut dyn FnMut(Record) -> Outcome<()>,
 }
@@ -177,7 +226,7 @@ impl Converter<'_> {
             _ => return Err("its version is newer than those of Redis 8.8 and Valkey 9".into()),
         };
         input.is_valkey = version == VALKEY_9;
-        let (mut db, mut deadline_ms) = (0, None);
+        let (mut db, mut deadline_ms, mut has_module_data) = (0, None, false);
         loop {
             match input.array::<1>()?[0] {
                 END => break,
@@ -189,25 +238,27 @@ impl Converter<'_> {
                 FREQUENCY => _ = input.array::<1>()?,
                 IDLE_TIME => skip_numbers(&mut input, 1)?,
                 TABLE_SIZES => skip_numbers(&mut input, 2)?,
-                SLOT_SIZES => skip_numbers(&mut input, 3)?,
+                SLOT_SIZES => {
+                    skip_numbers(&mut input, 3)?;
+                    (self.take)(Record::Partial(Partial::ClusterNode))?;
+                }
                 FACT => {
                     let (name, value) = (input.string()?, input.string()?);
-                    let number = str::from_utf8(&value).ok().and_then(|it| it.parse().ok());
-                    if let (b"repl-stream-db", Some(db)) = (&name[..], number) {
-                        (self.take)(Record::StreamDatabase(db))?;
-                    }
+                    record_of_fact(&name, &value).map_or(Ok(()), &mut self.take)?;
                 }
                 LIBRARY => (self.take)(Record::Library(&input.string()?))?,
                 MODULE_DATA => {
                     let module = skip_module(&mut input)?;
-                    (self.take)(Record::Lost(format!("the settings of the module type {module}")))?;
+                    (self.take)(Record::Notice(format!(
+                        "the settings of the module type {module}"
+                    )))?;
                 }
                 METADATA if input.is_valkey => {
                     input.string().and_then(|_| input.repeat(|it| skip_numbers(it, 2)))?;
                 }
                 METADATA => {
                     input.repeat(|it| it.array::<4>().and_then(|_| skip_module_value(it)))?;
-                    (self.take)(Record::Lost("the data that a module keeps beside a key".into()))?;
+                    has_module_data = true;
                 }
                 code => {
                     input.sink = Skip::default();
@@ -216,6 +267,9 @@ impl Converter<'_> {
                     // A name that was too long to read is too long to store.
                     let long = input.sink.0.then(|| vec![b'?'; KEY_BYTES + 1]);
                     let key = Key { name: long.as_ref().unwrap_or(name), ..key };
+                    if std::mem::take(&mut has_module_data) && (self.selects)(&key) {
+                        (self.take)(key.lost("the data that a module keeps beside it"))?;
+                    }
                     self.value(&key, code, &mut input.source, input.is_valkey)?;
                 }
             }
@@ -236,12 +290,11 @@ impl Converter<'_> {
         is_valkey: bool,
     ) -> Outcome<()> {
         let mut input = Decoder { source, sink: Skip::default(), is_valkey };
+        let is_selected = (self.selects)(key);
         let reason = match code {
             MODULE => format!("it has the module type {}", skip_module(&mut input)?),
             ARRAY => skip_array(&mut input).map(|()| "it is an array".to_owned())?,
-            _ if key.db >= DATABASES.into() => {
-                input.value(code).map(|()| "the databases are 0 to 15".to_owned())?
-            }
+            _ if !is_selected => return input.value(code),
             _ if key.name.len() > KEY_BYTES => {
                 input.value(code).map(|()| "its name has more than 64 KiB".to_owned())?
             }
@@ -250,7 +303,7 @@ impl Converter<'_> {
                 result => return result,
             },
         };
-        (self.take)(key.lost(&reason))
+        if is_selected { (self.take)(key.lost(&reason)) } else { Ok(()) }
     }
 
     /// Hands out the commands for a key. After [`TOO_LARGE`], the source is at the next record.
@@ -262,11 +315,20 @@ impl Converter<'_> {
     ) -> Outcome<()> {
         let deadline = key.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string());
         let (deadline, is_valkey) = (deadline.as_ref().map(String::as_bytes), input.is_valkey);
+        let replaces = match self.product {
+            Product::Digests(now_ms) => {
+                let sink = Digester::new(now_ms);
+                let mut input = Decoder { source: &mut input.source, sink, is_valkey };
+                input.value(code)?;
+                return (self.take)(Record::Digest(key, input.sink.finish()?));
+            }
+            product => product == Product::Replacements,
+        };
         if code == code::STRING {
             let value = Some(input.string()?).filter(|_| !input.sink.0).ok_or(TOO_LARGE)?;
             let mut words: Vec<&[u8]> = vec![b"SET", key.name, &value];
             words.extend(deadline.into_iter().flat_map(|ms| [b"PXAT", ms]));
-            words.extend((!self.replaces).then_some(&b"NX"[..]));
+            words.extend((!replaces).then_some(&b"NX"[..]));
             return self.whole(key, &words, 0);
         }
         let mut body = vec![code];
@@ -279,20 +341,34 @@ impl Converter<'_> {
             let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
             let mut words = vec![b"RESTORE", key.name, deadline.unwrap_or(b"0"), &payload];
             words.extend(deadline.map(|_| &b"ABSTTL"[..]));
-            words.extend(self.replaces.then_some(&b"REPLACE"[..]));
+            words.extend(replaces.then_some(&b"REPLACE"[..]));
             // Old releases of Redis could save a collection without elements.
             return if memory_bytes == 0 { Ok(()) } else { self.whole(key, &words, memory_bytes) };
         }
-        (self.take)(Record::LargeKey(key.db as u8, key.name))?;
-        let (source, sink) = (body[1..].chain(&mut input.source), Parts::new(key.name, self.take));
+        let temporary = temporary_name(key.name);
+        (self.take)(Record::LargeKey(key, &temporary))?;
+        let source = body[1..].chain(&mut input.source);
+        let sink = Parts::new(temporary.as_bytes(), self.take);
         let mut large = Decoder { source, sink, is_valkey };
         large.value(code)?;
-        large.sink.finish(deadline)
+        large.sink.finish()
     }
 
     fn whole(&mut self, key: &Key, words: &[&[u8]], memory_bytes: usize) -> Outcome<()> {
-        (self.take)(Record::Key(key.db as u8))?;
+        (self.take)(Record::Key(key))?;
         (self.take)(Record::Command(words, memory_bytes))
+    }
+}
+
+/// The record for a fact that a server has noted about its file, if that matters.
+fn record_of_fact(name: &[u8], value: &[u8]) -> Option<Record<'static>> {
+    match (name, value) {
+        (b"repl-stream-db", _) => {
+            str::from_utf8(value).ok()?.parse().ok().map(Record::StreamDatabase)
+        }
+        (b"aof-base" | b"aof-preamble", b"1") => Some(Record::Partial(Partial::AppendOnlyBase)),
+        (b"slot-info", _) => Some(Record::Partial(Partial::ClusterNode)),
+        _ => None,
     }
 }
 

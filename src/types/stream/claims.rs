@@ -28,6 +28,12 @@ fn claim_reply(data: &Data, entries: Vec<Entry>, only_ids: bool) -> Outcome {
     data.list(entries.iter().map(|entry| entry.reply(data)))
 }
 
+/// The format that the options of XCLAIM need.
+pub fn format_of_claim(words: &Words) -> Format {
+    let keeps = (6..words.len()).any(|i| &words.keyword(i)[..] == b"keepref");
+    if keeps { Format::V4 } else { Format::V3 }
+}
+
 pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
     let number =
         |i, name| words.integer(i).map_err(|_| format!("ERR Invalid {name} argument for XCLAIM"));
@@ -36,11 +42,14 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
     let ids: Vec<Id> = words.from(5).map_while(|word| Id::parse(word).ok()).collect();
     let (mut is_forced, mut only_ids, mut time_ms, mut deliveries) = (false, false, now_ms, -1);
     let (mut last, mut positions) = (Id::ZERO, 5 + ids.len()..words.len());
+    let mut keeps_deleted = false;
     while let Some(i) = positions.next() {
         let unknown = || Err(format!("ERR Unrecognized XCLAIM option '{}'", words.shown(i)).into());
         match &words.keyword(i)[..] {
             b"force" => is_forced = true,
             b"justid" => only_ids = true,
+            // Redis lacks this option. An import needs it to rebuild a large stream.
+            b"keepref" if data.format >= Format::V4 => keeps_deleted = true,
             _ if positions.next().is_none() => return unknown(),
             b"idle" => time_ms = now_ms.saturating_sub(number(i + 1, "IDLE option")?),
             b"time" => time_ms = number(i + 1, "TIME option")?,
@@ -52,10 +61,11 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
     group.last = group.last.max(last);
     let (mut delivery, mut claimed) = (Delivery::new(data, group, &words[3]), Vec::new());
     for id in ids {
-        let Some(entry) = Entry::find(stream, id) else {
+        let entry = Entry::find(stream, id);
+        if entry.is_none() && !keeps_deleted {
             delivery.gone.push(id);
             continue;
-        };
+        }
         let old = match delivery.given.get(&id).copied().or(Pending::find(stream, group.serial, id))
         {
             Some(old) if idle_ms(data, old.delivered_ms) >= min_idle_ms => old,
@@ -65,7 +75,7 @@ pub fn xclaim(words: &Words, data: &mut Data) -> Outcome {
         let new = delivery.give(data, old, (!only_ids).into())?;
         new.delivered_ms = if time_ms < 0 { now_ms } else { time_ms.min(now_ms) };
         new.deliveries = if deliveries < 0 { new.deliveries } else { deliveries };
-        claimed.push(entry);
+        claimed.extend(entry);
     }
     let reply = claim_reply(data, claimed, only_ids)?;
     delivery.save(data, &words[1]);

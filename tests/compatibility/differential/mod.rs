@@ -69,7 +69,7 @@ impl Redis {
             skip(&format!("{name}-server {version}x is not installed; run .ci/install"));
             return None;
         };
-        Self::run(&program, &[&["--locale-collate", "C"], flags].concat())
+        Self::run(&program, &[flags, &["--locale-collate", "C"]].concat())
     }
 
     fn run(program: &str, flags: &[&str]) -> Option<Self> {
@@ -82,8 +82,9 @@ impl Redis {
         let directory = tempfile::tempdir().unwrap();
         let process = Command::new(program)
             .current_dir(&directory)
-            .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
+            // The name of a configuration file has to come first.
             .args(flags)
+            .args(["--port", &port.to_string(), "--bind", &host, "--save", ""])
             .stdout(Stdio::null())
             .spawn()
             .inspect_err(|error| skip(&format!("{program} cannot be run: {error}")))

@@ -3,5 +3,6 @@
 mod damage;
 pub mod disasters;
 mod full_disk;
+mod history;
 mod snapshots;
 mod wrong_disks;

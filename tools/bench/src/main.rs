@@ -23,11 +23,13 @@
 mod applications;
 mod chart;
 mod collections;
+mod delay;
 mod durability;
 mod facts;
 mod failover;
 mod growth;
 mod growth_chart;
+mod history;
 mod import;
 mod large_delete;
 #[expect(dead_code, reason = "cachecli uses the rest")]
@@ -175,6 +177,7 @@ fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     rows.extend(collections::measure(settings)?);
     rows.extend(applications::measure(settings)?);
     rows.extend(import::measure(settings)?);
+    rows.extend(history::measure(settings)?);
     rows.extend(large_delete::measure(settings)?);
     rows.extend(shards::measure(settings)?);
     if settings.wants_long("stability") {

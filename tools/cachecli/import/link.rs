@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, BytesMut};
 use raftcache::client::Trust;
@@ -11,6 +11,9 @@ use raftcache::tls::Session;
 /// The limits of a reply: of a line, and of the levels of its lists.
 const LINE_BYTES: u64 = 64 << 10;
 const MAX_DEPTH: usize = 16;
+
+/// A write that waits for this long takes the replies that have arrived, and then goes on.
+const WRITE_WAIT: Duration = Duration::from_millis(10);
 
 /// A reply, or a command of a replication stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +32,10 @@ impl Reply {
 
     pub fn text(&self) -> &str {
         str::from_utf8(self.bytes()).unwrap_or_default()
+    }
+
+    pub fn number(&self) -> Option<i64> {
+        self.text().parse().ok()
     }
 
     pub fn elements(&self) -> &[Self] {
@@ -92,6 +99,8 @@ pub struct Link {
     tls: Option<Session>,
     timeout: Duration,
     received: Vec<u8>,
+    /// The bytes that were taken from the socket, and not yet decrypted.
+    unread: Vec<u8>,
     input: BytesMut,
     /// The number of bytes that were read.
     pub offset: u64,
@@ -107,22 +116,78 @@ impl Link {
         let (socket, tls) = (socket?, trust.map(|trust| trust.begin(address)).transpose()?);
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(WRITE_WAIT))?;
         Ok(Self {
             socket,
             tls,
             timeout,
             received: vec![0; 64 << 10],
+            unread: Vec::new(),
             input: BytesMut::new(),
             offset: 0,
         })
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(session) = &mut self.tls else { return self.socket.write_all(bytes) };
+        let Some(session) = &mut self.tls else { return self.write_raw(bytes) };
         let mut encrypted = Vec::new();
         session.encrypt(bytes, &mut encrypted)?;
-        self.socket.write_all(&encrypted)
+        self.write_raw(&encrypted)
+    }
+
+    /// A server stops reading a pipeline whose replies aren't taken, so this takes them meanwhile.
+    fn write_raw(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        let mut advanced_at = Instant::now();
+        while !bytes.is_empty() {
+            match self.socket.write(bytes) {
+                Ok(count) => {
+                    bytes = &bytes[count..];
+                    advanced_at = Instant::now();
+                }
+                Err(error) if !is_wait(&error) => return Err(error),
+                Err(_) if advanced_at.elapsed() > self.timeout => {
+                    return Err(ErrorKind::TimedOut.into());
+                }
+                Err(_) => while self.take_arrived()? {},
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes bytes from the socket, and waits for some if there are none.
+    fn take_from_socket(&mut self) -> io::Result<()> {
+        loop {
+            match self.socket.read(&mut self.received) {
+                Ok(0) => return Err(io::Error::other("it closed the connection")),
+                Ok(count) => {
+                    self.unread.extend_from_slice(&self.received[..count]);
+                    return Ok(());
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if is_wait(&error) => return Err(ErrorKind::TimedOut.into()),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Takes bytes from the socket without waiting. Returns whether there were any.
+    fn take_arrived(&mut self) -> io::Result<bool> {
+        self.socket.set_nonblocking(true)?;
+        let taken = self.take_from_socket();
+        self.socket.set_nonblocking(false)?;
+        has_come(taken)
+    }
+
+    /// Turns the bytes from the socket into input.
+    fn decrypt(&mut self) -> io::Result<()> {
+        let unread = std::mem::take(&mut self.unread);
+        let Some(session) = &mut self.tls else {
+            self.input.extend_from_slice(&unread);
+            return Ok(());
+        };
+        session.decrypt(&unread, &mut self.input)?;
+        // The handshake may need an answer.
+        self.write(&[])
     }
 
     pub fn send(&mut self, words: &[&[u8]]) -> io::Result<()> {
@@ -141,36 +206,42 @@ impl Link {
 
     /// Whether input has arrived, or arrives within this time.
     pub fn has_input(&mut self, wait: Duration) -> io::Result<bool> {
-        if self.input.is_empty() && !wait.is_zero() {
-            self.socket.set_read_timeout(Some(wait))?;
-            let filled = self.fill_buf().map(drop);
-            self.socket.set_read_timeout(Some(self.timeout))?;
-            filled.or_else(|it| if it.kind() == ErrorKind::TimedOut { Ok(()) } else { Err(it) })?;
+        if !self.input.is_empty() {
+            return Ok(true);
         }
-        Ok(!self.input.is_empty())
+        if wait.is_zero() {
+            if !self.unread.is_empty() || self.take_arrived()? {
+                self.decrypt()?;
+            }
+            return Ok(!self.input.is_empty());
+        }
+        self.socket.set_read_timeout(Some(wait))?;
+        let filled = self.fill_buf().map(drop);
+        self.socket.set_read_timeout(Some(self.timeout))?;
+        has_come(filled)
+    }
+}
+
+/// Whether an operation on a socket has only run out of time, or was interrupted.
+fn is_wait(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
+}
+
+/// Turns the timeout of a read into false.
+fn has_come(read: io::Result<()>) -> io::Result<bool> {
+    match read {
+        Err(error) if error.kind() == ErrorKind::TimedOut => Ok(false),
+        other => other.map(|()| true),
     }
 }
 
 impl BufRead for Link {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.input.is_empty() {
-            let received = match self.socket.read(&mut self.received) {
-                Ok(0) => return Err(io::Error::other("it closed the connection")),
-                Ok(count) => &self.received[..count],
-                Err(error) => match error.kind() {
-                    ErrorKind::Interrupted => continue,
-                    ErrorKind::WouldBlock => return Err(ErrorKind::TimedOut.into()),
-                    _ => return Err(error),
-                },
-            };
-            match &mut self.tls {
-                None => self.input.extend_from_slice(received),
-                Some(session) => {
-                    session.decrypt(received, &mut self.input)?;
-                    // The handshake may need an answer.
-                    self.write(&[])?;
-                }
+            if self.unread.is_empty() {
+                self.take_from_socket()?;
             }
+            self.decrypt()?;
         }
         Ok(&self.input)
     }

@@ -1,171 +1,256 @@
-//! The sources of an import: an RDB file, or a running server.
+//! The source of an import, whatever its kind: opening and examining it, and reading it once.
 
-use std::io::{self, BufRead, BufReader, Read};
-use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 
-use flate2::bufread::MultiGzDecoder;
 use indicatif::ProgressBar;
-use percent_encoding::percent_decode_str;
-use raftcache::client::Trust;
-use raftcache::command_line;
-use raftcache::request::call::rdb::{Converter, Key, Record, libraries_in};
+use raftcache::client::Error;
+use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
 
-use super::link::{Link, Reply, line};
-use super::{PATIENCE, SOURCE_PASSWORD};
+use super::examine::{Examined, Topology, check_endings, explain};
+use super::files::{self, Checked, Opened};
+use super::selection::Selection;
+use super::server::Server;
+use super::{Import, copy};
 use crate::commands::Failure;
 
-/// Reads a whole file, which may be compressed with gzip.
-pub fn read_file(file: impl Read, converter: &mut Converter) -> io::Result<()> {
-    let mut file = BufReader::with_capacity(64 << 10, file);
-    let mut file: Box<dyn BufRead> = match file.fill_buf()? {
-        [0x1f, ..] => Box::new(BufReader::new(MultiGzDecoder::new(file))),
-        _ => Box::new(file),
-    };
-    converter.file(&mut file).map_err(io::Error::other)?;
-    // `redis-cli --rdb -` leaves the 40 bytes that mark the end of a transfer.
-    match io::copy(&mut file, &mut io::sink())? {
-        0 | 40 => Ok(()),
-        rest => Err(io::Error::other(format!("{rest} bytes follow its end, as in an AOF file"))),
-    }
+/// The receiver of the records.
+pub type Take<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
+
+/// Why a source wasn't read to its end.
+pub enum Stop {
+    /// It is damaged, or its connection has broken.
+    Unreadable(io::Error),
+    /// The receiver has failed, or the data isn't accepted.
+    Failed(Failure),
 }
 
-/// A Redis or Valkey.
-pub struct Server {
-    pub address: String,
-    trust: Option<Trust>,
-    /// The arguments of AUTH, if there are any.
-    login: Vec<Vec<u8>>,
+pub enum Kind {
+    /// One server, or the masters of a Redis Cluster with the node that has named them.
+    Servers(Vec<Examined>, Option<(Server, Topology)>),
+    /// One file, or the backups of several shards.
+    Files(Vec<Checked>),
+    /// A file that can be read only once, until it is.
+    Pipe(Option<Opened>),
 }
 
-impl Server {
-    /// Reads `redis://[[USER]:PASSWORD@]HOST[:PORT]`. Returns `None` for the name of a file.
-    pub fn parse(url: &str, authority: Option<&Path>) -> Result<Option<Self>, Failure> {
-        let wrong = || Failure::Usage("write the source as redis://USER:PASSWORD@HOST:PORT".into());
-        let (trust, rest) = match url.split_once("://") {
-            None => return Ok(None),
-            Some(("redis" | "valkey", rest)) if authority.is_none() => (None, rest),
-            Some(("redis" | "rediss" | "valkey" | "valkeys", rest)) => {
-                (Some(authority.map_or_else(Trust::system, Trust::authority)?), rest)
+pub struct Source<'a> {
+    plan: &'a Import,
+    /// Its name in errors, without a password.
+    pub name: String,
+    pub kind: Kind,
+    pub selection: Selection,
+    progress: ProgressBar,
+    /// Whether it needs no further word that it is only a part of its server's data.
+    is_part_accepted: Cell<bool>,
+}
+
+impl<'a> Source<'a> {
+    /// Opens a source, and refuses one that is known to be stale or only a part.
+    pub fn open(
+        path: &Path,
+        plan: &'a Import,
+        selection: Selection,
+        progress: &ProgressBar,
+    ) -> Result<Self, Failure> {
+        let mut source = Self {
+            plan,
+            name: path.display().to_string(),
+            kind: Kind::Pipe(None),
+            selection,
+            progress: progress.clone(),
+            is_part_accepted: Cell::new(false),
+        };
+        match Server::parse(&path.to_string_lossy(), plan)? {
+            Some(server) => source.open_server(server)?,
+            None if plan.follow => {
+                return Err(Failure::Usage("--follow needs redis://…".to_owned()));
             }
-            Some(_) => return Err(wrong()),
-        };
-        let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let host = host.trim_end_matches("/0").trim_end_matches('/');
-        let address = match host.rsplit_once(':').filter(|_| !host.ends_with(']')) {
-            _ if host.is_empty() || host.contains(['/', '?']) => return Err(wrong()),
-            Some((_, port)) => port.parse::<u16>().map(|_| host.to_owned()).map_err(|_| wrong())?,
-            None => format!("{host}:6379"),
-        };
-        let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
-        let variable = command_line::variable(SOURCE_PASSWORD);
-        let login = match (login.split_once(':'), variable) {
-            (Some((user, password)), _) => [decode(user), decode(password)],
-            (None, Some(password)) => [decode(login), password.into_encoded_bytes()],
-            (None, None) => [Vec::new(), decode(login)],
-        };
-        let login = login.into_iter().skip_while(Vec::is_empty).collect();
-        Ok(Some(Self { address, trust, login }))
-    }
-
-    pub fn connect(&self) -> io::Result<Link> {
-        let mut link = Link::open(&self.address, self.trust.as_ref(), PATIENCE)?;
-        if !self.login.is_empty() {
-            let login = self.login.iter().map(Vec::as_slice);
-            link.ask(&[&b"AUTH"[..]].into_iter().chain(login).collect::<Vec<_>>())?.ok()?;
+            None => source.open_files(path)?,
         }
-        Ok(link)
+        Ok(source)
     }
 
-    /// Connects as a replica. A server that doesn't know one of these settings does without it.
-    pub fn connect_as_replica(&self) -> io::Result<Link> {
-        let mut link = self.connect()?;
-        link.ask(&[b"REPLCONF", b"capa", b"eof", b"capa", b"psync2"])?;
-        // Valkey sends the TTLs of fields only to a replica that is new enough.
-        link.ask(&[b"REPLCONF", b"version", b"9.0.0"])?;
-        Ok(link)
+    /// Whether the data comes from backups of raftcache.
+    pub fn is_backup(&self) -> bool {
+        match &self.kind {
+            Kind::Servers(..) => false,
+            Kind::Files(files) => files.iter().all(|file| file.is_backup),
+            Kind::Pipe(pipe) => pipe.as_ref().is_some_and(|pipe| pipe.is_backup),
+        }
     }
 
-    /// Reads all data: as of one moment, or key by key if the server refuses replicas.
-    pub fn copy(&self, converter: &mut Converter, progress: &ProgressBar) -> io::Result<()> {
-        let mut link = self.connect_as_replica()?;
-        link.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
-        link.send(&[b"SYNC"])?;
-        let header = line(&mut link)?;
-        let Some(refusal) = header.strip_prefix(b"-") else {
-            return read_copy(&mut link, &header, converter, progress);
+    fn open_server(&mut self, mut server: Server) -> Result<(), Failure> {
+        // Most URLs end in `/0`, which alone doesn't ask for only that database.
+        let named_db = server.db.filter(|&db| db != 0 || self.selection.target_db.is_some());
+        self.selection.source_db = self.selection.source_db.or(named_db);
+        let passed = server.pass_sentinel(self.plan.source_master.as_deref());
+        passed.map_err(|error| unreachable(&server.address, &error))?;
+        self.name.clone_from(&server.address);
+        let examine = |server: Server| {
+            let address = server.address.clone();
+            Examined::new(server).map_err(|error| unreachable(&address, &error))
         };
-        let mut link = self.connect()?;
-        link.ask(&[b"SCAN", b"0"])?.ok()?;
-        let refusal = String::from_utf8_lossy(refusal);
-        eprintln!("cachecli: the source refuses a replica ({refusal}), so it is read key by key");
-        scan(&mut link, converter, progress)
-    }
-}
-
-/// Reads the RDB file that a server sends after the header `$LENGTH` or `$EOF:MARK`.
-pub fn read_copy(
-    link: &mut Link,
-    header: &[u8],
-    converter: &mut Converter,
-    progress: &ProgressBar,
-) -> io::Result<()> {
-    let length = str::from_utf8(header).ok().and_then(|it| it.strip_prefix('$')?.parse().ok());
-    let (mark, start) = (header.strip_prefix(b"$EOF:"), link.offset);
-    if length.is_none() && mark.is_none() {
-        return Err(io::Error::other(format!("it answers {}", header.escape_ascii())));
-    }
-    length.inspect(|&bytes| progress.set_length(bytes));
-    converter.file(progress.wrap_read(&mut *link)).map_err(io::Error::other)?;
-    let mut end = Vec::new();
-    link.take(mark.map_or(0, <[u8]>::len) as u64).read_to_end(&mut end)?;
-    let is_whole = mark == Some(&end[..]) || length == Some(link.offset - start);
-    if is_whole { Ok(()) } else { Err(io::Error::other("its copy doesn't end where it should")) }
-}
-
-/// Copies the functions and all databases with SCAN and DUMP.
-fn scan(link: &mut Link, converter: &mut Converter, progress: &ProgressBar) -> io::Result<()> {
-    let stopped = |error: raftcache::request::syntax::CommandError| io::Error::other(error.0);
-    match link.ask(&[b"FUNCTION", b"DUMP"])? {
-        // Functions came with Redis 7.
-        Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
-        Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
-        payload => libraries_in(payload.bytes()).and_then(|mut texts| {
-            texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
-        }),
-    }
-    .map_err(stopped)?;
-    for db in 0..=u16::MAX.into() {
-        let mut cursor = b"0".to_vec();
-        loop {
-            let page = link.ask(&[b"SCAN", &cursor, b"COUNT", b"1000"])?.ok()?;
-            let [next, names] = page.elements() else {
-                return Err(io::Error::other("SCAN failed"));
-            };
-            for name in names.words() {
-                link.send(&[b"DUMP", name]).and_then(|()| link.send(&[b"PTTL", name]))?;
-                let (payload, ttl) = (link.receive()?, link.receive()?.ok()?);
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                let deadline = |ms: u64| ms.saturating_add(now.as_millis() as u64);
-                let key = Key { db, name, deadline_ms: ttl.text().parse().ok().map(deadline) };
-                progress.inc(payload.bytes().len() as u64);
-                match payload {
-                    Reply::Error(text) => (converter.take)(key.lost(&text)),
-                    Reply::Text(payload) if ttl.text() != "-2" => converter.payload(&key, &payload),
-                    // The key was deleted after the scan had listed it.
-                    _ => Ok(()),
+        let mut servers = vec![examine(server.clone())?];
+        let mut cluster = None;
+        if servers[0].is_in_cluster() {
+            match Topology::of(&server).ok().filter(|_| !self.plan.follow) {
+                None => self.doubt_part(Partial::ClusterNode)?,
+                Some(topology) => {
+                    topology.check(self.plan)?;
+                    let masters = topology.masters.keys().map(|address| server.at(address.clone()));
+                    servers = masters.map(examine).collect::<Result<_, _>>()?;
+                    eprintln!(
+                        "cachecli: this is a Redis Cluster, whose {} masters are read",
+                        servers.len()
+                    );
+                    self.is_part_accepted.set(true);
+                    cluster = Some((server, topology));
                 }
-                .map_err(stopped)?;
-            }
-            cursor = next.bytes().to_vec();
-            if cursor == b"0" {
-                break;
             }
         }
-        match link.ask(&[b"SELECT", (db + 1).to_string().as_bytes()])? {
-            Reply::Error(text) if text.starts_with("ERR") => break,
-            reply => reply.ok()?,
-        };
+        servers.iter().try_for_each(|server| server.check_role(self.plan))?;
+        let used_dbs = servers.iter().map(Examined::used_dbs).collect::<Option<Vec<_>>>();
+        let used_dbs = used_dbs.map(|all| BTreeSet::from_iter(all.into_iter().flatten()));
+        self.kind = Kind::Servers(servers, cluster);
+        self.selection.choose_source_db(used_dbs.as_ref())
     }
-    Ok(())
+
+    fn open_files(&mut self, path: &Path) -> Result<(), Failure> {
+        let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
+        let pipe = if path.as_os_str() == "-" {
+            self.name = "standard input".to_owned();
+            Opened::new(self.progress.wrap_read(io::stdin()))
+        } else if path.is_dir() {
+            return self.check_files(files::backups_in(path).map_err(unreadable)?);
+        } else {
+            let file = File::open(path).map_err(unreadable)?;
+            if path.is_file() {
+                return self.check_files(vec![path.to_owned()]);
+            }
+            Opened::new(self.progress.wrap_read(file))
+        };
+        self.kind = Kind::Pipe(Some(pipe.map_err(|error| damaged(&self.name, &error))?));
+        self.selection.choose_source_db(None)
+    }
+
+    /// Reads files once without writing anything.
+    fn check_files(&mut self, paths: Vec<PathBuf>) -> Result<(), Failure> {
+        self.progress.set_message("checking");
+        let check = |path: PathBuf| {
+            let name = path.display().to_string();
+            Checked::new(path, &self.progress).map_err(|error| damaged(&name, &error))
+        };
+        let mut files = paths.into_iter().map(check).collect::<Result<Vec<_>, _>>()?;
+        // A directory keeps the file of a shard that was removed before the last backup.
+        let mut standings = files.iter().filter_map(|file| file.ending.standing.as_ref());
+        if let Some(map) = standings.find(|own| own.is_first()).map(|first| first.map.clone()) {
+            let is_listed =
+                |name: &str| map.shards.iter().any(|it| it.name == name && !it.slots.is_empty());
+            files.retain(|file| {
+                file.ending
+                    .standing
+                    .as_ref()
+                    .is_none_or(|own| own.is_first() || is_listed(&own.name))
+            });
+        }
+        files.iter().filter_map(|file| file.partial).try_for_each(|it| self.doubt_part(it))?;
+        let used_dbs = files.iter().flat_map(|file| &file.used_dbs).copied().collect();
+        self.selection.choose_source_db(Some(&used_dbs))?;
+        check_endings(self.plan, &self.selection, files.iter().map(|file| &file.ending))?;
+        self.kind = Kind::Files(files);
+        Ok(())
+    }
+
+    fn doubt_part(&self, partial: Partial) -> Result<(), Failure> {
+        if self.is_part_accepted.replace(true) { Ok(()) } else { self.plan.doubt(explain(partial)) }
+    }
+
+    /// Hands all selected data to `take`.
+    pub fn read(&mut self, product: Product, take: Take) -> Result<(), Stop> {
+        if let Kind::Pipe(pipe) = &mut self.kind
+            && let Some(pipe) = pipe.take()
+        {
+            let ending = self.convert(product, |_| true, take, |converter| pipe.read(converter))?;
+            // Keys are written by now, and only this kind of error says so.
+            return check_endings(self.plan, &self.selection, [ending].iter())
+                .map_err(|failure| Stop::Unreadable(io::Error::other(failure.to_string())));
+        }
+        match &self.kind {
+            Kind::Pipe(_) => unreachable!("a source is read once"),
+            Kind::Files(files) => {
+                files.iter().try_for_each(|file| self.read_file(file, product, take))
+            }
+            Kind::Servers(servers, cluster) => {
+                for examined in servers {
+                    let used_dbs = examined.used_dbs();
+                    self.convert(
+                        product,
+                        |_| true,
+                        take,
+                        |converter| {
+                            copy::copy(
+                                &examined.server,
+                                used_dbs.as_ref(),
+                                converter,
+                                &self.progress,
+                            )
+                        },
+                    )?;
+                }
+                let Some((node, before)) = cluster else { return Ok(()) };
+                if Topology::of(node).map_err(Stop::Unreadable)? == *before {
+                    return Ok(());
+                }
+                let reason = "slots of the Redis Cluster have moved meanwhile, so keys may be \
+                              missing: import it again with --replace";
+                self.plan.doubt(reason).map_err(Stop::Failed)
+            }
+        }
+    }
+
+    fn read_file(&self, file: &Checked, product: Product, take: Take) -> Result<(), Stop> {
+        let share = file.ending.share();
+        let is_own = |key: &Key| share.has(key.db, key.name);
+        let read =
+            |converter: &mut Converter| files::open(&file.path, &self.progress)?.read(converter);
+        self.convert(product, is_own, take, read).map(drop)
+    }
+
+    /// Runs `read` with a converter that hands the selected data to `take`.
+    pub fn convert<T>(
+        &self,
+        product: Product,
+        is_own: impl Fn(&Key) -> bool,
+        take: Take,
+        read: impl FnOnce(&mut Converter) -> io::Result<T>,
+    ) -> Result<T, Stop> {
+        let mut failure = None;
+        let take = &mut |record: Record| {
+            let result = match record {
+                Record::Partial(partial) => self.doubt_part(partial),
+                Record::Library(_) if !self.selection.selects_libraries() => Ok(()),
+                _ => take(record),
+            };
+            result.map_err(|error| failure = Some(error)).map_err(|()| "stopped".into())
+        };
+        let selects = &|key: &Key| self.selection.selects(key) && is_own(key);
+        let result = read(&mut Converter { product, selects, take });
+        failure.map_or(result.map_err(Stop::Unreadable), |failure| Err(Stop::Failed(failure)))
+    }
+}
+
+fn damaged(name: &str, error: &io::Error) -> Failure {
+    Failure::Damaged(format!("cannot import {name}: {error}; nothing was written"))
+}
+
+fn unreachable(address: &str, error: &io::Error) -> Failure {
+    let mut reason = format!("{address}: {error}").replace("--tls-ca", "--source-ca");
+    if reason.contains("CertificateRequired") {
+        reason += ": it asks for a client certificate, so add --source-cert and --source-key";
+    }
+    Error::Unreachable(reason).into()
 }

@@ -2,20 +2,29 @@
 //!
 //! Commands travel in transactions that begin with `IMPORT STEP old new`, which the cluster runs
 //! only at the position `old`. So a transaction without a reply is simply sent again, to any node.
-//! One is under way while the next is filled.
+//! Several are under way at once. If one isn't run, the later ones aren't either.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::Instant;
 
 use raftcache::client::{Error, dialled};
 
 use super::link::{Link, Reply, encode};
+use super::position::Position;
 use super::{PATIENCE, PAUSE};
 use crate::args::Options;
 use crate::commands::Failure;
 
 /// A transaction is full at this size.
 const BATCH_BYTES: usize = 256 << 10;
+
+/// The limits on the transactions that are under way.
+const MAX_SENT_STEPS: usize = 128;
+const MAX_SENT_BYTES: usize = 4 * BATCH_BYTES;
+
+/// A key counts as expired if it has at most this much time left, because the clocks may differ.
+const CLOCK_MARGIN_MS: i64 = 2000;
 
 /// The beginnings of the errors that another attempt wouldn't change.
 const FINAL: [&str; 9] = [
@@ -40,6 +49,15 @@ struct Batch {
     /// The memory that they need beyond their words.
     memory_bytes: usize,
     work: usize,
+    /// The places of the commands that ask for a TTL, counted from 1.
+    probes: Vec<usize>,
+}
+
+/// A transaction whose reply is missing.
+struct Step {
+    batch: Batch,
+    /// The position after it.
+    position: String,
 }
 
 /// The work that one entry of the log may do, counted in strings of the largest size.
@@ -56,6 +74,11 @@ fn work_of(name: &[u8]) -> usize {
 }
 
 impl Batch {
+    /// The size by which batches are limited. A payload may expand in the node.
+    fn weight_bytes(&self) -> usize {
+        self.bytes.len() + self.memory_bytes / 4
+    }
+
     fn push(&mut self, words: &[&[u8]]) {
         encode(words, &mut self.bytes);
         self.count += 1;
@@ -69,25 +92,59 @@ impl Batch {
     }
 }
 
+/// The reply to IMPORT STATE.
+pub struct State {
+    pub position: String,
+    /// The commands of the import that have failed, and the writes of other clients that count.
+    pub failures: u64,
+}
+
 pub struct Target<'a> {
     options: &'a Options,
     /// The addresses of nodes. The first is in use.
     addresses: Vec<String>,
     link: Option<Link>,
     has_connected: bool,
-    /// The position after all steps that were sent.
+    /// The position after all steps that were sent, and after those that are known to be stored.
     pub position: String,
+    pub stored: String,
     filling: Batch,
-    /// The step whose reply is missing. A link that exists has sent it.
-    sent: Option<Batch>,
-    /// Whether a command has failed, or may have.
-    pub may_have_failed: bool,
+    /// The steps without a reply. A link that exists has sent them all.
+    sent: VecDeque<Step>,
+    /// Whether a reply has shown that a command has failed.
+    pub has_failed: bool,
+    /// Whether the reply to a stored step was lost, so that a command may have failed unseen.
+    pub has_lost_reply: bool,
+    /// Whether a probe has found a key or a field that hadn't expired, or may have.
+    pub has_probed_living: bool,
 }
 
 impl<'a> Target<'a> {
     pub fn new(options: &'a Options, addresses: Vec<String>) -> Self {
-        let (link, has_connected, position, filling, sent, may_have_failed) = Default::default();
-        Self { options, addresses, link, has_connected, position, filling, sent, may_have_failed }
+        Self {
+            options,
+            addresses,
+            link: None,
+            has_connected: false,
+            position: String::new(),
+            stored: String::new(),
+            filling: Batch::default(),
+            sent: VecDeque::new(),
+            has_failed: false,
+            has_lost_reply: false,
+            has_probed_living: false,
+        }
+    }
+
+    /// The address of the node that is in use.
+    pub fn address(&self) -> &str {
+        &self.addresses[0]
+    }
+
+    /// Adds PTTL or HPTTL to the next step. Its reply counts for [`Self::has_probed_living`].
+    pub fn push_probe(&mut self, db: u64, words: &[&[u8]]) {
+        self.filling.push_in(db, words);
+        self.filling.probes.push(self.filling.count);
     }
 
     /// Adds a command to the next step.
@@ -98,45 +155,96 @@ impl<'a> Target<'a> {
     }
 
     pub fn is_full(&self) -> bool {
-        let Batch { bytes, memory_bytes, work, .. } = &self.filling;
-        bytes.len() + memory_bytes / 4 >= BATCH_BYTES || *work >= ENTRY_WORK
+        self.filling.weight_bytes() >= BATCH_BYTES || self.filling.work >= ENTRY_WORK
     }
 
-    /// Sends the commands as one step to a new position, once the step before it has ended.
+    /// Sends the commands as one step to a new position, without waiting for its reply.
     pub fn step(&mut self, position: String) -> Result<(), Failure> {
-        self.settle()?;
-        let (mut batch, commands) = (Batch::default(), std::mem::take(&mut self.filling));
+        while self.sent.len() >= MAX_SENT_STEPS || self.sent_bytes() >= MAX_SENT_BYTES {
+            self.settle_oldest()?;
+        }
+        let commands = std::mem::take(&mut self.filling);
+        let (probes, memory_bytes) = (commands.probes, commands.memory_bytes);
+        let mut batch = Batch { probes, memory_bytes, ..Batch::default() };
         batch.push(&[b"MULTI"]);
         batch.push(&[b"IMPORT", b"STEP", self.position.as_bytes(), position.as_bytes()]);
         batch.bytes.extend(commands.bytes);
         batch.count += commands.count;
         batch.push(&[b"EXEC"]);
         self.link.take_if(|link| link.write(&batch.bytes).is_err());
-        (self.position, self.sent) = (position, Some(batch));
+        self.position.clone_from(&position);
+        self.sent.push_back(Step { batch, position });
         Ok(())
     }
 
-    /// Waits until the last step is stored, and names its commands that have failed.
+    fn sent_bytes(&self) -> usize {
+        self.sent.iter().map(|step| step.batch.weight_bytes()).sum()
+    }
+
+    /// Waits until all steps are stored, and names their commands that have failed.
     pub fn settle(&mut self) -> Result<(), Failure> {
-        let Some(batch) = self.sent.take() else { return Ok(()) };
-        let Reply::List(replies) = self.exchange(&batch, true)?.ok().map_err(refused)? else {
-            // An earlier attempt may have stored it.
-            self.may_have_failed = true;
-            return match self.state()?.0 {
-                position if position == self.position => Ok(()),
-                position
-                    if (position.is_empty() || position.ends_with(" mixed"))
-                        && self.position.split(' ').skip(2).eq(["0"]) =>
-                {
-                    Err(refused("--follow needs a cluster without keys"))
-                }
-                _ => Err(refused("another command has ended this import, or has taken it over")),
-            };
-        };
-        if replies.iter().any(|reply| matches!(reply, Reply::Error(_) | Reply::Nil)) {
-            self.name_failures(&batch, &replies);
+        while !self.sent.is_empty() {
+            self.settle_oldest()?;
         }
         Ok(())
+    }
+
+    fn settle_oldest(&mut self) -> Result<(), Failure> {
+        let Some(step) = self.sent.pop_front() else { return Ok(()) };
+        match self.link.as_mut().map(|link| receive(link, &step.batch)) {
+            Some(Ok(Reply::List(replies))) => {
+                self.confirm(step, &replies);
+                Ok(())
+            }
+            Some(Ok(Reply::Error(text))) if is_final(&text) => {
+                // A shard that has stored its part may still run those of the later steps.
+                for later in std::mem::take(&mut self.sent) {
+                    self.link.take_if(|link| receive(link, &later.batch).is_err());
+                }
+                Err(refused(text))
+            }
+            _ => {
+                self.link = None;
+                self.sent.push_front(step);
+                self.send_again()
+            }
+        }
+    }
+
+    /// Sends all steps without a reply again, one at a time.
+    fn send_again(&mut self) -> Result<(), Failure> {
+        let mut is_unsure = false;
+        for step in std::mem::take(&mut self.sent) {
+            if let Reply::List(replies) = self.exchange(&step.batch)?.ok().map_err(refused)? {
+                self.confirm(step, &replies);
+            } else {
+                // An earlier attempt may have stored it.
+                is_unsure = true;
+                self.has_probed_living |= !step.batch.probes.is_empty();
+            }
+        }
+        if !is_unsure {
+            return Ok(());
+        }
+        self.has_lost_reply = true;
+        self.stored = self.state()?.position;
+        let was_first = Position::parse(&self.position).is_some_and(|it| it.step == 0);
+        if self.stored == self.position {
+            Ok(())
+        } else if was_first && Position::parse(&self.stored).is_none() {
+            Err(refused("--follow needs a cluster without keys"))
+        } else {
+            Err(refused("another command has ended this import, or has taken it over"))
+        }
+    }
+
+    fn confirm(&mut self, Step { batch, position }: Step, replies: &[Reply]) {
+        if replies.iter().any(|reply| matches!(reply, Reply::Error(_) | Reply::Nil)) {
+            self.name_failures(&batch, replies);
+        }
+        let is_living = |&place: &usize| replies.get(place).is_none_or(|ttl| !has_expired(ttl));
+        self.has_probed_living |= batch.probes.iter().any(is_living);
+        self.stored = position;
     }
 
     fn name_failures(&mut self, batch: &Batch, replies: &[Reply]) {
@@ -156,23 +264,28 @@ impl<'a> Target<'a> {
                 Reply::Error(text) => &format!("{name} has failed: {text}"),
                 _ => continue,
             };
-            self.may_have_failed = true;
+            self.has_failed = true;
             super::name_loss(&format!("key \"{key}\" of database {db}: {reason}"));
         }
     }
 
-    /// Returns the stored position, and the number of commands that have failed so far.
-    pub fn state(&mut self) -> Result<(String, u64), Failure> {
+    /// Asks for the state of the import, after all steps that were sent.
+    pub fn state(&mut self) -> Result<State, Failure> {
         match self.ask(0, &[b"IMPORT", b"STATE"])?.ok().map_err(refused)?.elements() {
-            [position, count] => Ok((position.text().into(), count.text().parse().unwrap_or(0))),
+            [position, count] => Ok(State {
+                position: position.text().to_owned(),
+                failures: count.text().parse().unwrap_or(0),
+            }),
             _ => Err(refused("the reply to IMPORT STATE is invalid")),
         }
     }
 
     /// Drops the pending commands, and goes to the stored position. Returns its number of failures.
     pub fn restart(&mut self) -> Result<u64, Failure> {
-        let (position, failures) = self.state()?;
-        (self.position, self.filling) = (position, Batch::default());
+        let State { position, failures } = self.state()?;
+        self.stored.clone_from(&position);
+        self.position = position;
+        self.filling = Batch::default();
         Ok(failures)
     }
 
@@ -185,16 +298,16 @@ impl<'a> Target<'a> {
     pub fn ask(&mut self, db: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
         let mut batch = Batch::default();
         batch.push_in(db, words);
-        self.settle().and_then(|()| self.exchange(&batch, false))
+        self.settle().and_then(|()| self.exchange(&batch))
     }
 
-    /// Returns the first error of a batch, or else its last reply. It tries other nodes until one
-    /// gives a final answer.
-    fn exchange(&mut self, batch: &Batch, is_sent: bool) -> Result<Reply, Failure> {
+    /// Sends a batch, and returns what [`receive`] does. It tries other nodes until one gives a final
+    /// answer.
+    fn exchange(&mut self, batch: &Batch) -> Result<Reply, Failure> {
         let start = Instant::now();
         for attempts in 1.. {
-            let reason = match self.attempt(batch, is_sent && attempts == 1) {
-                Ok(Reply::Error(text)) if !FINAL.iter().any(|it| text.starts_with(it)) => text,
+            let reason = match self.attempt(batch) {
+                Ok(Reply::Error(text)) if !is_final(&text) => text,
                 Ok(reply) => return Ok(reply),
                 Err(error) => error.to_string(),
             };
@@ -211,9 +324,8 @@ impl<'a> Target<'a> {
         unreachable!("the patience ends first")
     }
 
-    fn attempt(&mut self, batch: &Batch, is_sent: bool) -> io::Result<Reply> {
+    fn attempt(&mut self, batch: &Batch) -> io::Result<Reply> {
         let Options { trust, login, .. } = self.options;
-        let is_sent = is_sent && self.link.is_some();
         let link = match &mut self.link {
             Some(link) => link,
             None => {
@@ -228,16 +340,32 @@ impl<'a> Target<'a> {
                 self.link.insert(link)
             }
         };
-        if !is_sent {
-            link.write(&batch.bytes)?;
-        }
-        let mut result = Reply::Nil;
-        for _ in 0..batch.count {
-            let reply = link.receive()?;
-            result = if let Reply::Error(_) = result { result } else { reply };
-        }
+        link.write(&batch.bytes)?;
+        let result = receive(link, batch)?;
         self.has_connected = true;
         Ok(result)
+    }
+}
+
+/// Reads the replies to a batch. Returns the first error, or else the last reply.
+fn receive(link: &mut Link, batch: &Batch) -> io::Result<Reply> {
+    let mut result = Reply::Nil;
+    for _ in 0..batch.count {
+        let reply = link.receive()?;
+        result = if let Reply::Error(_) = result { result } else { reply };
+    }
+    Ok(result)
+}
+
+fn is_final(error: &str) -> bool {
+    FINAL.iter().any(|word| error.starts_with(word))
+}
+
+/// Whether the reply to PTTL or HPTTL shows only what is absent or past its deadline.
+fn has_expired(reply: &Reply) -> bool {
+    match reply {
+        Reply::List(ttls) => ttls.iter().all(has_expired),
+        _ => matches!(reply.number(), Some(-2 | 0..=CLOCK_MARGIN_MS)),
     }
 }
 

@@ -6,7 +6,7 @@ use super::Store;
 use crate::mutants::{self, Mutant};
 use crate::request::Key;
 use crate::types::base::key::HIDDEN;
-use crate::types::hidden::import::{KEY, State, follows};
+use crate::types::hidden::import::{KEY, Mode, State, follows};
 
 /// The grace is a year. A part of the log's format.
 const GRACE_MS: u64 = 365 * 24 * 60 * 60 * 1000;
@@ -24,7 +24,7 @@ impl Store {
             return;
         }
         if name == KEY.as_bytes() {
-            self.is_importing = !self.import().position.is_empty();
+            self.import_mode = Mode::of(self.import().position);
             self.grace_ms = if follows(self.import().position) { GRACE_MS } else { 0 };
         }
     }

@@ -40,13 +40,13 @@ impl<'a> Parts<'a> {
         Self { key, take, name, words, bytes, has_lost, has_entries, group, consumer, pending }
     }
 
-    /// Sets the deadline, or deletes what was written of a value that turned out too large.
-    pub fn finish(mut self, deadline: Option<&[u8]>) -> Outcome<()> {
+    /// Ends the value, unless it has turned out too large.
+    pub fn finish(mut self) -> Outcome<()> {
         if self.has_lost {
-            return self.send(&[b"DEL", self.key]).and(Err(TOO_LARGE));
+            return Err(TOO_LARGE);
         }
         self.flush()?;
-        deadline.map_or(Ok(()), |ms| self.send(&[b"PEXPIREAT", self.key, ms]))
+        (self.take)(Record::LargeKeyEnd)
     }
 
     fn send(&mut self, words: &[&[u8]]) -> Outcome<()> {
@@ -73,7 +73,8 @@ impl<'a> Parts<'a> {
         let (id, time, count) = (&text(id), &digits(delivered_ms), &digits(deliveries));
         let claim: [&[u8]; _] = [b"XCLAIM", self.key, &self.group, &self.consumer, b"0", id];
         let options: [&[u8]; _] = [b"TIME", time, b"RETRYCOUNT", count, b"FORCE", b"JUSTID"];
-        (self.take)(Record::Command(&[claim, options].concat(), 0))
+        // An entry stays pending after its message is deleted.
+        (self.take)(Record::Command(&[&claim[..], &options, &[b"KEEPREF"]].concat(), 0))
     }
 }
 

@@ -1,18 +1,22 @@
 //! Imports the data of real servers and of their files, and compares the result with the source.
 
+mod choices;
+mod following;
+mod sources;
+
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use raftcache::request::call::rdb::Converter;
+use raftcache::request::call::rdb::{Converter, Product};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-use crate::differential::values::{draw, exact, pipeline};
+use crate::differential::values::{exact, pipeline};
 use crate::differential::{REDIS_8, Redis, Release, VALKEY_9, ask, follower};
 use crate::export::{LIBRARY, contents, fill, numbered, run};
 use crate::support::processes::{Cluster, eventually};
 use crate::support::resp_client::RespClient;
-use crate::templates;
 
 /// A running `cachecli import`, whose output goes to a file.
 struct Import(Child, tempfile::NamedTempFile);
@@ -27,11 +31,14 @@ impl Import {
     }
 
     fn follow(address: &str, source: &Redis) -> Self {
-        let import = Self::start(address, &[&url(source), "--follow"], Stdio::null());
-        eventually("the import has caught up", || {
-            if import.log().contains("can be switched") { Ok(()) } else { Err(import.log()) }
-        });
-        import
+        import(address, &[&url(source), "--follow"]).after("can be switched")
+    }
+
+    /// Waits until the import has printed a text.
+    #[track_caller]
+    fn after(self, text: &str) -> Self {
+        eventually(text, || if self.log().contains(text) { Ok(()) } else { Err(self.log()) });
+        self
     }
 
     fn log(&self) -> String {
@@ -68,13 +75,35 @@ fn import(address: &str, words: &[&str]) -> Import {
 
 fn server(release: Release, flags: &[&str]) -> Option<(Redis, RespClient)> {
     let server =
-        Redis::with_flags(release, &[&["--repl-diskless-sync-delay", "0"], flags].concat())?;
+        Redis::with_flags(release, &[flags, &["--repl-diskless-sync-delay", "0"]].concat())?;
     let client = RespClient::to(&server.address);
     Some((server, client))
 }
 
 fn url(server: &Redis) -> String {
     format!("redis://{}", server.address)
+}
+
+/// Makes a server the replica of another, and waits until it has the data.
+fn replicate(replica: &mut RespClient, master: &Redis) {
+    run(replica, &format!("REPLICAOF {}", master.address.replace(':', " ")));
+    wait_for(replica, "INFO replication", "master_link_status:up");
+}
+
+/// Repeats a command until its reply has a text.
+fn wait_for(client: &mut RespClient, line: &str, text: &str) {
+    eventually(text, || {
+        let reply = ask(client, line).text();
+        if reply.contains(text) { Ok(()) } else { Err(reply) }
+    });
+}
+
+/// Starts a node, and returns its address and a client too.
+fn node(flags: &[&str]) -> (Cluster, String, RespClient) {
+    let cluster = Cluster::one(flags);
+    let address = cluster.nodes[0].address.clone();
+    let client = RespClient::to(&address);
+    (cluster, address, client)
 }
 
 fn save(client: &mut RespClient) -> PathBuf {
@@ -85,8 +114,12 @@ fn save(client: &mut RespClient) -> PathBuf {
 
 /// Waits until a key that is about to expire no longer makes a difference.
 fn assert_same(ours: &str, theirs: &Redis) {
+    assert_same_by(contents, ours, theirs);
+}
+
+fn assert_same_by(read: impl Fn(&str) -> BTreeMap<String, String>, ours: &str, theirs: &Redis) {
     eventually("the data is the same", || {
-        let [mut ours, mut theirs] = [ours, &theirs.address].map(contents);
+        let [mut ours, mut theirs] = [ours, &theirs.address].map(&read);
         // The cached count in the string of a HyperLogLog differs.
         for all in [&mut ours, &mut theirs] {
             all.retain(|key, _| !key.contains("hll:"));
@@ -118,6 +151,7 @@ fn fill_large(client: &mut RespClient) {
         "XDEL stream 9000-1; XGROUP CREATE stream g 0; XGROUP CREATECONSUMER stream g idle",
     );
     run(client, "XREADGROUP GROUP g ann COUNT 5 STREAMS stream >; XCLAIM stream g bob 0 2-1");
+    run(client, "XDEL stream 3-1");
 }
 
 #[test]
@@ -210,7 +244,10 @@ fn a_damaged_file_writes_nothing_and_a_damaged_stream_says_what_it_wrote() {
         "XADD x 1 a b; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >; ARSET r 1 a",
     );
     let intact = fs::read(save(&mut client)).unwrap();
-    let read = |bytes: &[u8]| Converter { replaces: false, take: &mut |_| Ok(()) }.file(bytes);
+    let read = |bytes: &[u8]| {
+        Converter { product: Product::Additions, selects: &|_| true, take: &mut |_| Ok(()) }
+            .file(bytes)
+    };
     assert_eq!(read(&intact), Ok(()));
     let rng = &mut SmallRng::seed_from_u64(1);
     for at in (9..intact.len()).flat_map(|at| [at; 8]) {
@@ -225,139 +262,6 @@ fn a_damaged_file_writes_nothing_and_a_damaged_stream_says_what_it_wrote() {
     assert_eq!(ask(&mut RespClient::to(ours), "DBSIZE").integer(), Some(0));
     Import::start(ours, &["-"], File::open(&file).unwrap()).ends(1, &["6 keys"]);
     cluster.nodes[0].wait_warning("an import is unfinished");
-}
-
-#[test]
-fn following_doubles_and_loses_nothing_when_leaders_links_and_the_tool_die() {
-    let Some((theirs, mut client)) = server(REDIS_8, &["--repl-backlog-size", "64mb"]) else {
-        return;
-    };
-    let mut cluster = Cluster::of(3, &[]);
-    fill(&mut client);
-    run(&mut client, "SELECT 3");
-    // Redis doesn't replicate a consumer that XCLAIM gave nothing, so its own replica is the model.
-    let (replica, mut other) = server(REDIS_8, &[]).unwrap();
-    run(&mut other, &format!("REPLICAOF {}", theirs.address.replace(':', " ")));
-    eventually("the replica follows", || {
-        let info = ask(&mut other, "INFO replication").text();
-        if info.contains("master_link_status:up") { Ok(()) } else { Err(info) }
-    });
-    let mut import = Import::follow(&cluster.nodes[0].address, &theirs);
-    let rng = &mut SmallRng::seed_from_u64(1);
-    for round in 0..60 {
-        let mut commands: Vec<_> = (0..100).map(|_| draw(&templates::ALL, rng, 0.0)).collect();
-        commands.extend(["MULTI", "INCR left", "RPUSH log x", "INCR right", "EXEC"].map(exact));
-        pipeline(&mut client, &commands);
-        match round % 20 {
-            5 => {
-                let leader = cluster.wait_leader();
-                cluster.nodes[leader].kill9();
-                cluster.nodes[leader].start();
-                cluster.wait_serving(leader);
-            }
-            10 => run(&mut client, "CLIENT KILL TYPE replica"),
-            15 => {
-                drop(import);
-                import = Import::follow(&cluster.nodes[0].address, &theirs);
-            }
-            _ => {
-                let pair =
-                    cluster.user().ask(async |it| it.run_call(3, &["MGET", "left", "right"]).await);
-                assert!(
-                    pair.iter().all(|it| it.elements().next() == it.elements().last()),
-                    "{pair:?}"
-                );
-            }
-        }
-    }
-    client.ask(&["FUNCTION", "LOAD", "REPLACE", &LIBRARY.replace('7', "8")]);
-    run(&mut client, "EVAL redis.call('incr','left')redis.call('incr','right') 0");
-    import.signal("-INT");
-    import.ends(0, &["0 left out"]);
-    assert_same(&cluster.nodes[0].address, &replica);
-    let ours = &mut RespClient::to(&cluster.nodes[0].address);
-    run(ours, "SELECT 3");
-    assert_eq!(ask(ours, "MGET left right").text(), "*[$61 $61]");
-}
-
-#[test]
-fn followed_keys_neither_expire_nor_are_evicted_before_the_switch() {
-    let Some((theirs, mut client)) = server(VALKEY_9, &[]) else { return };
-    let cluster = Cluster::one(&["--max-memory-policy", "allkeys-lru"]);
-    let (address, ours) =
-        (&cluster.nodes[0].address, &mut RespClient::to(&cluster.nodes[0].address));
-    let import = Import::follow(address, &theirs);
-    cluster.nodes[0].wait_warning("no key expires");
-    // The tool stands still, so it sees each renewal long after the deadline before it.
-    import.signal("-STOP");
-    run(
-        &mut client,
-        "MULTI; SET renewed v PX 1000; HSETEX h PX 1000 FIELDS 1 f1 v; SET lapsed v PX 1; EXEC",
-    );
-    run(&mut client, "PEXPIRE renewed 900000; HPERSIST h FIELDS 1 f1");
-    run(ours, "SET own v PX 1200");
-    eventually("the deadlines have passed", || {
-        (ask(ours, "PTTL own").integer() == Some(0)).then_some(()).ok_or(String::new())
-    });
-    run(ours, "SET tick 1; DEL tick");
-    import.signal("-CONT");
-    eventually("the field has arrived", || {
-        (ask(ours, "HTTL h FIELDS 1 f1").text() == "*[:-1]").then_some(()).ok_or(String::new())
-    });
-    run(ours, "CONFIG SET maxmemory 1mb");
-    let large = "x".repeat(600_000);
-    run(ours, &format!("SET first {large}"));
-    assert!(ours.ask(&["SET", "second", &large]).text().starts_with("-OOM"));
-    run(ours, "DEL first");
-    import.signal("-INT");
-    import.ends(0, &[]);
-    assert_eq!(ask(ours, "EXISTS renewed h").integer(), Some(2));
-    assert_same(address, &theirs);
-}
-
-#[test]
-fn following_needs_an_empty_cluster_and_ends_at_a_failure_or_a_lost_backlog() {
-    let Some((theirs, mut client)) = server(REDIS_8, &["--repl-backlog-size", "16kb"]) else {
-        return;
-    };
-    let cluster = Cluster::one(&[]);
-    let (address, ours) =
-        (&cluster.nodes[0].address, &mut RespClient::to(&cluster.nodes[0].address));
-    let follow = || import(address, &[&url(&theirs), "--follow"]);
-    run(ours, "SET k v");
-    follow().ends(4, &["without keys"]);
-    run(ours, "DEL k");
-    let running = Import::follow(address, &theirs);
-    run(ours, "SET k v");
-    run(&mut client, "LPUSH k a");
-    running.ends(4, &["WRONGTYPE", "the data differs"]);
-    follow().ends(4, &["--finish"]);
-    import(address, &["--finish"]).ends(0, &[]);
-    run(ours, "FLUSHALL");
-
-    drop(Import::follow(address, &theirs));
-    run(&mut client, "CLIENT KILL TYPE replica");
-    (0..300).for_each(|_| run(&mut client, &format!("SET k {}", "x".repeat(10_000))));
-    follow().ends(4, &["repl-backlog-size"]);
-}
-
-#[test]
-fn following_takes_costly_and_rewritten_commands_and_notices_a_flush() {
-    let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
-    let cluster = Cluster::one(&[]);
-    let address = &cluster.nodes[0].address;
-    client.ask(&["FUNCTION", "LOAD", LIBRARY]);
-    let running = Import::follow(address, &theirs);
-    running.signal("-STOP");
-    run(&mut client, &["SET tmp value; RENAME tmp k"; 40].join(";"));
-    run(&mut client, "XADD s MAXLEN ~ 9 LIMIT 5 1 limit 1; MULTI; FUNCTION DELETE lib");
-    client.ask(&["FUNCTION", "LOAD", LIBRARY]);
-    run(&mut client, "EXEC; SET last 1");
-    running.signal("-CONT");
-    assert_same(address, &theirs);
-    drop(running);
-    run(&mut RespClient::to(address), "FLUSHALL");
-    import(address, &[&url(&theirs), "--follow"]).ends(4, &["--finish"]);
 }
 
 #[test]

@@ -1,0 +1,134 @@
+//! `cached history`: lists the writes that a data directory still has.
+
+use std::io::{self, BufWriter, Write};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::Parser;
+
+use super::past::{self, parse_time, show_time};
+use crate::protocol::calls::declaration_of;
+use crate::request::glob::Pattern;
+use crate::request::{Category, Key};
+use crate::storage::history::changes::{Change, changes_of, stored_name};
+use crate::storage::history::{Dated, explain};
+
+/// At most this many bytes of a key's name are shown.
+const SHOWN_BYTES: usize = 200;
+
+/// List the writes that a data directory still has.
+///
+/// It first says how far back the directory reaches. The node may run. Each line has the index and the time of an entry, a command, its database and
+/// its key. Values and passwords are never shown. `cached rewind` goes back to before such an entry.
+#[derive(Debug, Parser)]
+pub struct ListHistory {
+    /// The data directory of a node, or a copy of it.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    data_dir: PathBuf,
+
+    /// Lists only entries from this time on: 2026-12-29T14:05:00Z, or an age such as 10m.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<u64>,
+
+    /// Lists only entries before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<u64>,
+
+    /// Lists only this command, such as flushall or del. Can be given several times.
+    ///
+    /// The log stores some commands as others, so `unlink` finds each `del`. `script` finds all that
+    /// scripts have written, and `acl`, `config` and `shards` find such changes.
+    #[arg(long, value_name = "NAME", value_parser = parse_command)]
+    command: Vec<String>,
+
+    /// Lists only writes that name this key, or one that matches this pattern, and flushes.
+    #[arg(long, value_name = "PATTERN")]
+    key: Option<std::ffi::OsString>,
+}
+
+/// A misspelt name would give an empty list, which looks as if the command had never run.
+fn parse_command(text: &str) -> Result<String, String> {
+    let typed = text.to_ascii_lowercase();
+    if let Some(stored) = stored_name(&typed) {
+        return Ok(stored.to_owned());
+    }
+    let words = Vec::from_iter(typed.split([' ', '|']).map(|word| Bytes::from(word.to_owned())));
+    match declaration_of(&words) {
+        Some(command) if command.is_in(Category::Read) => {
+            Err("the log has no reads: name a command that writes".to_owned())
+        }
+        Some(command) => Ok(command.name.to_owned()),
+        None => Err("there is no such command".to_owned()),
+    }
+}
+
+impl ListHistory {
+    /// Prints the list. Returns an empty text, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        let (_, history) = past::open(&self.data_dir)?;
+        eprintln!("{}", past::describe(&history.reaches()));
+        let mut output = BufWriter::new(io::stdout().lock());
+        let stopped = history.walk(|entry| match self.print(&entry, &mut output) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(error) => ControlFlow::Break(error),
+        });
+        match stopped.map_err(|error| explain(&error))?.or_else(|| output.flush().err()) {
+            // The reader of a pipe has seen enough.
+            Some(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+                Err(format!("cannot write to standard output: {error}"))
+            }
+            _ => Ok(String::new()),
+        }
+    }
+
+    fn print(&self, entry: &Dated, output: &mut impl Write) -> io::Result<()> {
+        let is_in_time = self.since.is_none_or(|since| since <= entry.wall_ms)
+            && self.until.is_none_or(|until| entry.wall_ms < until);
+        let Some(action) = entry.action.as_ref().filter(|_| is_in_time) else { return Ok(()) };
+        for change in changes_of(action) {
+            if !self.command.is_empty() && !self.command.iter().any(|it| change.is_called(it)) {
+                continue;
+            }
+            let key = change.keys.iter().find(|key| self.wants(key));
+            if self.key.is_some() && key.is_none() && !change.clears {
+                continue;
+            }
+            writeln!(output, "{}", line(entry, &change, key))?;
+        }
+        Ok(())
+    }
+
+    fn wants(&self, key: &Key) -> bool {
+        let Some(pattern) = &self.key else { return true };
+        let pattern = pattern.as_encoded_bytes();
+        key.name == pattern || Pattern::new(pattern).matches(&key.name)
+    }
+}
+
+fn line(entry: &Dated, change: &Change, key: Option<&Key>) -> String {
+    let mut fields = vec![entry.index.to_string(), show_time(entry.wall_ms)];
+    fields.push(change.command.to_owned());
+    fields.extend(key.map(|key| key.db).or(change.db).map(|db| format!("db{db}")));
+    fields.extend(key.map(|key| quoted(&key.name)));
+    if change.keys.len() > 1 {
+        fields.push(format!("and {} more", change.keys.len() - 1));
+    }
+    if change.is_scripted {
+        fields.push("(script)".to_owned());
+    }
+    if !entry.is_committed {
+        fields.push("(uncommitted)".to_owned());
+    }
+    fields.join("  ")
+}
+
+/// Quotes a name, and escapes all that a terminal wouldn't show as text.
+fn quoted(name: &[u8]) -> String {
+    let shown = &name[..name.len().min(SHOWN_BYTES)];
+    let rest = if shown.len() < name.len() { "…" } else { "" };
+    match str::from_utf8(shown) {
+        Ok(text) => format!("{text:?}{rest}"),
+        Err(_) => format!("\"{}\"{rest}", shown.escape_ascii()),
+    }
+}

@@ -1,0 +1,102 @@
+//! What `cached history` and `cached rewind` share: opening a directory, and reading and showing times.
+
+use std::io;
+use std::path::Path;
+
+use jiff::Timestamp;
+
+use crate::raft::{ClusterId, Index};
+use crate::server::disk::folder::{Folder, PlainFile};
+use crate::server::system::os;
+use crate::storage::history::{FOLDER, History, Reach, explain, is_part_of_history};
+use crate::units;
+use crate::wal::past::End;
+use crate::wal::{Disk, Identity};
+
+/// The files are listed again at most this often, if a running node has deleted one meanwhile.
+const MAX_ATTEMPTS: usize = 20;
+
+/// Opens all files of a data directory before it reads any. So a node can delete them meanwhile.
+pub fn open(dir: &Path) -> Result<(ClusterId, History<PlainFile>), String> {
+    os::raise_descriptor_limit();
+    let identity = Identity::load(&Folder::ReadOnly(dir.to_owned())).map_err(|it| explain(&it))?;
+    let Some(cluster) = identity.and_then(|identity| identity.cluster) else {
+        return Err(format!("{} holds no member's data: check --data-dir", dir.display()));
+    };
+    let mut files = open_files(dir);
+    for _ in 1..MAX_ATTEMPTS {
+        if files.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            files = open_files(dir);
+        }
+    }
+    let files = files.map_err(|error| format!("cannot read {}: {error}", dir.display()))?;
+    let history = History::of_files(cluster, files).map_err(|error| explain(&error))?;
+    for reason in &history.unusable {
+        eprintln!("cached: warning: this file is left out: {reason}");
+    }
+    Ok((cluster, history))
+}
+
+/// The subfolder comes last, so that a file that is moved there meanwhile is found.
+fn open_files(dir: &Path) -> io::Result<Vec<(String, PlainFile)>> {
+    let mut files = Vec::new();
+    for root in [dir.to_owned(), dir.join(FOLDER)].into_iter().filter(|root| root.is_dir()) {
+        let folder = Folder::ReadOnly(root);
+        for name in folder.list()?.iter().filter(|name| is_part_of_history(name)) {
+            files.push((folder.path(name), folder.open(name)?));
+        }
+    }
+    Ok(files)
+}
+
+/// Reads a time with its zone, or a duration that has passed since. Returns milliseconds since 1970.
+pub fn parse_time(text: &str) -> Result<u64, String> {
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time.as_millisecond().max(0).cast_unsigned());
+    }
+    match units::duration(text) {
+        Ok(age) if !text.ends_with(|c: char| c.is_ascii_digit()) => {
+            Ok(os::now().wall_ms.saturating_sub(age.as_millis() as u64))
+        }
+        _ => Err("write a time with its zone, like 2026-12-29T14:05:00Z or \
+                  2026-12-29T15:05:00+01:00, or an age, like 10m"
+            .to_owned()),
+    }
+}
+
+/// Formats milliseconds since 1970. The first entries of a cluster have no time.
+pub fn show_time(wall_ms: u64) -> String {
+    match Timestamp::from_millisecond(wall_ms.cast_signed()) {
+        Ok(time) if wall_ms > 0 => format!("{time:.3}"),
+        _ => "-".to_owned(),
+    }
+}
+
+/// Says in a line for each stretch and gap how far a directory reaches.
+pub fn describe(reaches: &[Reach]) -> String {
+    let mut lines = Vec::new();
+    for Reach { base, first, last, commit, end } in reaches {
+        lines.push(match base {
+            Some((Index(0), _)) => {
+                format!("rewind reaches from the cluster's beginning to entry {last}")
+            }
+            Some((index, wall_ms)) => {
+                let time = show_time(*wall_ms);
+                format!(
+                    "rewind reaches from the state after entry {index} ({time}) to entry {last}"
+                )
+            }
+            None => format!("the entries {first} to {last} have no snapshot to begin with"),
+        });
+        match end {
+            End::Log if commit < last => {
+                lines.push(format!("the entries after {commit} aren't marked as committed here"));
+            }
+            End::Log => {}
+            End::Snapshot => lines.push("gap: this node has then received a snapshot".to_owned()),
+            End::MissingSegment => lines.push("gap: a part of the log is missing".to_owned()),
+            End::Damage(file) => lines.push(format!("gap: {file} is damaged")),
+        }
+    }
+    if lines.is_empty() { "there is no entry".to_owned() } else { lines.join("\n") }
+}

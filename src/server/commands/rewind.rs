@@ -1,0 +1,106 @@
+//! `cached rewind`: writes a backup of an earlier state.
+
+use std::io::{self, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use clap::Parser;
+
+use super::past::{self, parse_time, show_time};
+use crate::server::disk::folder::Folder;
+use crate::server::system::memory;
+use crate::storage::history::{Moment, RewindError, explain};
+
+/// The memory that stays free for a node beside this command: this part of all, up to 1 GiB.
+const SPARE_DIVISOR: u64 = 16;
+const MAX_SPARE_BYTES: u64 = 1 << 30;
+
+/// Write a backup of the state before an entry or a time.
+///
+/// The node may run, and nothing in its directory changes. This needs as much memory as the data had
+/// then. `cached history` finds the entry, and `cachecli import` or `cached restore` take the backup.
+#[derive(Debug, Parser)]
+pub struct Rewind {
+    /// A new file for the backup, or - for standard output.
+    file: PathBuf,
+
+    /// The data directory of a node, or a copy of it.
+    #[arg(long, env = "CACHED_DATA_DIR", value_name = "DIR", default_value = "data")]
+    data_dir: PathBuf,
+
+    /// The first entry to leave out: its index, a time such as 2026-12-29T14:05:00Z, or an age such
+    /// as 10m.
+    #[arg(long, value_name = "INDEX|TIME", value_parser = parse_moment)]
+    before: Moment,
+
+    /// Also takes the entries that this directory doesn't mark as committed.
+    ///
+    /// The mark lags, so clients may have had such a write confirmed. But on a node that was cut off,
+    /// they may also be writes that never took effect.
+    #[arg(long)]
+    uncommitted: bool,
+}
+
+fn parse_moment(text: &str) -> Result<Moment, String> {
+    text.parse().map(Moment::Index).or_else(|_| parse_time(text).map(Moment::WallMs))
+}
+
+impl Rewind {
+    /// Writes the backup. Returns what it holds, or what is wrong.
+    pub fn run(self) -> Result<String, String> {
+        let (folder, name) = self.destination()?;
+        // If memory runs out after all, Linux then kills this process and not the node.
+        let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+        let (cluster, history) = past::open(&self.data_dir)?;
+        let reach = past::describe(&history.reaches());
+        let spare_bytes = (memory::system_bytes() / SPARE_DIVISOR).min(MAX_SPARE_BYTES);
+        let has_memory = |bytes: u64| {
+            memory::free_bytes().is_none_or(|free| free.saturating_sub(spare_bytes) >= bytes)
+        };
+        let mut replay = match history.rewind(self.before, self.uncommitted, has_memory) {
+            Ok(replay) => replay,
+            Err(error @ (RewindError::OutOfReach | RewindError::BeyondEnd(_))) => {
+                return Err(format!("{error}\n{reach}"));
+            }
+            Err(error) => return Err(error.to_string()),
+        };
+        let temporary = format!("{name}.{}.tmp", std::process::id());
+        replay.write(&folder, cluster, &temporary, &name).map_err(|error| explain(&error))?;
+        let fsm = &replay.fsm;
+        let shard = fsm.standing().filter(|_| fsm.is_sharded());
+        let shard = shard.map_or(String::new(), |own| format!(" of shard {}", own.name));
+        let (keys, index, time) = (fsm.keys(), fsm.applied(), show_time(fsm.written_ms()));
+        let text = format!(
+            "the backup{shard} is complete: {keys} keys at index {index}, last written at {time}"
+        );
+        if let Folder::Stdout = folder {
+            eprintln!("{text}");
+            return Ok(String::new());
+        }
+        Ok(text)
+    }
+
+    /// The folder and the name of the backup. They are checked before the long work begins.
+    fn destination(&self) -> Result<(Folder, String), String> {
+        let file = self.file.display();
+        if self.file == Path::new("-") {
+            if io::stdout().is_terminal() {
+                return Err("a backup isn't text: name a file, or add a pipe".to_owned());
+            }
+            return Ok((Folder::Stdout, String::new()));
+        }
+        if self.file.symlink_metadata().is_ok() {
+            return Err(format!(
+                "{file} exists, and may be a backup that you need: name a new file"
+            ));
+        }
+        let Some(name) = self.file.file_name().and_then(|name| name.to_str()) else {
+            return Err(format!("{file} is no usable name for a file"));
+        };
+        let folder = self.file.with_file_name(".").canonicalize();
+        let folder = folder.map_err(|error| format!("cannot create {file}: {error}"))?;
+        if self.data_dir.canonicalize().is_ok_and(|dir| folder.starts_with(dir)) {
+            return Err(format!("{file} is in the data directory: name a file outside of it"));
+        }
+        Ok((Folder::Writable(folder), name.to_owned()))
+    }
+}

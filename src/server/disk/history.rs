@@ -1,0 +1,227 @@
+//! Keeps the segments and snapshots that the journal has retired, in the subfolder `history`.
+//!
+//! A retired file is only renamed, which costs the journal no more than deleting it. A thread of its
+//! own deletes what the [plan](crate::storage::history::retention) doesn't keep. No failure here
+//! reaches the journal: a file that can't be kept is deleted as usual.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, DirEntry, File, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, UNIX_EPOCH};
+use std::{io, thread};
+
+use parking_lot::Mutex;
+
+use super::discard;
+use super::folder::PlainFile;
+use crate::raft::Index;
+use crate::router::Router;
+use crate::server::system::os;
+use crate::storage::history::FOLDER;
+use crate::storage::history::retention::{self, Inventory, Limits, Plan, Segment, Snapshot};
+use crate::wal::archive::Archive;
+use crate::wal::segment::{self, Header};
+use crate::wal::{StdDisk, snapshot_file};
+
+/// The time between two looks at the files.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The beginning of the name of an empty file that notes a gap. Its index follows.
+const GAP: &str = "gap-";
+
+/// The history of a running node.
+pub struct Keeper {
+    data_dir: PathBuf,
+    folder: PathBuf,
+    limits: Limits,
+    segment_bytes: u64,
+    /// The gaps that the journal has reported, until each has its file.
+    new_gaps: Mutex<BTreeSet<Index>>,
+    /// The index before each segment, by its number, so that a header is read only once.
+    headers: Mutex<BTreeMap<u64, Index>>,
+    /// The time from which on all states are within reach, in milliseconds since 1970, or 0.
+    since_ms: AtomicU64,
+}
+
+impl Keeper {
+    /// Begins to keep the files of a data directory whose journal isn't open yet.
+    pub fn start(disk: &StdDisk, limits: Option<Limits>, segment_bytes: u64) -> Option<Arc<Self>> {
+        let folder = disk.root().join(FOLDER);
+        let Some(limits) = limits else {
+            if folder.exists() {
+                log::warn!("without --history, {} isn't used: delete it", folder.display());
+            }
+            return None;
+        };
+        let keeper = Arc::new(Self {
+            data_dir: disk.root().to_owned(),
+            folder,
+            limits,
+            segment_bytes,
+            new_gaps: Mutex::default(),
+            headers: Mutex::default(),
+            since_ms: AtomicU64::default(),
+        });
+        let weak = Arc::downgrade(&keeper);
+        let run = move || {
+            thread::sleep(INTERVAL);
+            while let Some(keeper) = weak.upgrade() {
+                keeper.prune();
+                drop(keeper);
+                thread::sleep(INTERVAL);
+            }
+        };
+        if let Err(error) = thread::Builder::new().name("history".to_owned()).spawn(run) {
+            log::error!("cannot start a thread ({error}), so this node keeps no history");
+            return None;
+        }
+        disk.set_archive(Arc::clone(&keeper) as Arc<dyn Archive>);
+        Some(keeper)
+    }
+
+    /// Tells the router how far the history reaches, for as long as the node runs.
+    pub async fn report(self: Arc<Self>, router: Rc<RefCell<Router>>) {
+        loop {
+            router.borrow_mut().set_history_since(self.since_ms.load(Relaxed));
+            tokio::time::sleep(INTERVAL / 2).await;
+        }
+    }
+
+    /// Deletes what is too old or too much. It leaves the journal room for what it writes next.
+    fn prune(&self) {
+        self.store_gaps();
+        let Ok(inventory) = self.inventory() else { return };
+        let snapshots = inventory.snapshots.iter().filter(|snapshot| !snapshot.file.is_retired);
+        let snapshot_bytes = snapshots.map(|snapshot| snapshot.file.bytes).max().unwrap_or(0);
+        let reserve_bytes = 2 * (self.segment_bytes + snapshot_bytes);
+        let free_bytes = os::free_disk_bytes(&self.data_dir).unwrap_or(u64::MAX);
+        let room_bytes =
+            inventory.retired_bytes().saturating_add(free_bytes).saturating_sub(reserve_bytes);
+        let plan = self.plan(&inventory, room_bytes);
+        if plan.is_cut_short {
+            let advice = if room_bytes < self.limits.bytes {
+                "free disk space"
+            } else {
+                "raise --history-bytes"
+            };
+            log::warn!("the history is shorter than --history asks for: {advice}");
+        }
+        for name in &plan.deleted {
+            let path = self.folder.join(name);
+            let file = File::options().write(true).open(&path);
+            // Freeing cuts the file short, and an operator may have given it another name.
+            if let (Ok(file), Ok(())) = (file, fs::remove_file(&path))
+                && file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+            {
+                discard::free(&file);
+            }
+        }
+        for gap in inventory.gaps.iter().filter(|&&gap| gap <= plan.oldest) {
+            let _ = fs::remove_file(self.folder.join(format!("{GAP}{gap}")));
+        }
+    }
+
+    fn plan(&self, inventory: &Inventory, room_bytes: u64) -> Plan {
+        let limits = Limits { bytes: self.limits.bytes.min(room_bytes), ..self.limits };
+        let plan = inventory.plan(limits, os::now().wall_ms);
+        self.since_ms.store(plan.since_ms.unwrap_or(0), Relaxed);
+        plan
+    }
+
+    fn store_gaps(&self) {
+        let gaps = self.new_gaps.lock().clone();
+        for gap in gaps {
+            let path = self.folder.join(format!("{GAP}{gap}"));
+            if self.create_folder().and_then(|()| File::create(path)).is_ok() {
+                self.new_gaps.lock().remove(&gap);
+            }
+        }
+    }
+
+    /// Creates the subfolder with the rights of the data directory, unless it exists.
+    fn create_folder(&self) -> io::Result<()> {
+        if self.folder.is_dir() {
+            return Ok(());
+        }
+        let mode = self.data_dir.metadata()?.permissions().mode() & 0o2770;
+        fs::DirBuilder::new().recursive(true).create(&self.folder)?;
+        // Some file systems have no modes.
+        let _ = fs::set_permissions(&self.folder, Permissions::from_mode(mode));
+        Ok(())
+    }
+
+    /// Lists the files. The subfolder comes last, so that a file that is retired meanwhile is found.
+    fn inventory(&self) -> io::Result<Inventory> {
+        let (mut segments, mut snapshots) = (BTreeMap::new(), BTreeMap::new());
+        let mut gaps = Vec::from_iter(self.new_gaps.lock().iter().copied());
+        let own = fs::read_dir(&self.data_dir)?.flatten().map(|entry| (entry, false));
+        let retired = std::iter::once(&self.folder).flat_map(fs::read_dir).flatten().flatten();
+        for (entry, is_retired) in own.chain(retired.map(|entry| (entry, true))) {
+            let Some(file) = describe(&entry, is_retired) else { continue };
+            if let Some(number) = segment::number(&file.name) {
+                let after = self.index_before(number, &entry.path());
+                segments.insert(number, Segment { file, number, after });
+            } else if let Some(last) = snapshot_file::id(&file.name) {
+                snapshots.insert(last.index, Snapshot { file, last: last.index });
+            } else if let Some(Ok(index)) = file.name.strip_prefix(GAP).map(str::parse) {
+                gaps.push(Index(index));
+            }
+        }
+        self.headers.lock().retain(|number, _| segments.contains_key(number));
+        let (segments, snapshots) = (segments.into_values(), snapshots.into_values());
+        Ok(Inventory { segments: segments.collect(), snapshots: snapshots.collect(), gaps })
+    }
+
+    fn index_before(&self, number: u64, path: &Path) -> Option<Index> {
+        if let Some(&known) = self.headers.lock().get(&number) {
+            return Some(known);
+        }
+        let header = Header::read(&PlainFile::open(path).ok()?, String::new).ok()?;
+        self.headers.lock().insert(number, header.last.index);
+        Some(header.last.index)
+    }
+}
+
+fn describe(entry: &DirEntry, is_retired: bool) -> Option<retention::File> {
+    let (name, metadata) = (entry.file_name().into_string().ok()?, entry.metadata().ok()?);
+    let modified = metadata.modified().ok()?;
+    let time = match segment::number(&name) {
+        Some(_) => metadata.created().map_or(modified, |created| created.min(modified)),
+        None => modified,
+    };
+    let wall_ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    Some(retention::File { name, bytes: metadata.len(), is_retired, wall_ms })
+}
+
+impl Archive for Keeper {
+    fn take(&self, name: &str) -> bool {
+        let rename = |()| fs::rename(self.data_dir.join(name), self.folder.join(name));
+        let result = self.create_folder().and_then(rename);
+        if let Err(error) = &result {
+            let folder = self.folder.display();
+            log::warn!("cannot move a file to {folder} ({error}), so the history gets a gap");
+        }
+        result.is_ok()
+    }
+
+    fn note_gap(&self, last: Index) {
+        self.new_gaps.lock().insert(last);
+    }
+
+    fn free_space(&self) -> bool {
+        let Ok(inventory) = self.inventory() else { return false };
+        let plan = self.plan(&inventory, inventory.retired_bytes() / 2);
+        let is_deleted = |name: &&String| fs::remove_file(self.folder.join(name)).is_ok();
+        let has_freed = plan.deleted.iter().filter(is_deleted).count() > 0;
+        if has_freed {
+            log::warn!("the disk is full, so the oldest history is deleted: free disk space");
+        }
+        has_freed
+    }
+}

@@ -1,0 +1,160 @@
+//! Rebuilds the state before an index or a time. It gives exactly that state, or an error.
+
+use std::ops::ControlFlow;
+
+use super::{History, Replay, Snapshot, explain};
+use crate::raft::{EntryId, Index};
+use crate::storage::restore;
+use crate::wal::past::Stretch;
+use crate::wal::{DiskFile, WalError};
+
+/// The free memory is checked again whenever the state has grown by this much.
+const CHECK_EVERY_BYTES: u64 = 8 << 20;
+
+/// A place in the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Moment {
+    /// The entry with this index.
+    Index(u64),
+    /// The first entry with this time or a later one, in milliseconds since 1970.
+    WallMs(u64),
+}
+
+/// Why an earlier state can't be given.
+#[derive(Debug, thiserror::Error)]
+pub enum RewindError {
+    /// No base leads to that state.
+    #[error("the directory doesn't reach the state at that point")]
+    OutOfReach,
+    /// The log ends with this index, before that point.
+    #[error(
+        "the log here ends with entry {0}, before that point: ask a node that has more, or take all \
+         of this one with --before {next}",
+        next = .0.next()
+    )]
+    BeyondEnd(Index),
+    /// The state needs entries beyond this stored commit index.
+    #[error(
+        "the entries after {0} aren't marked as committed here, although clients may have had them \
+         confirmed: add --uncommitted to take them, or try again after a later write"
+    )]
+    Uncommitted(Index),
+    /// This many more bytes of memory are needed, and aren't free.
+    #[error(
+        "there isn't enough free memory for the data, which needs at least {} MiB more, and a node \
+         beside this command could be killed: copy the directory to a machine with more memory",
+        .0.div_ceil(1 << 20)
+    )]
+    NoMemory(u64),
+    /// A needed file can't be read.
+    #[error("{0}: use the directory of another node")]
+    Unreadable(String),
+}
+
+impl From<WalError> for RewindError {
+    fn from(error: WalError) -> Self {
+        Self::Unreadable(explain(&error))
+    }
+}
+
+impl<F: DiskFile> History<F> {
+    /// Returns the state before a moment. `has_memory` says whether this many more bytes are free.
+    pub fn rewind(
+        mut self,
+        before: Moment,
+        takes_uncommitted: bool,
+        mut has_memory: impl FnMut(u64) -> bool,
+    ) -> Result<Replay, RewindError> {
+        let last = self.index_before(before)?;
+        let stretch = self.stretch_with(last)?;
+        if last > stretch.commit && !takes_uncommitted {
+            return Err(RewindError::Uncommitted(stretch.commit));
+        }
+        let mut replay = self.load_base(&stretch, last, &mut has_memory)?;
+        self.apply_until(&stretch, last, &mut replay, &mut has_memory)?;
+        // The first entry after a gap may be much later than that time, and so may its base.
+        if matches!(before, Moment::WallMs(ms) if replay.fsm.written_ms() >= ms) {
+            return Err(RewindError::OutOfReach);
+        }
+        Ok(replay)
+    }
+
+    /// The index of the last entry before a moment.
+    fn index_before(&self, moment: Moment) -> Result<Index, RewindError> {
+        let end = self.log.stretches.last().map_or(Index(0), |stretch| stretch.last);
+        let first_left_out = match moment {
+            Moment::Index(index) => Some(Index(index)).filter(|&index| index <= end.next()),
+            Moment::WallMs(ms) => self.walk(|entry| match entry.wall_ms >= ms {
+                true => ControlFlow::Break(entry.index),
+                false => ControlFlow::Continue(()),
+            })?,
+        };
+        match first_left_out {
+            None => Err(RewindError::BeyondEnd(end)),
+            // Before its first entry, a cluster has no members, and so no state.
+            Some(Index(0 | 1)) => Err(RewindError::OutOfReach),
+            Some(index) => Ok(index.prev()),
+        }
+    }
+
+    fn stretch_with(&self, index: Index) -> Result<Stretch, RewindError> {
+        let has_base = |stretch: &Stretch| {
+            stretch.continues(EntryId::ZERO)
+                || self.snapshots_of(stretch).any(|snapshot| snapshot.last.index <= index)
+        };
+        let mut stretches = self.log.stretches.iter();
+        let found = stretches.rfind(|stretch| index <= stretch.last && has_base(stretch));
+        found.cloned().ok_or(RewindError::OutOfReach)
+    }
+
+    /// Loads the newest intact base of a stretch that is not after the index `last`.
+    fn load_base(
+        &mut self,
+        stretch: &Stretch,
+        last: Index,
+        has_memory: &mut impl FnMut(u64) -> bool,
+    ) -> Result<Replay, RewindError> {
+        let fits = |it: &&mut Snapshot<F>| it.last.index <= last && stretch.continues(it.last);
+        let mut failure = RewindError::OutOfReach;
+        for Snapshot { head, reader, .. } in self.snapshots.iter_mut().rev().filter(fits) {
+            // A node occupies about a quarter more than its data set counts.
+            let needed_bytes = head.memory_bytes().saturating_add(head.memory_bytes() / 4);
+            if !has_memory(needed_bytes) {
+                return Err(RewindError::NoMemory(needed_bytes));
+            }
+            match restore(reader) {
+                Ok(fsm) => return Ok(Replay::new(Some((reader.meta().clone(), fsm)))),
+                Err(error) => failure = error.into(),
+            }
+        }
+        if stretch.continues(EntryId::ZERO) { Ok(Replay::new(None)) } else { Err(failure) }
+    }
+
+    fn apply_until(
+        &self,
+        stretch: &Stretch,
+        last: Index,
+        replay: &mut Replay,
+        has_memory: &mut impl FnMut(u64) -> bool,
+    ) -> Result<(), RewindError> {
+        let applied = Index(replay.fsm.applied());
+        if applied == last {
+            return Ok(());
+        }
+        let mut checked_bytes = 0;
+        let ended = self.log.walk(stretch, applied.next(), |entry| {
+            if replay.fsm.memory_bytes() >= checked_bytes {
+                checked_bytes = replay.fsm.memory_bytes() + CHECK_EVERY_BYTES;
+                if !has_memory(2 * CHECK_EVERY_BYTES) {
+                    return ControlFlow::Break(Err(RewindError::NoMemory(2 * CHECK_EVERY_BYTES)));
+                }
+            }
+            let index = entry.id.index;
+            match replay.apply(entry) {
+                Ok(()) if index < last => ControlFlow::Continue(()),
+                result => ControlFlow::Break(result.map_err(RewindError::Unreadable)),
+            }
+        })?;
+        ended.unwrap_or(Err(RewindError::OutOfReach))
+    }
+}

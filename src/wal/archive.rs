@@ -1,0 +1,34 @@
+//! The seam through which a node keeps the files that its journal no longer needs.
+//!
+//! The journal never reads such a file again, and doesn't know whether it is kept. So nothing that
+//! happens to the archive can change what a node recovers.
+
+use std::io;
+
+use super::error::is_full;
+use crate::raft::Index;
+
+/// A place for old segments and snapshots, on the disk of the journal.
+pub(crate) trait Archive: Send + Sync {
+    /// Takes a file out of the data directory. Returns false if it has to be removed as usual.
+    fn take(&self, name: &str) -> bool;
+
+    /// Learns that the log lacks entries up to this index, because a snapshot has replaced them.
+    fn note_gap(&self, last: Index);
+
+    /// Deletes some of its files at once, because the disk is full. Returns false if it has none.
+    fn free_space(&self) -> bool;
+}
+
+/// Runs an operation that takes disk space, and again as long as the archive frees some.
+pub(super) fn with_space<T>(
+    archive: Option<&dyn Archive>,
+    mut operation: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    loop {
+        match operation() {
+            Err(error) if is_full(&error) && archive.is_some_and(Archive::free_space) => {}
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! Refuses a global option that a command would ignore, although the user expects it to count.
+//!
+//! An option that has nothing to act on is accepted, such as `--db` with `status`, so that an alias or
+//! a prompt can have it for all commands.
+
+use crate::args::{Command, Options};
+use crate::commands::Failure;
+
+/// Checks `--db` and `--key-hex`. Each command that connects to a node obeys the other options.
+pub fn check(options: &Options, command: &Command) -> Result<(), Failure> {
+    let has_other_db = options.db != 0;
+    let reason = match command {
+        Command::Backup(_) if has_other_db => {
+            "a backup has all databases, so leave --db out; `export --db N` writes one"
+        }
+        Command::Call { words, .. }
+            if has_other_db && words[0].eq_ignore_ascii_case(b"flushall") =>
+        {
+            "flushall empties all databases, so leave --db out; `flushdb --db N` empties one"
+        }
+        Command::Import(plan) if options.key_hex && plan.has_patterns() => {
+            "a pattern isn't given in hexadecimal digits, so leave --key-hex out"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::Usage(reason.to_owned()))
+}

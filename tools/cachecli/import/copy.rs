@@ -1,0 +1,195 @@
+//! Reads all data of a running server: as its replica, or key by key.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read};
+
+use indicatif::ProgressBar;
+use raftcache::request::call::rdb::{Converter, Key, Partial, Record, libraries_in};
+use raftcache::request::syntax::CommandError;
+
+use super::link::{Link, Reply, encode, line};
+use super::position::Place;
+use super::server::Server;
+use super::{PATIENCE, now_ms};
+
+/// A scan asks for so many values at once that their replies have about this size. The server keeps
+/// them all in its memory until they are read.
+const WINDOW_BYTES: usize = 4 << 20;
+const FIRST_WINDOW_KEYS: usize = 8;
+const MAX_WINDOW_KEYS: usize = 1000;
+
+/// Reads all data: as of one moment, or key by key if the server refuses replicas. `used_dbs` are its
+/// databases with keys, if they are known.
+pub fn copy(
+    server: &Server,
+    used_dbs: Option<&BTreeSet<u64>>,
+    converter: &mut Converter,
+    progress: &ProgressBar,
+) -> io::Result<()> {
+    let mut link = server.connect_as_replica()?;
+    link.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
+    // A user for replicas has only the right to PSYNC, and Redis 2.6 knows only SYNC.
+    if let Reply::Error(text) = link.ask(&[b"PSYNC", b"?", b"-1"])? {
+        if text.starts_with("NOMASTERLINK") {
+            (converter.take)(Record::Partial(Partial::CutOffReplica)).map_err(stopped)?;
+        }
+        link.send(&[b"SYNC"])?;
+    }
+    let header = line(&mut link)?;
+    let Some(refusal) = header.strip_prefix(b"-") else {
+        return read_rdb(&mut link, &header, converter, progress);
+    };
+    let refusal = String::from_utf8_lossy(refusal);
+    if refusal.starts_with("NOMASTERLINK") {
+        (converter.take)(Record::Partial(Partial::CutOffReplica)).map_err(stopped)?;
+    }
+    let mut link = server.connect(PATIENCE)?;
+    if let Reply::Error(text) = link.ask(&[b"SCAN", b"0"])? {
+        return Err(io::Error::other(format!(
+            "it refuses a replica ({refusal}) and SCAN ({text})"
+        )));
+    }
+    eprintln!("cachecli: the source refuses a replica ({refusal}), so it is read key by key");
+    scan(&mut link, used_dbs, converter, progress)
+}
+
+/// Reads the first copy for a replica. Returns the link, at the beginning of the stream.
+pub fn begin_stream(
+    server: &Server,
+    converter: &mut Converter,
+    progress: &ProgressBar,
+) -> io::Result<(Link, Place)> {
+    let mut link = server.connect_as_replica()?;
+    let reply = link.ask(&[b"PSYNC", b"?", b"-1"])?.ok().map_err(|error| {
+        io::Error::other(format!("it refuses a replica ({error}), which --follow has to be"))
+    })?;
+    let [_, id, offset] = reply.text().split(' ').collect::<Vec<_>>()[..] else {
+        return Err(io::Error::other("its reply to PSYNC is invalid"));
+    };
+    let place =
+        Place { id: id.to_owned(), offset: offset.parse().map_err(io::Error::other)?, db: 0 };
+    let header = line(&mut link)?;
+    read_rdb(&mut link, &header, converter, progress)?;
+    Ok((link, place))
+}
+
+/// Reads the RDB file that a server sends after the header `$LENGTH` or `$EOF:MARK`.
+fn read_rdb(
+    link: &mut Link,
+    header: &[u8],
+    converter: &mut Converter,
+    progress: &ProgressBar,
+) -> io::Result<()> {
+    let length = str::from_utf8(header).ok().and_then(|it| it.strip_prefix('$')?.parse().ok());
+    let (mark, start) = (header.strip_prefix(b"$EOF:"), link.offset);
+    if length.is_none() && mark.is_none() {
+        return Err(io::Error::other(format!("it answers {}", header.escape_ascii())));
+    }
+    length.inspect(|&bytes| progress.set_length(bytes));
+    converter.file(progress.wrap_read(&mut *link)).map_err(io::Error::other)?;
+    let mut end = Vec::new();
+    link.take(mark.map_or(0, <[u8]>::len) as u64).read_to_end(&mut end)?;
+    let is_whole = mark == Some(&end[..]) || length == Some(link.offset - start);
+    if is_whole { Ok(()) } else { Err(io::Error::other("its copy doesn't end where it should")) }
+}
+
+fn stopped(error: CommandError) -> io::Error {
+    io::Error::other(error.0)
+}
+
+/// Copies the functions and all databases with SCAN and DUMP, over a new connection.
+pub fn scan(
+    link: &mut Link,
+    used_dbs: Option<&BTreeSet<u64>>,
+    converter: &mut Converter,
+    progress: &ProgressBar,
+) -> io::Result<()> {
+    match link.ask(&[b"FUNCTION", b"DUMP"])? {
+        // Functions came with Redis 7.
+        Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
+        Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
+        payload => libraries_in(payload.bytes()).and_then(|mut texts| {
+            texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
+        }),
+    }
+    .map_err(stopped)?;
+    let mut scan = Scan { link, converter, progress, window_keys: FIRST_WINDOW_KEYS };
+    scan.database(0)?;
+    for db in (1..=u16::MAX.into()).filter(|db| used_dbs.is_none_or(|used| used.contains(db))) {
+        match scan.link.ask(&[b"SELECT", db.to_string().as_bytes()])? {
+            Reply::Error(text) if used_dbs.is_some() => {
+                let lost = Record::Lost(format!("database {db}: {text}"));
+                (scan.converter.take)(lost).map_err(stopped)?;
+            }
+            // The server has no further database.
+            Reply::Error(text) if text.starts_with("ERR") => break,
+            reply => reply.ok().and_then(|_| scan.database(db))?,
+        }
+    }
+    Ok(())
+}
+
+struct Scan<'a, 'b> {
+    link: &'a mut Link,
+    converter: &'a mut Converter<'b>,
+    progress: &'a ProgressBar,
+    /// The number of values that are asked for at once.
+    window_keys: usize,
+}
+
+impl Scan<'_, '_> {
+    /// Copies the selected database, which has this number.
+    fn database(&mut self, db: u64) -> io::Result<()> {
+        let mut cursor = b"0".to_vec();
+        loop {
+            let page = self.link.ask(&[b"SCAN", &cursor, b"COUNT", b"1000"])?.ok()?;
+            let [next, names] = page.elements() else {
+                return Err(io::Error::other("SCAN failed"));
+            };
+            let mut names = names.words();
+            names.retain(|name| (self.converter.selects)(&Key { db, name, deadline_ms: None }));
+            let mut rest = &names[..];
+            while !rest.is_empty() {
+                let (window, later) = rest.split_at(self.window_keys.min(rest.len()));
+                self.values(db, window)?;
+                rest = later;
+            }
+            cursor = next.bytes().to_vec();
+            if cursor == b"0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Copies these keys in one round trip, and adapts the window to the size of their values.
+    fn values(&mut self, db: u64, names: &[&[u8]]) -> io::Result<()> {
+        let mut commands = Vec::new();
+        for name in names {
+            encode(&[b"DUMP", name], &mut commands);
+            encode(&[b"PTTL", name], &mut commands);
+        }
+        // The replies may be read much later, while the cluster is slow.
+        let (asked_ms, start) = (now_ms(), self.link.offset);
+        self.link.write(&commands)?;
+        for name in names {
+            let (payload, ttl) = (self.link.receive()?, self.link.receive()?);
+            let deadline_ms = ttl.text().parse().ok().map(|ms: u64| ms.saturating_add(asked_ms));
+            let key = Key { db, name, deadline_ms };
+            self.progress.inc(payload.bytes().len() as u64);
+            match (payload, &ttl) {
+                (Reply::Error(text), _) => (self.converter.take)(key.lost(&text)),
+                (_, Reply::Error(text)) => (self.converter.take)(key.lost(text)),
+                (Reply::Text(payload), _) if ttl.text() != "-2" => {
+                    self.converter.payload(&key, &payload)
+                }
+                // The key was deleted after the scan had listed it.
+                _ => Ok(()),
+            }
+            .map_err(stopped)?;
+        }
+        let key_bytes = (self.link.offset - start) as usize / names.len();
+        self.window_keys =
+            (WINDOW_BYTES / key_bytes).clamp(1, MAX_WINDOW_KEYS.min(2 * self.window_keys));
+        Ok(())
+    }
+}

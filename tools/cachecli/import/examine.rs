@@ -1,0 +1,280 @@
+//! Examines a source before anything is written.
+//!
+//! Data that is known to be stale, or only a part, is a *doubt*. It ends the import, unless the user
+//! accepts it. What a source doesn't tell, and what may merely surprise, is a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use raftcache::request::call::rdb::Partial;
+use raftcache::request::shards::{SLOTS, Slots};
+
+use super::files::Ending;
+use super::link::{Link, Reply};
+use super::selection::{Selection, Share};
+use super::server::{Info, Server, joined};
+use super::{Import, PATIENCE};
+use crate::commands::Failure;
+use crate::output::size;
+
+/// The same data can take this many times as much memory in Redis as here.
+const MEMORY_FACTOR: u64 = 3;
+
+/// An empty Redis counts less than this as its data set.
+const EMPTY_BYTES: u64 = 2 << 20;
+
+/// The modules that Redis 8 and Valkey 9 always have.
+const BUILT_IN_MODULES: [&str; 2] = ["vectorset", "lua"];
+
+pub fn warn(text: impl std::fmt::Display) {
+    eprintln!("cachecli: warning: {text}");
+}
+
+impl Import {
+    /// Ends the import for this reason, or warns of it with `--accept-stale`.
+    pub fn doubt(&self, reason: &str) -> Result<(), Failure> {
+        if !self.accept_stale {
+            return Err(Failure::Condition(format!(
+                "{reason}. To take it as it is, add --accept-stale"
+            )));
+        }
+        warn(reason);
+        Ok(())
+    }
+}
+
+/// A server that was examined.
+pub struct Examined {
+    pub server: Server,
+    /// Its reply to INFO, if it gives one.
+    pub info: Option<Info>,
+}
+
+impl Examined {
+    pub fn new(server: Server) -> io::Result<Self> {
+        let mut link = server.connect(PATIENCE)?;
+        let reply = link.ask(&[b"INFO"])?;
+        match &reply {
+            Reply::Error(text) if text.starts_with("NOAUTH") => {
+                let advice = "give its password in the URL or in CACHECLI_SOURCE_PASSWORD";
+                return Err(io::Error::other(format!("{text} So {advice}")));
+            }
+            Reply::Error(text) => {
+                warn(format!("the source's role and size can't be checked without INFO ({text})"));
+            }
+            _ => warn_of_modules(&mut link)?,
+        }
+        Ok(Self { info: Info::of(&reply), server })
+    }
+
+    pub fn used_dbs(&self) -> Option<BTreeSet<u64>> {
+        // A node of a cluster with shards counts only the keys of its own shard.
+        self.info.as_ref().filter(|info| info.text("raft_node").is_empty()).map(Info::used_dbs)
+    }
+
+    pub fn is_in_cluster(&self) -> bool {
+        let is_redis_cluster =
+            |info: &Info| info.text("cluster_enabled") == "1" && info.text("raft_node").is_empty();
+        self.info.as_ref().is_some_and(is_redis_cluster)
+    }
+
+    /// Checks that the server has its data, and that this is current.
+    pub fn check_role(&self, plan: &Import) -> Result<(), Failure> {
+        let (Some(info), address) = (&self.info, &self.server.address) else { return Ok(()) };
+        if info.text("loading") == "1" {
+            return Err(Failure::Condition(format!(
+                "{address} is still loading its data: wait for that"
+            )));
+        }
+        let master = joined(info.text("master_host"), info.text("master_port"));
+        if info.is_cut_off() {
+            return plan.doubt(&format!(
+                "{address} is a replica without a link to its master, so its data is stale: name the \
+                 master, {master}"
+            ));
+        }
+        if info.text("role") == "slave" {
+            warn(format!("{address} is a replica, and may lack the last writes of {master}"));
+        }
+        Ok(())
+    }
+}
+
+fn warn_of_modules(link: &mut Link) -> io::Result<()> {
+    let modules = link.ask(&[b"MODULE", b"LIST"])?;
+    let names = modules.elements().iter().filter_map(|module| module.elements().get(1));
+    let names = Vec::from_iter(names.map(Reply::text).filter(|it| !BUILT_IN_MODULES.contains(it)));
+    if !names.is_empty() {
+        warn(format!(
+            "the source has the modules {names:?}, whose keys and commands don't exist here"
+        ));
+    }
+    Ok(())
+}
+
+/// Compares the size and the eviction policy of the servers with those of the cluster. `here` is the
+/// INFO of one of its shards.
+pub fn check_fit(
+    sources: &[Examined],
+    here: &Info,
+    shards: usize,
+    selection: &Selection,
+    replaces: bool,
+) -> Result<(), Failure> {
+    let infos = Vec::from_iter(sources.iter().filter_map(|source| source.info.as_ref()));
+    let theirs = infos.first().map_or("", |info| info.text("maxmemory_policy"));
+    let ours = here.text("maxmemory_policy");
+    if !theirs.is_empty() && theirs != ours {
+        warn(format!(
+            "the source has the eviction policy {theirs}, and this cluster has {ours}, so they differ \
+             once memory is full: see CONFIG SET maxmemory-policy"
+        ));
+    }
+    let Some(limit_bytes) = here.number("maxmemory").filter(|_| selection.is_all()) else {
+        return Ok(());
+    };
+    let used_bytes = here.number("used_memory").filter(|_| !replaces).unwrap_or(0);
+    let room_bytes = limit_bytes.saturating_sub(used_bytes).saturating_mul(shards as u64);
+    let data_bytes = infos.iter().filter_map(|info| info.number("used_memory_dataset"));
+    let data_bytes: u64 = data_bytes.map(|bytes| bytes.saturating_sub(EMPTY_BYTES)).sum();
+    let sizes = format!(
+        "the source has about {} of data, and this cluster has room for {}: raise maxmemory, or \
+         choose keys with --match",
+        size(data_bytes),
+        size(room_bytes)
+    );
+    if data_bytes / MEMORY_FACTOR > room_bytes {
+        return Err(Failure::Condition(format!("{sizes}; nothing was written")));
+    }
+    if data_bytes > room_bytes {
+        warn(sizes);
+    }
+    Ok(())
+}
+
+/// The masters of a Redis Cluster, as one of its nodes knows them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Topology {
+    /// The slots of each working master, by its address.
+    pub masters: BTreeMap<String, Slots>,
+    is_migrating: bool,
+}
+
+impl Topology {
+    /// Asks a node for the masters, and then each of them, since only a master knows its own moves.
+    pub fn of(server: &Server) -> io::Result<Self> {
+        let mut topology = Self::seen_by(server)?;
+        // A master that doesn't answer ends the import when its data is read.
+        let mut others =
+            topology.masters.keys().flat_map(|it| Self::seen_by(&server.at(it.clone())));
+        topology.is_migrating |= others.any(|other| other.is_migrating);
+        Ok(topology)
+    }
+
+    fn seen_by(server: &Server) -> io::Result<Self> {
+        let nodes = server.connect(PATIENCE)?.ask(&[b"CLUSTER", b"NODES"])?.ok()?;
+        let mut topology = Self::default();
+        for line in nodes.text().lines() {
+            let words = Vec::from_iter(line.split(' '));
+            let [_, address, flags, _, _, _, _, _, ranges @ ..] = &words[..] else { continue };
+            let has = |flag| flags.split(',').any(|it| it == flag);
+            topology.is_migrating |= ranges.iter().any(|range| range.starts_with('['));
+            let ranges = ranges.iter().filter_map(|range| slots_in(range));
+            let slots = ranges.fold(Slots::default(), |all, range| all.with(&range));
+            if has("master") && !has("fail") && !slots.is_empty() {
+                let announced = || announced_address(address, server.has_tls());
+                let address = if has("myself") { server.address.clone() } else { announced() };
+                topology.masters.insert(address, slots);
+            }
+        }
+        Ok(topology)
+    }
+
+    /// Checks that the masters have each key once.
+    pub fn check(&self, plan: &Import) -> Result<(), Failure> {
+        let served = self.masters.values().fold(Slots::default(), |all, slots| all.with(slots));
+        if served.count() < SLOTS {
+            let count = SLOTS - served.count();
+            plan.doubt(&format!("{count} slots of the Redis Cluster have no working master"))?;
+        }
+        if self.is_migrating {
+            plan.doubt(
+                "the Redis Cluster is moving slots, so keys can be missed: wait for its end",
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads `FIRST-LAST`, or a single slot.
+fn slots_in(range: &str) -> Option<Slots> {
+    let (first, last) = range.split_once('-').unwrap_or((range, range));
+    let (first, last): (usize, usize) = (first.parse().ok()?, last.parse().ok()?);
+    (first <= last && last < SLOTS).then(|| Slots::of(first..last + 1))
+}
+
+/// Reads `IP:PORT@BUS[,HOSTNAME]`. A certificate usually has only the host name.
+fn announced_address(text: &str, has_tls: bool) -> String {
+    let (ip, port) = text.split('@').next().and_then(|it| it.rsplit_once(':')).unwrap_or_default();
+    let name = text.split(',').nth(1).filter(|name| has_tls && !name.is_empty());
+    joined(name.unwrap_or(ip), port)
+}
+
+/// Says why a file isn't all data.
+pub fn explain(partial: Partial) -> &'static str {
+    match partial {
+        Partial::AppendOnlyBase => {
+            "this is only the base of an append-only file, without the later writes: start a Redis \
+             on its directory, and import that"
+        }
+        Partial::CutOffReplica => {
+            "this is a replica without a link to its master, so its data is stale: name the master"
+        }
+        Partial::ClusterNode => {
+            "this is the data of only one node of a Redis Cluster: name a running node, by a user \
+             with the rights +info and +cluster|nodes, and without --follow"
+        }
+    }
+}
+
+/// Checks that nothing follows an RDB file, and that backups have each wanted slot once.
+pub fn check_endings<'a>(
+    plan: &Import,
+    selection: &Selection,
+    endings: impl Iterator<Item = &'a Ending>,
+) -> Result<(), Failure> {
+    let mut wanted = selection.share.clone().unwrap_or_else(Share::whole);
+    match selection.source_db {
+        Some(0) => wanted.is_first = false,
+        Some(_) => wanted = Share { slots: Slots::default(), is_first: true },
+        None => {}
+    }
+    let (mut found, mut doubled) = (Share::default(), 0);
+    for ending in endings {
+        if ending.further_bytes > 0 && !plan.accept_stale {
+            let bytes = ending.further_bytes;
+            return Err(Failure::Damaged(format!(
+                "{bytes} bytes follow the file's end, as in an AOF file"
+            )));
+        }
+        let share = ending.share();
+        doubled += share.slots.within(&found.slots).within(&wanted.slots).count();
+        found = Share {
+            slots: found.slots.with(&share.slots),
+            is_first: found.is_first || share.is_first,
+        };
+    }
+    let missing = wanted.slots.without(&found.slots).count();
+    if missing > 0 || (wanted.is_first && !found.is_first) {
+        let what =
+            if missing > 0 { format!("{missing} slots") } else { "the databases 1 to 15".into() };
+        plan.doubt(&format!(
+            "the backup lacks {what}, which another shard had: name a directory with the backups of \
+             all shards, or choose one shard with --shard"
+        ))?;
+    }
+    if doubled > 0 {
+        plan.doubt(&format!("{doubled} slots are in several backups: leave the older files out"))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Reads an RDB file or a backup, either of which may be compressed with gzip.
+//!
+//! A backup is turned into an RDB file while it is read, as `export` does. So both go the same way.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::path::{Path, PathBuf};
+
+use flate2::bufread::MultiGzDecoder;
+use indicatif::ProgressBar;
+use raftcache::fsm::snapshot::Export;
+use raftcache::request::call::export::{Dialect, Writer};
+use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
+use raftcache::request::shards::Standing;
+use raftcache::storage::backup::{self, Backup};
+
+use super::selection::Share;
+use crate::commands::Failure;
+
+/// The first bytes of a backup.
+const BACKUP_MAGIC: &[u8] = b"RAFTSNAP";
+
+/// A file whose kind is known.
+pub struct Opened {
+    input: Box<dyn BufRead + Send>,
+    pub is_backup: bool,
+}
+
+/// What the end of a file has shown.
+#[derive(Default)]
+pub struct Ending {
+    /// The standing of the shard whose backup it is.
+    pub standing: Option<Standing>,
+    /// The number of bytes behind an RDB file, such as the commands of an append-only file.
+    pub further_bytes: u64,
+}
+
+impl Opened {
+    pub fn new(file: impl Read + Send + 'static) -> io::Result<Self> {
+        let mut file = BufReader::with_capacity(64 << 10, file);
+        let mut file: Box<dyn BufRead + Send> = match file.fill_buf()? {
+            [0x1f, ..] => Box::new(BufReader::new(MultiGzDecoder::new(file))),
+            _ => Box::new(file),
+        };
+        let mut magic = Vec::new();
+        file.by_ref().take(BACKUP_MAGIC.len() as u64).read_to_end(&mut magic)?;
+        let is_backup = magic == BACKUP_MAGIC;
+        Ok(Self { input: Box::new(Cursor::new(magic).chain(file)), is_backup })
+    }
+
+    /// Reads the whole file.
+    pub fn read(mut self, converter: &mut Converter) -> io::Result<Ending> {
+        if self.is_backup {
+            return read_backup(self.input, converter);
+        }
+        converter.file(&mut self.input).map_err(io::Error::other)?;
+        // `redis-cli --rdb -` leaves the 40 bytes that mark the end of a transfer.
+        let further_bytes = io::copy(&mut self.input, &mut io::sink())?;
+        Ok(Ending {
+            standing: None,
+            further_bytes: if further_bytes == 40 { 0 } else { further_bytes },
+        })
+    }
+}
+
+fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result<Ending> {
+    let damaged = |error| io::Error::other(backup::explain(&error));
+    let backup = backup::open(input, "it").map_err(damaged)?;
+    let head = backup::head_of(&backup).map_err(damaged)?;
+    let export = Export::new(head, Some(Writer::new(Dialect::Redis))).map_err(explain)?;
+    let mut rdb = BackupAsRdb {
+        backup,
+        export: Some(export),
+        bytes: Cursor::default(),
+        standing: None,
+        failure: None,
+    };
+    let converted = converter.file(&mut rdb);
+    // The converter would name an offset in the RDB file, which the user doesn't have.
+    rdb.failure.map_or(converted.map_err(io::Error::other), Err)?;
+    Ok(Ending { standing: rdb.standing.filter(|it| it.map.revision > 0), further_bytes: 0 })
+}
+
+fn explain(error: impl Into<Failure>) -> io::Error {
+    io::Error::other(error.into().to_string())
+}
+
+/// A backup that reads as an RDB file.
+struct BackupAsRdb<R> {
+    backup: Backup<R>,
+    /// `None` after the last block.
+    export: Option<Export>,
+    bytes: Cursor<Vec<u8>>,
+    standing: Option<Standing>,
+    failure: Option<io::Error>,
+}
+
+impl<R: Read + Send> BackupAsRdb<R> {
+    /// Converts the next block, or makes the end of the file.
+    fn next_bytes(&mut self, mut export: Export) -> io::Result<Vec<u8>> {
+        let block = self.backup.next_block();
+        let Some(block) = block.map_err(|error| io::Error::other(backup::explain(&error)))? else {
+            let (writer, standing) = export.finish().map_err(explain)?;
+            self.standing = standing;
+            return Ok(writer.expect("the export was begun with one").finish().0);
+        };
+        let bytes = export.push(block).map_err(explain)?;
+        self.export = Some(export);
+        Ok(bytes)
+    }
+}
+
+impl<R: Read + Send> Read for BackupAsRdb<R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        while self.bytes.fill_buf()?.is_empty()
+            && let Some(export) = self.export.take()
+        {
+            match self.next_bytes(export) {
+                Ok(bytes) => self.bytes = Cursor::new(bytes),
+                Err(error) => self.failure = Some(error),
+            }
+        }
+        self.bytes.read(into)
+    }
+}
+
+/// A file that was read once without writing anything.
+pub struct Checked {
+    pub path: PathBuf,
+    pub is_backup: bool,
+    /// The databases that have keys.
+    pub used_dbs: BTreeSet<u64>,
+    pub partial: Option<Partial>,
+    pub ending: Ending,
+}
+
+impl Checked {
+    pub fn new(path: PathBuf, progress: &ProgressBar) -> io::Result<Self> {
+        let (opened, used_dbs, mut partial) = (open(&path, progress)?, RefCell::default(), None);
+        let selects = &|key: &Key| {
+            BTreeSet::insert(&mut RefCell::borrow_mut(&used_dbs), key.db);
+            false
+        };
+        let take = &mut |record: Record| {
+            if let Record::Partial(found) = record {
+                partial = Some(found);
+            }
+            Ok(())
+        };
+        let is_backup = opened.is_backup;
+        let ending = opened.read(&mut Converter { product: Product::Additions, selects, take })?;
+        Ok(Self { path, is_backup, used_dbs: used_dbs.into_inner(), partial, ending })
+    }
+}
+
+impl Ending {
+    /// The share of a cluster's data that the file has. A shard may also store a part of the slots
+    /// that are on their way to it.
+    pub fn share(&self) -> Share {
+        let of_shard =
+            |own: &Standing| Share { slots: own.slots.clone(), is_first: own.is_first() };
+        self.standing.as_ref().map_or_else(Share::whole, of_shard)
+    }
+}
+
+/// Opens a file, and shows how much of it is read.
+pub fn open(path: &Path, progress: &ProgressBar) -> io::Result<Opened> {
+    let file = File::open(path)?;
+    progress.reset();
+    progress.set_length(file.metadata()?.len());
+    Opened::new(progress.wrap_read(file))
+}
+
+/// The backups in a directory.
+pub fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|extension| extension == "backup"));
+    paths.sort();
+    if paths.is_empty() { Err(io::Error::other("it has no file NAME.backup")) } else { Ok(paths) }
+}

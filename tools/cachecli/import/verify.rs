@@ -1,0 +1,157 @@
+//! `import --verify`: compares a source with the cluster, and writes nothing.
+//!
+//! Both are read as an import reads them, but each value becomes a hash. The names and hashes of the
+//! source stay in memory until the cluster's keys have been seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use indicatif::ProgressBar;
+use raftcache::client::Error;
+use raftcache::request::call::rdb::{Converter, Key, Product, Record};
+use serde_json::json;
+
+use super::server::Server;
+use super::source::{Source, Stop};
+use super::{MAX_NAMED, PATIENCE, copy, now_ms};
+use crate::commands::{Failure, Outcome};
+use crate::output::Shown;
+
+/// Deadlines count as equal if they differ by at most this, because a scan computes them from TTLs.
+const DEADLINE_MARGIN_MS: u64 = 2000;
+
+/// Fields that expire within this time from the start aren't compared, because one side is read later.
+const FIELD_MARGIN_MS: u64 = 60_000;
+
+/// The exit code for data that differs.
+const DIFFERS: u8 = 1;
+
+#[derive(Clone, Copy)]
+struct Value {
+    digest: u64,
+    deadline_ms: Option<u64>,
+}
+
+impl Value {
+    /// Whether the key may have expired on the other side before it was read there.
+    fn is_expiring(&self) -> bool {
+        self.deadline_ms.is_some_and(|ms| ms <= now_ms() + DEADLINE_MARGIN_MS)
+    }
+
+    fn difference_from(&self, other: &Self) -> Option<&'static str> {
+        let have_same_deadline = match (self.deadline_ms, other.deadline_ms) {
+            (Some(one), Some(another)) => one.abs_diff(another) <= DEADLINE_MARGIN_MS,
+            (one, another) => one == another,
+        };
+        if self.digest != other.digest {
+            return Some("its value differs");
+        }
+        let are_expiring = self.is_expiring() && other.is_expiring();
+        (!have_same_deadline && !are_expiring).then_some("its TTL differs")
+    }
+}
+
+#[derive(Default)]
+struct Comparison {
+    /// The keys of the source, by their database here and their name. One that the cluster has shown
+    /// has no value any more, since a scan may show it again.
+    keys: BTreeMap<(u64, Vec<u8>), Option<Value>>,
+    /// The libraries of the source, and those of the cluster.
+    libraries: [BTreeSet<Vec<u8>>; 2],
+    equal: u64,
+    different: u64,
+    /// The first differences.
+    named: Vec<String>,
+}
+
+impl Comparison {
+    fn differs(&mut self, what: String) {
+        self.different += 1;
+        if self.different <= MAX_NAMED {
+            self.named.push(what);
+        }
+    }
+
+    fn take_of_source(&mut self, record: Record, db_here: impl Fn(u64) -> u64) {
+        match record {
+            Record::Digest(key, Some(digest)) => {
+                let value = Value { digest, deadline_ms: key.deadline_ms };
+                self.keys.insert((db_here(key.db), key.name.to_vec()), Some(value));
+            }
+            Record::Library(text) => _ = self.libraries[0].insert(text.to_vec()),
+            Record::Lost(what) => self.differs(what),
+            _ => {}
+        }
+    }
+
+    fn take_of_cluster(&mut self, record: Record) {
+        match record {
+            Record::Digest(key, Some(digest)) => {
+                let ours = Value { digest, deadline_ms: key.deadline_ms };
+                let difference = match self.keys.insert((key.db, key.name.to_vec()), None) {
+                    Some(Some(theirs)) => ours.difference_from(&theirs),
+                    None if !ours.is_expiring() => Some("the source doesn't have it"),
+                    None | Some(None) => return,
+                };
+                match difference {
+                    Some(remark) => self.differs(key.describe(remark)),
+                    None => self.equal += 1,
+                }
+            }
+            Record::Library(text) => _ = self.libraries[1].insert(text.to_vec()),
+            Record::Lost(what) => self.differs(what),
+            _ => {}
+        }
+    }
+
+    fn finish(mut self, compares_libraries: bool) -> Shown {
+        for ((db, name), value) in std::mem::take(&mut self.keys) {
+            if value.is_some_and(|value| !value.is_expiring()) {
+                self.differs(
+                    Key { db, name: &name, deadline_ms: None }.describe("it is missing here"),
+                );
+            }
+        }
+        if compares_libraries && self.libraries[0] != self.libraries[1] {
+            self.differs("the functions differ".to_owned());
+        }
+        let Self { equal, different, named, .. } = self;
+        let lines = String::from_iter(named.iter().map(|what| format!("{what}\n")));
+        let rest = if different > MAX_NAMED {
+            format!("; the first {MAX_NAMED} are named")
+        } else {
+            String::new()
+        };
+        let text = format!("{lines}{equal} keys are equal, {different} differ{rest}");
+        let json = json!({ "equal": equal, "different": different, "differences": named });
+        Shown::text(text, json).exiting(if different > 0 { DIFFERS } else { 0 })
+    }
+}
+
+/// Compares the selected keys of a source with those that a node of the cluster shows.
+pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome {
+    let (product, selection) =
+        (Product::Digests(now_ms() + FIELD_MARGIN_MS), source.selection.clone());
+    let mut comparison = Comparison::default();
+    let take = &mut |record: Record| {
+        comparison.take_of_source(record, |db| selection.db_here(db));
+        Ok(())
+    };
+    source.read(product, take).map_err(|stop| match stop {
+        Stop::Unreadable(error) => {
+            Failure::Damaged(format!("cannot read {}: {error}", source.name))
+        }
+        Stop::Failed(failure) => failure,
+    })?;
+
+    let here = selection.here();
+    let take = &mut |record: Record| {
+        comparison.take_of_cluster(record);
+        Ok(())
+    };
+    let converter = &mut Converter { product, selects: &|key| here.selects(key), take };
+    let scanned = node
+        .connect(PATIENCE)
+        .and_then(|mut link| copy::scan(&mut link, None, converter, progress));
+    scanned.map_err(|error| Error::Unreachable(format!("{}: {error}", node.address)))?;
+    Ok(comparison.finish(selection.selects_libraries()))
+}

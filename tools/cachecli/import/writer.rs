@@ -1,0 +1,321 @@
+//! Writes the records of a source to the cluster, in steps, and counts them.
+//!
+//! A key arrives whole or not at all. Most need one command. A large one is built under a temporary
+//! name, and renamed when it is complete. The temporary key has a TTL, which only its first command
+//! may set. So if it is evicted, the next command begins a key without one, and that is noticed.
+
+use std::collections::BTreeSet;
+
+use indicatif::ProgressBar;
+use raftcache::request::DATABASES;
+use raftcache::request::call::ImportMode;
+use raftcache::request::call::rdb::{Key, MAX_TIME_MS, Product, Record};
+
+use super::examine::warn;
+use super::link::Reply;
+use super::position::{Position, Progress, Temporary};
+use super::selection::Selection;
+use super::target::Target;
+use super::{EXISTS, name_loss, now_ms};
+use crate::commands::Failure;
+
+/// The time for which a temporary key outlives the last step that has added to it.
+const TEMPORARY_TTL_MS: &[u8] = b"3600000";
+
+#[derive(Default)]
+pub struct Counts {
+    /// The keys that were sent, also if the cluster has refused them.
+    pub keys: u64,
+    /// The texts of the libraries that the cluster has now.
+    pub libraries: BTreeSet<Vec<u8>>,
+    /// The commands of the replication stream.
+    pub commands: u64,
+    /// The things that weren't sent, or were taken back.
+    pub lost: u64,
+    /// The failures that the cluster has counted for those.
+    pub explained_failures: u64,
+    /// The times that another client has changed the functions while the source was followed.
+    pub foreign_library_changes: u64,
+}
+
+/// A large key that is being built.
+struct Large {
+    /// Its database in the source, its name, and its deadline.
+    source_db: u64,
+    name: Vec<u8>,
+    deadline_ms: Option<u64>,
+    temporary: Temporary,
+    /// The cluster's count of failures before its first command.
+    failures_before: u64,
+    has_begun: bool,
+}
+
+/// The key to which the next commands belong.
+enum Current {
+    LeftOut,
+    /// It has one command, for this database.
+    Small(u64),
+    Large(Large),
+}
+
+pub struct Writer<'a> {
+    pub target: Target<'a>,
+    pub selection: Selection,
+    /// The position of the next step.
+    pub next: Position,
+    pub replaces: bool,
+    /// Whether the cluster is known to have format 4.
+    pub has_format_4: bool,
+    pub counts: Counts,
+    /// The database in which the replication stream begins.
+    pub stream_db: u64,
+    pub progress: ProgressBar,
+    current: Current,
+    /// While a source is followed, the cluster's functions after the import's last change of them.
+    libraries: Option<Reply>,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(target: Target<'a>, progress: ProgressBar) -> Self {
+        let run = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
+        Self {
+            target,
+            selection: Selection::default(),
+            next: Position {
+                mode: ImportMode::Copy,
+                run,
+                step: 0,
+                route: None,
+                progress: Progress::Copying,
+            },
+            replaces: false,
+            has_format_4: false,
+            counts: Counts::default(),
+            stream_db: 0,
+            progress,
+            current: Current::LeftOut,
+            libraries: None,
+        }
+    }
+
+    /// What the source has to make of its keys.
+    pub fn product(&self) -> Product {
+        if self.replaces { Product::Replacements } else { Product::Additions }
+    }
+
+    /// Sends the pending commands.
+    pub fn step(&mut self) -> Result<(), Failure> {
+        self.target.step(self.next.to_string())?;
+        self.next.step += 1;
+        Ok(())
+    }
+
+    /// Sends the pending commands, and waits until all are stored.
+    pub fn flush(&mut self) -> Result<(), Failure> {
+        self.step().and_then(|()| self.target.settle())
+    }
+
+    /// Ends the import whose position the target has, and deletes a large key that it has begun.
+    pub fn finish(&mut self) -> Result<(), Failure> {
+        if let Some(stored) = Position::parse(&self.target.position)
+            && let Progress::Building(Temporary { db, name }) = &stored.progress
+        {
+            self.target.push(*db, &[b"DEL", name.as_bytes()], 0);
+            let next = Position { run: self.next.run, progress: Progress::Copying, ..stored };
+            self.target.step(next.to_string())?;
+        }
+        self.target.step(String::new()).and_then(|()| self.target.settle())
+    }
+
+    pub fn take(&mut self, record: Record) -> Result<(), Failure> {
+        match record {
+            Record::Key(key) => {
+                // Writing a key that has expired would delete a living one of its name.
+                let db = self.db_for(key).filter(|_| !self.has_passed(key.deadline_ms));
+                self.current = db.map_or(Current::LeftOut, Current::Small);
+                self.counts.keys += u64::from(matches!(self.current, Current::Small(_)));
+            }
+            Record::LargeKey(key, temporary) => self.begin_large(key, temporary)?,
+            Record::Command(words, memory_bytes) => self.add(words, memory_bytes)?,
+            Record::LargeKeyEnd => self.end_large()?,
+            Record::Library(text) => self.load_library(text)?,
+            Record::Lost(what) => {
+                self.drop_large();
+                self.lose(&what);
+            }
+            Record::Notice(what) => {
+                self.progress.suspend(|| warn(format!("{what} aren't imported")))
+            }
+            Record::StreamDatabase(db) => self.stream_db = db,
+            Record::Digest(..) | Record::Partial(_) => {}
+        }
+        Ok(())
+    }
+
+    fn lose(&mut self, what: &str) {
+        self.counts.lost += 1;
+        self.progress.suspend(|| name_loss(what));
+    }
+
+    fn lose_key(&mut self, key: &Key, reason: &str) {
+        self.lose(&key.describe(reason));
+    }
+
+    /// The database here for a key, unless there is none, so that the key is left out.
+    fn db_for(&mut self, key: &Key) -> Option<u64> {
+        let db = self.selection.db_here(key.db);
+        if db >= DATABASES.into() {
+            self.lose_key(key, "the databases are 0 to 15");
+            return None;
+        }
+        Some(db)
+    }
+
+    /// Whether a deadline has passed. While a source is followed, only the source decides that.
+    fn has_passed(&self, deadline_ms: Option<u64>) -> bool {
+        !self.next.mode.follows() && deadline_ms.is_some_and(|ms| ms <= now_ms())
+    }
+
+    fn add(&mut self, words: &[&[u8]], memory_bytes: usize) -> Result<(), Failure> {
+        let words = match words {
+            [b"XCLAIM", .., b"KEEPREF"] if !self.has_format_4 => &words[..words.len() - 1],
+            _ => words,
+        };
+        let has_expired = match words {
+            [b"HSETEX", _, b"PXAT", ms, ..] => {
+                self.has_passed(str::from_utf8(ms).ok().and_then(|ms| ms.parse().ok()))
+            }
+            _ => false,
+        };
+        match &mut self.current {
+            Current::Small(db) => self.target.push(*db, words, memory_bytes),
+            // An expired field would create no key, and so no TTL.
+            Current::Large(Large { temporary, has_begun, .. }) if !has_expired => {
+                self.target.push(temporary.db, words, memory_bytes);
+                let renewal = [b"PEXPIRE", temporary.name.as_bytes(), TEMPORARY_TTL_MS, b"XX"];
+                if !std::mem::replace(has_begun, true) {
+                    self.target.push(temporary.db, &renewal[..3], 0);
+                } else if self.target.is_full() {
+                    self.target.push(temporary.db, &renewal, 0);
+                }
+            }
+            Current::Large(_) | Current::LeftOut => {}
+        }
+        if self.target.is_full() {
+            self.progress.set_message(format!("{} keys", self.counts.keys));
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    fn begin_large(&mut self, key: &Key, temporary: &str) -> Result<(), Failure> {
+        self.current = Current::LeftOut;
+        let Some(db) = self.db_for(key).filter(|_| !self.has_passed(key.deadline_ms)) else {
+            return Ok(());
+        };
+        // A scan may list a key twice, so the pending commands count too.
+        self.step()?;
+        if !self.replaces && self.target.ask(db, &[b"EXISTS", key.name])?.text() != "0" {
+            self.lose_key(key, EXISTS);
+            return Ok(());
+        }
+        let failures_before = self.target.state()?.failures;
+        let temporary = Temporary { db, name: temporary.to_owned() };
+        self.target.push(db, &[b"DEL", temporary.name.as_bytes()], 0);
+        self.next.progress = Progress::Building(temporary.clone());
+        self.current = Current::Large(Large {
+            source_db: key.db,
+            name: key.name.to_vec(),
+            deadline_ms: key.deadline_ms,
+            temporary,
+            failures_before,
+            has_begun: false,
+        });
+        Ok(())
+    }
+
+    /// Deletes the temporary key, if there is one.
+    pub fn drop_large(&mut self) {
+        self.current = Current::LeftOut;
+        if let Progress::Building(Temporary { db, name }) = std::mem::take(&mut self.next.progress)
+        {
+            self.target.push(db, &[b"DEL", name.as_bytes()], 0);
+        }
+    }
+
+    fn end_large(&mut self) -> Result<(), Failure> {
+        if let Current::Large(large) = std::mem::replace(&mut self.current, Current::LeftOut)
+            && large.has_begun
+        {
+            match self.rename(&large)? {
+                None => self.counts.keys += 1,
+                Some(reason) => {
+                    self.lose_key(
+                        &Key { db: large.source_db, name: &large.name, deadline_ms: None },
+                        reason,
+                    );
+                }
+            }
+        }
+        self.drop_large();
+        Ok(())
+    }
+
+    /// Gives a large key its name and its deadline, if it is whole. Returns the reason if it isn't.
+    fn rename(&mut self, large: &Large) -> Result<Option<&'static str>, Failure> {
+        let (db, temporary) = (large.temporary.db, large.temporary.name.as_bytes());
+        self.step()?;
+        let failures = self.target.state()?.failures.saturating_sub(large.failures_before);
+        self.counts.explained_failures += failures;
+        if self.target.ask(db, &[b"PTTL", temporary])?.number().is_none_or(|ttl_ms| ttl_ms <= 0) {
+            return Ok(Some("a part of it was evicted or deleted on the way"));
+        }
+        if failures > 0 {
+            return Ok(Some("a part of it has failed, or another client has written meanwhile"));
+        }
+        match large.deadline_ms.map(|ms| ms.clamp(1, MAX_TIME_MS).to_string()) {
+            Some(ms) => self.target.push(db, &[b"PEXPIREAT", temporary, ms.as_bytes()], 0),
+            None => self.target.push(db, &[b"PERSIST", temporary], 0),
+        }
+        let rename: &[u8] = if self.replaces { b"RENAME" } else { b"RENAMENX" };
+        self.target.push(db, &[rename, temporary, &large.name], 0);
+        self.step()?;
+        let has_stayed = self.target.ask(db, &[b"EXISTS", temporary])?.text() != "0";
+        Ok(has_stayed.then_some(EXISTS))
+    }
+
+    /// Counts a change of the functions by another client. The cluster can't tell those from the
+    /// import's own, which are in no step.
+    pub fn check_libraries(&mut self) -> Result<(), Failure> {
+        if !self.next.mode.follows() {
+            return Ok(());
+        }
+        let present = self.target.ask(0, &[b"FUNCTION", b"LIST", b"WITHCODE"])?;
+        if self.libraries.as_ref().is_some_and(|expected| *expected != present) {
+            self.counts.foreign_library_changes += 1;
+        }
+        self.libraries = Some(present);
+        Ok(())
+    }
+
+    /// Runs a command that changes the functions.
+    pub fn change_libraries(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+        self.check_libraries()?;
+        let reply = self.target.ask(0, words)?;
+        self.libraries = None;
+        self.check_libraries().map(|()| reply)
+    }
+
+    fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
+        let mut words = vec![&b"FUNCTION"[..], b"LOAD", b"REPLACE", text];
+        words.retain(|it| self.replaces || it != b"REPLACE");
+        match self.change_libraries(&words)? {
+            // An earlier attempt may have loaded it, or another master of a Redis Cluster.
+            Reply::Error(error) if !self.target.has_library(text)? => {
+                self.lose(&format!("a library: {error}"));
+            }
+            _ => _ = self.counts.libraries.insert(text.to_vec()),
+        }
+        Ok(())
+    }
+}
