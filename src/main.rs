@@ -70,6 +70,9 @@ fn start_log(flags: &Flags) -> std::io::Result<()> {
     {
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     }
+    if flags.clients.logs_json() {
+        logging::use_json();
+    }
     logging::start(flags.log_level, flags.log_file.clone())
 }
 

@@ -160,6 +160,7 @@ impl NodeContext for Context<'_> {
             notified: counts.notified,
             notifies_all_shards: counts.notifies_all_shards,
             history_since_ms: counts.history_since_ms,
+            was_reached: counts.was_reached,
             tracked: counts.tracked,
             shards: counts.shards,
             election_timeout: counts.election_timeout,

@@ -380,12 +380,15 @@ fn register_counts(registry: &mut Registry, counts: &Counts) {
     gauge(registry, "shards_down", help, counts.shards_down);
     let help = "Slots that this node's clients can't use, because their shard is down or in doubt";
     gauge(registry, "slots_unavailable", help, counts.slots_unavailable);
+    let help = "1 if this node's shard waits for `cachecli shards add` or `relink`";
+    gauge(registry, "shard_unlisted", help, counts.is_unlisted.into());
     let bytes = counts.last_snapshot_bytes;
     gauge(registry, "last_snapshot_bytes", "Size of the newest snapshot file", bytes);
     let took = counts.last_snapshot_took.as_secs_f64();
     seconds(registry, "last_snapshot_duration", "Time to write the last snapshot", took);
-    let help = "Unix time of the last complete backup from this process; 0 if there was none";
-    seconds(registry, "last_backup_timestamp", help, counts.last_backup_ms as f64 / 1000.0);
+    let help = "Unix time of the last complete backup that this node knows of; 0 if there was none";
+    let last_backup_ms = counts.last_backup_ms.max(counts.noted_backup_ms);
+    seconds(registry, "last_backup_timestamp", help, last_backup_ms as f64 / 1000.0);
     let help = "Unix time from which on this node's history has every state; 0 without --history";
     seconds(registry, "history_since_timestamp", help, counts.history_since_ms as f64 / 1000.0);
     let help = "0 if this node refuses requests because its state may be wrong; see /status";

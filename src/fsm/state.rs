@@ -264,6 +264,11 @@ impl Fsm {
         self.store.notifies_all_shards
     }
 
+    /// The time of the last backup that a node has noted, in milliseconds since 1970, or 0.
+    pub(crate) fn last_backup_ms(&self) -> u64 {
+        self.store.last_backup_ms
+    }
+
     /// Notes in the events that the entry with this index and stamp is next.
     pub(crate) fn mark_entry(&mut self, index: u64, stamp_ms: u64) {
         let wall_ms = to_wall_ms(stamp_ms, self.wall_offset_ms);

@@ -71,6 +71,8 @@ pub struct Config {
     pub credentials: Option<(String, PasswordHash)>,
     /// Whether the node has a certificate for its links to other nodes.
     pub has_certificate: bool,
+    /// Whether a cluster that this node founds requires TLS between nodes.
+    pub requires_tls: bool,
     /// The last note that an earlier run of the node has written about its clocks.
     pub clock_note: Option<ClockNote>,
     /// Identifies this process among all that have had the node's identity.
@@ -107,6 +109,7 @@ impl Config {
             built_ms: 0,
             interpreter: None,
             planted_panic: None,
+            requires_tls: false,
             request_timeout: Duration::from_secs(3),
             lost_after: Duration::from_secs(60),
             snapshot_log_bytes: 64 << 20,
@@ -130,11 +133,17 @@ impl Config {
         self.applied_bytes_per_turn / crate::fsm::execution::call::ROW_COST_BYTES
     }
 
-    /// The changes that close a new cluster with the credentials of this node.
+    /// The changes that close a new cluster with the credentials and the rule on TLS of this node.
     pub fn founding_changes(&self) -> Vec<SecurityChange> {
-        let Some((name, password)) = &self.credentials else { return Vec::new() };
-        let mut names = vec![DEFAULT_USER, name];
-        names.dedup();
-        names.into_iter().map(|name| SecurityChange::administrator(name, *password)).collect()
+        let mut changes = Vec::new();
+        if let Some((name, password)) = &self.credentials {
+            let mut names = vec![DEFAULT_USER, name];
+            names.dedup();
+            changes.extend(names.iter().map(|name| SecurityChange::administrator(name, *password)));
+        }
+        if self.requires_tls {
+            changes.push(SecurityChange::RequireTls(true));
+        }
+        changes
     }
 }

@@ -173,6 +173,7 @@ impl Group {
             shards: self.core.fsm.standing().map_or(0, |it| it.map.shards.len()),
             is_sharded: self.core.fsm.is_sharded(),
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
+            noted_backup_ms: self.core.fsm.last_backup_ms(),
             forwarded,
             evicted: self.core.evictions.evicted,
             elections: self.core.raft.elections(),

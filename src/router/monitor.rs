@@ -37,6 +37,9 @@ pub struct Monitor {
     pub leaderless_since: Option<Time>,
     /// Whether it has caught up since its start.
     has_caught_up: bool,
+    /// Whether it has been connected with every living voter since then. This is never taken back,
+    /// so that the failure of a peer takes no further node out of service.
+    pub was_reached: bool,
     commits: Option<Commits>,
     /// The latest term whose leader has named its silent members, and those members.
     reported: (Term, Vec<NodeId>),
@@ -135,6 +138,17 @@ impl Monitor {
             Some(leader) if leader == group.raft().id() => Some(group.silent_members(now)),
             Some(_) => (self.reported.0 == group.raft().term()).then(|| self.reported.1.clone()),
         }
+    }
+
+    /// Notes the members with which this node has been connected in both directions.
+    pub fn note_linked(&mut self, group: &Group, peers: &Peers, now: Time, linked: &[NodeId]) {
+        if self.was_reached || self.availability(group, now) != Availability::Serving {
+            return;
+        }
+        let (raft, silent) = (group.raft(), self.silent(group, peers, now).unwrap_or_default());
+        let is_settled =
+            |voter| voter == raft.id() || linked.contains(&voter) || silent.contains(&voter);
+        self.was_reached = raft.leader().is_some() && raft.membership().voters().all(is_settled);
     }
 
     /// The problems of all members, the gravest first.

@@ -29,7 +29,7 @@ use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
-use crate::raft::Time;
+use crate::raft::{NodeId, Time};
 use crate::request::client_list::ClientList;
 use crate::request::event::Event;
 use crate::request::sentinel::Directory;
@@ -91,6 +91,8 @@ impl Router {
         let mut counts = self.group.counts(self.forwarding.total);
         self.shards.count(&mut counts);
         counts.history_since_ms = self.history_since_ms;
+        counts.was_reached = self.monitor.was_reached;
+        counts.is_unlisted = shards::unlisted(&self.group).is_some();
         let (waiters, blocking_keys) = self.clients.waiters.counts();
         let (subscribers, tracked) = (self.subscribers.counts(), self.clients.trackers.counts());
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
@@ -115,6 +117,11 @@ impl Router {
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.
     pub fn set_checked(&mut self, problems: Vec<Problem>) {
         self.monitor.problems.checked = problems;
+    }
+
+    /// Takes the other members with which this node has been connected in both directions.
+    pub(crate) fn set_linked(&mut self, now: Time, linked: &[NodeId]) {
+        self.monitor.note_linked(&self.group, &self.clients.peers, now, linked);
     }
 
     /// Takes the time from which on the node's history has all states, or 0 if there is none.

@@ -157,6 +157,7 @@ pub(super) fn group_config(config: &ServerConfig, cluster: Option<ClusterId>) ->
         cluster,
         sentinel_name: extras.sentinel_name.unwrap_or(defaults.sentinel_name),
         shard: extras.shard,
+        requires_tls: extras.requires_peer_tls,
         cluster_port: extras.listen_cluster.map_or(0, |it| address::port_of(&it)),
         request_timeout: config.request_timeout,
         snapshot_log_bytes: config.snapshot_log_bytes,

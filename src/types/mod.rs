@@ -75,6 +75,7 @@ pub fn all() -> impl Iterator<Item = &'static Definition> {
         sort::COMMANDS,
         sorted_set::COMMANDS,
         stream::COMMANDS,
+        hidden::backups::COMMANDS,
         hidden::functions::COMMANDS,
         hidden::import::COMMANDS,
         hidden::notifications::COMMANDS,

@@ -22,6 +22,9 @@ const HISTORY_MS = 120_000;
 const SHARDS_FORMAT = 3;
 /** How the health of a shard is shown. @type {Record<string, [tone: string, text: string] | undefined>} */
 const SHARD_STATES = { serving: ["good", "Serving"], down: ["bad", "Doesn't answer"], "in doubt": ["bad", "Put back to an old copy"] };
+/** The free share of the disk, and the age of a backup, from which the alert rules warn. */
+const LOW_DISK = 0.15;
+const OLD_BACKUP_S = 26 * 3600;
 const SLOW_ROWS = 10;
 const SLOW_REQUEST_CHARS = 160;
 
@@ -288,6 +291,28 @@ function showChart(id, title, format, note) {
     element("small", "scale", `peak ${format(peak)}`), chart);
 }
 
+/** @param {string} tone @param {string} title @param {string} text */
+const fact = (tone, title, text) => element("li", `card ${tone}`, element("b", "", title), element("p", "state", text));
+
+/** @param {number} seconds */
+function age(seconds) {
+  if (seconds < 2 * 3600) return count(Math.max(0, Math.round(seconds / 60)), "minute");
+  return seconds < 48 * 3600 ? count(Math.round(seconds / 3600), "hour") : count(Math.round(seconds / 86400), "day");
+}
+
+/** Shows the free disk and the age of the last backup. @param {Metrics} metrics */
+function showStorage({ at, values }) {
+  const [free = 0, size = 0, backup = 0, shards = 1] =
+    ["disk_free_bytes", "disk_size_bytes", "last_backup_timestamp_seconds", "shards"].map((name) => values.get(name));
+  const facts = [];
+  if (size > 0) facts.push(fact(free < LOW_DISK * size ? "warn" : "good", "Disk", `${bytes(free)} of ${bytes(size)} free`));
+  const seconds = at / 1000 - backup;
+  if (backup > 0) facts.push(fact(seconds > OLD_BACKUP_S ? "warn" : "good", "Last backup", `${age(seconds)} ago`));
+  else if (shards > 1) facts.push(fact("", "Last backup", "None is known here; the first shard has its time"));
+  else facts.push(fact("warn", "Last backup", "There has been none"));
+  fill("storage", ...facts);
+}
+
 /** @param {Metrics} now */
 function showMetrics(now) {
   /** @param {string} name */
@@ -301,6 +326,7 @@ function showMetrics(now) {
   showChart("requests", "Requests", (rate) => `${scaled(rate, 1000, ["", "k", "M"])}/s`, count(gauge("connections"), "connection"));
   showChart("latency", "Latency", duration, "99 % of requests are at least this fast");
   showChart("memory", "Memory", bytes, `of ${bytes(gauge("memory_limit_bytes"))}, for ${count(gauge("keys"), "key")}`);
+  showStorage(now);
 }
 
 /** @param {SlowRequest} request */

@@ -20,10 +20,12 @@ use crate::output::Shown;
 mod download;
 mod hold;
 mod parts;
+mod upload;
 
 use download::Target;
 use hold::Hold;
 use parts::{Part, describe, file_name, next_shard};
+use upload::Upload;
 
 /// The seconds before each new beginning, after slots have moved.
 const PAUSES_S: [u64; 3] = [1, 4, 16];
@@ -49,12 +51,14 @@ pub struct Backup {
     /// Copy only the shard of --addr, into a file or to standard output
     #[arg(long, conflicts_with = "check")]
     one_shard: bool,
+    #[command(flatten)]
+    upload: Upload,
 }
 
 /// Executes `backup`.
 pub fn run(
     options: &Options,
-    Backup { file, check, one_shard }: &Backup,
+    Backup { file, check, one_shard, upload }: &Backup,
     is_prompt: bool,
 ) -> Outcome {
     on_own_thread(|| match (check, file == Path::new("-")) {
@@ -64,6 +68,14 @@ pub fn run(
         (true, true) => Ok(describe(&[load(io::stdin(), "standard input")?], "intact")),
         (true, false) if file.is_dir() => check_directory(file),
         (true, false) => Ok(describe(&[load_file(file)?], "intact")),
+        (false, is_pipe) if upload.place.is_some() => {
+            if is_pipe || links_to_standard_output(file) {
+                return Err(Failure::Usage(
+                    "--upload needs a file, which it then copies".to_owned(),
+                ));
+            }
+            save_in_files(options, file, Product::Backup, Some(upload))
+        }
         (false, _) if *one_shard => save(options, file, Product::OneShard),
         (false, _) => save(options, file, Product::Backup),
     })
@@ -79,8 +91,17 @@ pub fn save(options: &Options, file: &Path, product: Product) -> Outcome {
     if file == Path::new("-") || links_to_standard_output(file) {
         return to_standard_output(options, product);
     }
+    save_in_files(options, file, product, None)
+}
+
+fn save_in_files(
+    options: &Options,
+    file: &Path,
+    product: Product,
+    upload: Option<&Upload>,
+) -> Outcome {
     for seconds in PAUSES_S {
-        match to_files(options, file, product) {
+        match to_files(options, file, product, upload) {
             Err(moved @ Failure::Moved) => {
                 eprintln!("cachecli: warning: {moved}; beginning anew in {seconds} s");
                 std::thread::sleep(Duration::from_secs(seconds));
@@ -88,7 +109,7 @@ pub fn save(options: &Options, file: &Path, product: Product) -> Outcome {
             outcome => return outcome,
         }
     }
-    to_files(options, file, product)
+    to_files(options, file, product, upload)
 }
 
 fn cannot(verb: &str, file: &Path, error: io::Error) -> String {
@@ -133,7 +154,7 @@ fn gather(
 ) -> Outcome {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime with one thread can always be built");
-    let _hold = (product != Product::OneShard).then(|| Hold::begin(options));
+    let hold = (product != Product::OneShard).then(|| Hold::begin(options));
     let (mut options, mut parts) = (options.clone(), Vec::new());
     let mut writer = match product {
         Product::Rdb(dialect) => Some(Writer::new(dialect).only(options.chosen_db)),
@@ -149,6 +170,8 @@ fn gather(
             options.addr = shard.nodes.into_iter().map(|node| node.client_address).collect();
             continue;
         }
+        // An upload can take long, and slots may move meanwhile.
+        drop(hold);
         let Some((end, counts)) = writer.map(Writer::finish) else {
             return attempt.finish(|| store(&parts)).map(|()| describe(&parts, "complete"));
         };
@@ -186,7 +209,7 @@ fn to_standard_output(options: &Options, product: Product) -> Outcome {
 }
 
 /// Writes under other names first, so that a failure doesn't destroy earlier files.
-fn to_files(options: &Options, path: &Path, product: Product) -> Outcome {
+fn to_files(options: &Options, path: &Path, product: Product, upload: Option<&Upload>) -> Outcome {
     let no_file = || Failure::Usage(format!("{} isn't a file: name one, or -", path.display()));
     let (is_dir, is_export) =
         (product == Product::Backup && path.is_dir(), matches!(product, Product::Rdb(_)));
@@ -226,11 +249,14 @@ fn to_files(options: &Options, path: &Path, product: Product) -> Outcome {
             }
             fs::rename(temporary(number), name)?;
         }
-        File::open(names[0].with_file_name("."))?.sync_all()
+        File::open(names[0].with_file_name("."))?.sync_all().map(|()| names)
     };
-    let store = |parts: &[Part]| match parts[0].standing {
-        None if is_dir => Err(no_file()),
-        _ => rename(parts).map_err(not_written(path)),
+    let store = |parts: &[Part]| {
+        if is_dir && parts[0].standing.is_none() {
+            return Err(no_file());
+        }
+        let names = rename(parts).map_err(not_written(path))?;
+        upload.map_or(Ok(()), |upload| upload.run(parts, &names))
     };
     gather(options, product, path, target_after, store).inspect_err(|_| {
         (0..files.lock().len()).rev().for_each(|it| drop(fs::remove_file(temporary(it))))

@@ -4,6 +4,8 @@
 //! that doesn't answer says "unreachable", also if a node with another identity answers in its
 //! place. A node that belongs to another cluster than most gets a warning, and no lag.
 
+mod outside;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,7 +37,11 @@ const HEADER: [&str; 11] =
 /// A member, and the status and version that it reported.
 pub struct Node {
     pub member: MemberInfo,
+    /// The address at which it was asked.
+    address: String,
     pub status: Result<Status, Error>,
+    /// Its role according to another node, if this machine can't reach it.
+    reported_role: Option<&'static str>,
     /// The status of another node that has answered at the member's address.
     stranger: Option<Status>,
     pub version: Option<Version>,
@@ -122,7 +128,19 @@ pub async fn ask(options: Options, member: MemberInfo) -> Node {
     if version.as_ref().is_some_and(|it| it.program.reads >= Format::V4) {
         history_since = ask_history(&mut client).await;
     }
-    Node { member, status, stranger, version, security, policy, history_since, shard: None }
+    let address = member.client_address.clone();
+    Node {
+        member,
+        address,
+        status,
+        reported_role: None,
+        stranger,
+        version,
+        security,
+        policy,
+        history_since,
+        shard: None,
+    }
 }
 
 async fn ask_history(client: &mut Client) -> Option<Timestamp> {
@@ -183,6 +201,7 @@ pub async fn show(session: &mut Session) -> Outcome {
         };
         nodes.extend(found.into_iter().map(|it| Node { shard: Some(shard.name.clone()), ..it }));
     }
+    let hearsay = outside::complete(&session.options, &mut nodes, &shards).await;
     let is_denied = |error: &&Error| matches!(error, Error::Refused(ErrorKind::NoPermission, _));
     if let Some(denial) = nodes.iter().filter_map(|node| node.status.as_ref().err()).find(is_denied)
     {
@@ -204,10 +223,12 @@ pub async fn show(session: &mut Session) -> Outcome {
         reports.extend(own.filter_map(|node| Some((node.name(), node.security?))));
         let applied = nodes.iter().filter_map(|it| Some((it.of(home)?.applied, it.security?)));
         latest = latest.or(applied.filter(|it| it.0 > 0).max_by_key(|it| it.0));
-        has_leader &= nodes.iter().any(|node| node.of(home).is_some_and(|it| it.leader.is_some()));
+        let knows_leader = |node: &Node| node.of(home).is_some_and(|it| it.leader.is_some());
+        has_leader &= nodes.iter().any(|node| knows_leader(node) || node.reported_role.is_some());
     }
     let note = security::summary(&reports, latest.map(|(_, security)| security))
         + &histories(&nodes)
+        + &hearsay
         + &note;
     let is_split = warn_of_several_clusters(&session.options, &nodes, &shards).await;
     let is_whole = shards.len() < 2 || reach_all_slots(&session.options, &nodes).await;
@@ -218,11 +239,12 @@ pub async fn show(session: &mut Session) -> Outcome {
 /// Whether the leader of each shard finds that all shards serve. If not, its warnings say why.
 async fn reach_all_slots(options: &Options, nodes: &[Node]) -> bool {
     let ask = |node: &Node| {
-        let client = options.client(&[&node.member.client_address]);
+        let client = options.client(&[&node.address]);
         let mut client = client.with_timeout(options.timeout().min(PATIENCE));
         async move { overview_at(&mut client).await.ok().flatten() }
     };
-    let leaders = nodes.iter().filter(|node| node.member.leader && node.status.is_ok());
+    let is_asked = |node: &Node| node.member.leader || node.address != node.member.client_address;
+    let leaders = nodes.iter().filter(|node| is_asked(node) && node.status.is_ok());
     let views = leaders.map(ask).collect::<JoinSet<_>>().join_all().await;
     let mut healths = views.iter().flatten().flat_map(|view| &view.health);
     healths.all(|health| !health.is_down && !health.is_in_doubt())
@@ -290,7 +312,8 @@ fn with_versions(
 /// Returns the warnings that a node reports, and one if it belongs to another cluster or doesn't
 /// answer.
 fn warnings(node: &Node, home: u128) -> String {
-    let mut texts = Vec::from_iter(node.status.as_ref().err().map(Error::to_string));
+    let error = node.status.as_ref().err().filter(|_| node.reported_role.is_none());
+    let mut texts = Vec::from_iter(error.map(Error::to_string));
     if let Some(status) = node.answer() {
         texts.extend(status.warnings.iter().cloned());
         if ![0, home].contains(&status.cluster) {
@@ -328,7 +351,7 @@ fn row(node: &Node, lag: Option<u64>) -> Vec<String> {
             lag.map_or("-".to_owned(), |lag| lag.to_string()),
         ]),
         Err(_) => {
-            row.push("unreachable".to_owned());
+            row.push(node.reported_role.unwrap_or("unreachable").to_owned());
             row.resize(HEADER.len(), "-".to_owned());
         }
     }
@@ -360,7 +383,7 @@ fn node_json(node: &Node, lag: Option<u64>) -> Value {
             json["history_since_ms"] = json!(node.history_since.map(Timestamp::as_millisecond));
         }
         Err(error) => {
-            json["role"] = "unreachable".into();
+            json["role"] = node.reported_role.unwrap_or("unreachable").into();
             json["error"] = error.to_string().into();
         }
     }

@@ -34,6 +34,7 @@ use crate::request::shards::{SlotSize, Standing};
 use crate::request::tracking::Writer;
 use crate::request::{DATABASES, Expected, Key, max_answer_bytes};
 use crate::types::base::key::HIDDEN;
+use crate::types::hidden::backups;
 use crate::types::hidden::import::Mode;
 
 /// A database with at most this many keys is cleared key by key. This takes no longer than writing
@@ -71,6 +72,8 @@ pub struct Store {
     pub(in crate::fsm) classes: Classes,
     /// A copy of the hidden setting by which subscribers get those of all shards.
     pub(in crate::fsm) notifies_all_shards: bool,
+    /// A copy of the hidden time of the last backup, in milliseconds since 1970, or 0.
+    pub(in crate::fsm) last_backup_ms: u64,
     /// The time of the last [`Store::remove_due`]. Only notifications depend on it.
     pub(super) due_ms: u64,
     /// The time by which keys outlive their deadlines. It is 0 unless an import follows its source.
@@ -127,6 +130,8 @@ impl Store {
             self.classes = Classes::parse(new_item.value).unwrap_or_default();
         } else if db == HIDDEN && new_item.name == ALL_SHARDS.as_bytes() {
             self.notifies_all_shards = new_item.value == b"yes";
+        } else if db == HIDDEN && new_item.name == backups::KEY.as_bytes() {
+            self.last_backup_ms = backups::time_in(new_item.value);
         } else if db == HIDDEN && new_item.name == Standing::KEY.as_bytes() {
             self.standing =
                 Standing::from_stored(new_item.value.to_vec().into()).ok().map(Arc::new);

@@ -55,6 +55,8 @@ pub enum ReplyFormat {
     Health,
     /// `OK` for `/ready`, or 503.
     Ready,
+    /// The same for `/ready?reached`, and also 503 until all living voters have reached the node.
+    Reached,
 }
 
 impl ReplyFormat {
@@ -101,6 +103,13 @@ impl ReplyFormat {
             (Self::ReadIf(conditions, format), _) => {
                 conditions.apply(format.response(reply, limits, node_context))
             }
+            (Self::Reached, Reply::Answers(_))
+                if node_context.availability() == Availability::Serving
+                    && !node_context.node_info().was_reached =>
+            {
+                Response::unavailable("a living voter and this node haven't reached each other yet")
+            }
+            (Self::Reached, _) => Self::Ready.response(reply, limits, node_context),
             (Self::Ready, Reply::Error(kind, why)) if kind.denial_word().is_none() => {
                 Response::unavailable(why)
             }

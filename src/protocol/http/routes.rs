@@ -99,7 +99,12 @@ impl Route {
                 // availability decides the status.
                 let (batch, consistency) =
                     (Batch::of(Command::Count { db: 0 }), Consistency::Stale);
-                check(Request::Run { batch, consistency, session: None }, ReplyFormat::Ready)
+                // Balancers add parameters of their own, so unknown ones are no error here.
+                let format = match query.split('&').any(|name| name == "reached") {
+                    true => ReplyFormat::Reached,
+                    false => ReplyFormat::Ready,
+                };
+                check(Request::Run { batch, consistency, session: None }, format)
             }
             ["status"] => read(Request::Status, ReplyFormat::Status),
             ["shards"] => read(Order::Overview.into(), ReplyFormat::Shards),

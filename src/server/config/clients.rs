@@ -6,6 +6,7 @@ use clap::{Args, value_parser};
 
 use super::addresses::parse_address;
 use super::history::HistoryFlags;
+use super::site::SiteFlags;
 use crate::frontend::ClientLimits;
 use crate::protocol::plain_lines::PlainLines;
 use crate::request::sentinel::DEFAULT_NAME;
@@ -77,6 +78,8 @@ pub struct ClientFlags {
     // These are here because a new field in `Flags` would break programs that build it.
     #[command(flatten)]
     pub(super) history: HistoryFlags,
+    #[command(flatten)]
+    pub(super) site: SiteFlags,
 }
 
 fn one_word(text: &str) -> Result<String, &'static str> {
@@ -90,6 +93,11 @@ fn io_threads_for(cores: usize) -> usize {
 }
 
 impl ClientFlags {
+    /// Whether each line of the log is JSON.
+    pub fn logs_json(&self) -> bool {
+        self.site.logs_json()
+    }
+
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);

@@ -31,6 +31,8 @@ pub struct Extras {
     pub shard: Option<String>,
     /// The values of `--history` and `--history-bytes`, if there is a history.
     pub history: Option<Limits>,
+    /// Whether `--peer-tls` is `only`.
+    pub requires_peer_tls: bool,
 }
 
 impl Extras {
@@ -43,7 +45,16 @@ impl Extras {
         let (listen_cluster, shard) = (clients.listen_cluster.clone(), clients.shard.clone());
         let missing_password = credentials.missing_password();
         let history = clients.history.limits();
-        Self { files, missing_password, sentinel_name, listen_cluster, shard, history }
+        let requires_peer_tls = clients.site.requires_peer_tls();
+        Self {
+            files,
+            missing_password,
+            sentinel_name,
+            listen_cluster,
+            shard,
+            history,
+            requires_peer_tls,
+        }
     }
 
     /// Takes the files from the variables, for a subcommand, which doesn't get the node's flags.

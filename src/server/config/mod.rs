@@ -11,6 +11,7 @@ pub(super) mod extras;
 mod flags;
 mod history;
 mod peer_limits;
+mod site;
 pub mod variables;
 
 use std::path::PathBuf;

@@ -36,6 +36,7 @@
 //! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
 //!    socket, still within that turn.
 
+mod backup_notes;
 mod cluster_changes;
 pub mod disk_reports;
 pub mod inbox;
@@ -209,6 +210,7 @@ impl EventLoop {
         if let Some(history) = started.history {
             spawn_local(history.report(Rc::clone(&router)));
         }
+        spawn_local(backup_notes::run(Rc::clone(&router), Rc::clone(&own_requests)));
         spawn_local(memory::return_unused(Rc::clone(&router)));
         Ok(Self {
             config: config.clone(),

@@ -108,7 +108,7 @@ pub async fn open(
     if intent != Intent::Tunnel {
         note_call();
     }
-    if access.users().requires_tls && !talk.has_tls() && intent != Intent::Inspect {
+    if access.requires_tls() && !talk.has_tls() && intent != Intent::Inspect {
         return talk.fail(NEEDS_TLS).await;
     }
     let is_proved = binding.verify(Side::Dialer, &access.ring(), &proofs);

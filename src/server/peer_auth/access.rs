@@ -15,6 +15,7 @@ use crate::protocol::peer::{Hello, trusts_unproved};
 use crate::raft::{ClusterId, EntryId};
 use crate::server::config::ServerConfig;
 use crate::server::config::credentials::Credentials;
+use crate::server::config::extras::Extras;
 use crate::server::event_loop::inbox::Inbox;
 use crate::server::event_loop::own_requests::OwnRequests;
 use crate::tls::Tls;
@@ -25,6 +26,8 @@ use crate::wal::StdDisk;
 pub struct Access {
     /// The certificate, if it serves the links between nodes.
     pub tls: Option<Arc<Tls>>,
+    /// Whether `--peer-tls` asks for TLS on all of them.
+    is_tls_only: bool,
     /// The user and the password that the node was started with.
     pub credentials: Option<Credentials>,
     /// Makes the requests for nodes that ask to join.
@@ -51,6 +54,7 @@ impl Access {
     pub fn new(config: &ServerConfig, disk: StdDisk, saved: KeyFile, inbox: Rc<Inbox>) -> Self {
         let access = Self {
             tls: config.tls.clone().filter(|tls| tls.serves_nodes()),
+            is_tls_only: Extras::of(&config.data_dir).requires_peer_tls,
             credentials: config.credentials.clone(),
             requests: Rc::new(OwnRequests::new(Rc::clone(&inbox))),
             inbox,
@@ -75,6 +79,11 @@ impl Access {
     /// The users after the last turn.
     pub fn users(&self) -> Arc<Users> {
         Arc::clone(&self.users.borrow())
+    }
+
+    /// Whether the cluster, or this node's own flag, forbids a link without TLS.
+    pub fn requires_tls(&self) -> bool {
+        self.is_tls_only || self.users.borrow().requires_tls
     }
 
     /// The cluster that this node has joined, if any.

@@ -22,6 +22,7 @@ use crate::protocol::peer::LinkClass;
 use crate::raft::{Index, NodeId};
 use crate::request::{Problem, Severity};
 use crate::router::{Router, STALLED_AFTER, stalled};
+use crate::server::system::os;
 use crate::tls::Tls;
 
 /// The time between two looks at the members and at the results.
@@ -37,6 +38,8 @@ struct Check {
     /// When the last check began, and the member's run that was connected then.
     begun: Option<(Instant, Option<Run>)>,
     found: Vec<Problem>,
+    /// Whether the last check has reached the member.
+    has_connected: bool,
 }
 
 /// Runs until the node stops. `file` is one in the data directory that is written regularly.
@@ -52,11 +55,14 @@ pub async fn run(
         let members: Vec<_> =
             router.borrow().group().raft().membership().iter().map(|it| it.0).collect();
         checks.retain(|node, _| members.contains(node));
-        let mut problems = Vec::new();
+        let (mut problems, mut linked) = (Vec::new(), Vec::new());
         for node in members.into_iter().filter(|&node| node != own.node) {
             let check = checks.entry(node).or_default();
             check.advance(&peers, node).await;
             problems.extend_from_slice(&check.found);
+            if check.has_connected && peers.announced.borrow().contains_key(&node) {
+                linked.push(node);
+            }
         }
         if sync.as_ref().is_some_and(|it| !it.is_finished()) {
             let hangs = synced_at.elapsed() >= STALLED_AFTER;
@@ -67,12 +73,13 @@ pub async fn run(
             (synced_at, durable) = (Instant::now(), latest);
         }
         if let Some(tls) = tls.as_ref().filter(|tls| tls.days_left() < 0) {
-            let is_needed = tls.serves_nodes() && peers.access.users().requires_tls;
+            let is_needed = tls.serves_nodes() && peers.access.requires_tls();
             let severity = if is_needed { Severity::Broken } else { Severity::Warning };
             let text = format!("the TLS certificate of {} has expired: renew it", own.name);
             problems.push(Problem::new([own.node.0; 2], severity, &text));
         }
         router.borrow_mut().set_checked(problems);
+        router.borrow_mut().set_linked(os::now().time, &linked);
         sleep(LOOK_INTERVAL).await;
     }
 }
@@ -83,6 +90,7 @@ impl Check {
     async fn advance(&mut self, peers: &Rc<Peers>, node: NodeId) {
         if let Some(task) = self.task.take_if(|it| it.is_finished()) {
             self.found = task.await.unwrap_or_default();
+            self.has_connected = self.found.iter().all(|it| it.severity != Severity::Broken);
         }
         let run = peers.announced.borrow().get(&node).map(|it| it.run);
         let is_due = self.begun.is_none_or(|(at, it)| it != run || at.elapsed() >= CHECK_INTERVAL);

@@ -200,7 +200,7 @@ async fn greet(
             Err(_) => "it doesn't accept TLS".to_owned(),
         };
     }
-    if access.users().requires_tls {
+    if access.requires_tls() {
         return Err(denied(format!("the cluster requires TLS between nodes, but {problem}")));
     }
     say_hello(Stream::Left(connect().await?), Some(problem)).await

@@ -143,7 +143,7 @@ async fn exchange(
     let is_valid = || {
         let ring = access.ring();
         let is_proved = binding.is_some_and(|it| it.verify(Side::Dialer, &ring, &proofs.borrow()));
-        (is_proved || !ring.is_demanded) && (has_tls || !access.users().requires_tls)
+        (is_proved || !ring.is_demanded) && (has_tls || !access.requires_tls())
     };
     let mut changes = access.changes();
     let outdated = async { while is_valid() && changes.changed().await.is_ok() {} };

@@ -339,7 +339,7 @@ impl Link {
                 () = self.wake.notified() => {}
                 _ = changes.changed() => {
                     let ring = access.ring();
-                    if !has_tls && access.users().requires_tls {
+                    if !has_tls && access.requires_tls() {
                         return "the cluster now requires TLS".to_owned();
                     } else if let Some(binding) = binding.filter(|_| keys != ring.keys) {
                         self.send(&PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring)));

@@ -258,7 +258,7 @@ async fn carry(
     };
     let check = async {
         while peers.tunnels.keys_of(shard).iter().any(|key| keys.contains(key))
-            && (has_tls || !peers.access.users().requires_tls)
+            && (has_tls || !peers.access.requires_tls())
         {
             sleep(CHECK_INTERVAL).await;
         }

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -43,6 +43,13 @@ struct Queue {
 
 static QUEUE: Mutex<Queue> = Mutex::new(Queue { lines: VecDeque::new(), bytes: 0, dropped: 0 });
 static CHANGED: Condvar = Condvar::new();
+
+static IS_JSON: AtomicBool = AtomicBool::new(false);
+
+/// Makes each line from now on a JSON object with the fields `time`, `level` and `message`.
+pub fn use_json() {
+    IS_JSON.store(true, Ordering::Relaxed);
+}
 
 fn queue() -> MutexGuard<'static, Queue> {
     QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -134,6 +141,9 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
             text +=
                 &own_line(&format!("{count} lines were dropped, because the log didn't take them"));
         }
+        if IS_JSON.load(Ordering::Relaxed) {
+            text = to_json(&text);
+        }
         let is_written = output.write_all(text.as_bytes()).is_ok();
         if reports_drops && is_written {
             reported_drops = dropped;
@@ -150,8 +160,29 @@ fn write_lines(mut output: Box<dyn Write + Send>, path: Option<PathBuf>) {
 
 /// A warning of the log about itself, in the form of all other lines.
 fn own_line(message: &str) -> String {
-    let now = jiff::Timestamp::from_second((os::now().wall_ms / 1000).cast_signed());
-    format!("[{} WARN ] {message}\n", now.unwrap_or_default())
+    format!("[{} WARN ] {message}\n", now())
+}
+
+fn now() -> jiff::Timestamp {
+    jiff::Timestamp::from_second((os::now().wall_ms / 1000).cast_signed()).unwrap_or_default()
+}
+
+/// Converts whole lines. An indented one continues its message. One without a time and a level is the
+/// reason why the process ends.
+fn to_json(text: &str) -> String {
+    let mut json = String::new();
+    for line in text.replace("\n    ", " ").lines() {
+        let head = line.strip_prefix('[').and_then(|rest| rest.split_once("] "));
+        let parts = head.and_then(|(head, message)| Some((head.split_once(' ')?, message)));
+        let now = now().to_string();
+        let ((time, level), message) = parts.unwrap_or(((&now, "error"), line));
+        let level = level.trim().to_ascii_lowercase();
+        json += &format!(
+            "{}\n",
+            serde_json::json!({ "time": time, "level": level, "message": message })
+        );
+    }
+    json
 }
 
 /// Counts the repetitions of the last line.
@@ -204,6 +235,18 @@ fn event_of(line: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_message_becomes_one_object_whatever_it_holds() {
+        let json = to_json("[1 WARN ] a \"b\" ] \x1b\n    c\ncached: the end\n");
+        let lines =
+            json.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        let [first, last] = &Vec::from_iter(lines)[..] else { panic!("{json}") };
+        let expected =
+            serde_json::json!({ "time": "1", "level": "warn", "message": "a \"b\" ] \x1b c" });
+        assert_eq!(*first, expected);
+        assert!(last["level"] == "error" && last["message"] == "cached: the end", "{last}");
+    }
 
     #[test]
     fn repetitions_become_one_line_with_their_number() {

@@ -10,7 +10,9 @@
 //! | `outbox` | the messages of a shard that the first shard has yet to publish |
 //! | `notifications` | the choice of keyspace notifications |
 //! | `import` | the position of an unfinished import |
+//! | `backups` | the time of the last backup |
 
+pub mod backups;
 pub mod functions;
 pub mod import;
 pub mod notifications;

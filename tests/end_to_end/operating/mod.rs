@@ -1,6 +1,7 @@
 //! What an operator types and reads: the start of a node, its log, and `cachecli`.
 
 mod advice;
+mod hosts;
 mod logs;
 pub mod operators;
 pub mod start;

@@ -59,6 +59,12 @@ impl Part {
         self.standing.as_ref().map_or(FIRST_NAME, |it| &it.name)
     }
 
+    /// The id of its cluster; with shards, that of the first one.
+    pub fn family(&self) -> u128 {
+        let is_further = |own: &&Standing| !own.is_first();
+        self.standing.as_ref().filter(is_further).map_or(self.cluster, |own| own.first)
+    }
+
     /// The other shards that have slots.
     pub fn others(&self) -> impl Iterator<Item = &Shard> {
         let all = self.standing.iter().flat_map(|it| it.map.shards.iter().map(|s| (it.id, s)));

@@ -1,0 +1,43 @@
+//! The flags for the format of the log and for TLS between nodes.
+
+use clap::{Args, ValueEnum};
+
+use crate::tls::TlsMode;
+
+/// The format of the lines of the log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum LogFormat {
+    /// A line for people.
+    Text,
+    /// An object with the fields time, level and message.
+    Json,
+}
+
+/// The flags that fit a node to the rules of its site.
+#[derive(Debug, Clone, Args)]
+pub struct SiteFlags {
+    /// The format of the log: text or json.
+    #[arg(long, env = "CACHED_LOG_FORMAT", value_name = "FORMAT", default_value = "text")]
+    #[arg(help_heading = "Logging")]
+    log_format: LogFormat,
+
+    /// Whether other nodes have to use TLS.
+    ///
+    /// With `only`, this node has no link without it, from its first start on. A cluster that it
+    /// founds requires TLS of all nodes, as after `cachecli tls require`.
+    #[arg(long, env = "CACHED_PEER_TLS", value_name = "MODE", default_value = "optional")]
+    #[arg(help_heading = "Security", requires_if("only", "tls_ca"), hide_possible_values = true)]
+    peer_tls: TlsMode,
+}
+
+impl SiteFlags {
+    /// Whether each line of the log is JSON.
+    pub fn logs_json(&self) -> bool {
+        self.log_format == LogFormat::Json
+    }
+
+    /// Whether links to other nodes need TLS, whatever the cluster requires.
+    pub fn requires_peer_tls(&self) -> bool {
+        self.peer_tls == TlsMode::Only
+    }
+}

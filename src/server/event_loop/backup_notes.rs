@@ -1,0 +1,30 @@
+//! Puts the time of each backup that this node has served into the log.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use super::own_requests::OwnRequests;
+use crate::format::Format;
+use crate::request::{Command, Reply, Request};
+use crate::router::Router;
+use crate::types::hidden::backups;
+
+/// The time between two looks at the node's backups, and between two attempts.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// Runs for as long as the node does.
+pub async fn run(router: Rc<RefCell<Router>>, requests: Rc<OwnRequests>) {
+    let mut noted_ms = 0;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let counts = router.borrow().counts();
+        if counts.last_backup_ms == noted_ms || counts.format < Format::V4 {
+            continue;
+        }
+        let note = Request::run(Command::Call(backups::note(counts.last_backup_ms)));
+        if let Reply::Answers(_) = requests.call(note).await {
+            noted_ms = counts.last_backup_ms;
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Completes a status from outside of the cluster's network.
+//!
+//! Behind a published port of Docker, or `kubectl port-forward`, the addresses that the members
+//! advertise lead nowhere. That shows when a member answers at an address of `--addr`, but not at its
+//! own. The rows of the other members then say what that node knows of them.
+
+use raftcache::request::shards::Shard;
+use raftcache::request::{MemberInfo, Problem, Reply, Request, Severity, Status};
+
+use super::{Node, PATIENCE, ask, statuses};
+use crate::args::Options;
+use crate::shards::overview_at;
+
+/// Asks members at the addresses of `--addr` if they haven't answered at their own, and takes the word
+/// of the first such member for the others. Returns a line that says so, if it has.
+pub async fn complete(options: &Options, nodes: &mut [Node], shards: &[Shard]) -> String {
+    let is_advertised = |address: &&String| nodes.iter().any(|it| it.address == **address);
+    let given = Vec::from_iter(options.addr.iter().filter(|address| !is_advertised(address)));
+    if nodes.iter().all(|node| node.answer().is_some()) {
+        return String::new();
+    }
+    let mut witness = None;
+    for (address, status) in statuses(options, given.into_iter()).await {
+        let is_missed = |node: &&mut Node| node.member.node == status.node && node.status.is_err();
+        let Some(node) = nodes.iter_mut().find(is_missed) else { continue };
+        let moved = MemberInfo { client_address: address.clone(), ..node.member.clone() };
+        let (member, shard) = (node.member.clone(), node.shard.take());
+        *node = Node { member, shard, ..ask(options.clone(), moved).await };
+        witness.get_or_insert((address, status));
+    }
+    let Some((address, status)) = witness else { return String::new() };
+
+    let mut client = options.client(&[&address]).with_timeout(options.timeout().min(PATIENCE));
+    let Ok(Reply::Problems(problems)) = client.call(Request::Problems).await else {
+        return String::new();
+    };
+    let mut serving = Vec::new();
+    if let (false, Ok(Some(overview))) = (shards.is_empty(), overview_at(&mut client).await) {
+        serving.extend(overview.health.iter().filter(|it| !it.is_down).map(|it| it.shard));
+    }
+    for node in nodes.iter_mut().filter(|node| node.answer().is_none()) {
+        let shard = shards.iter().find(|shard| Some(&shard.name) == node.shard.as_ref());
+        node.reported_role = match shard.filter(|shard| shard.id != status.cluster) {
+            Some(other) => serving.contains(&other.id).then_some("unknown"),
+            None => role_by(&status, &problems, node.member.node),
+        };
+    }
+    if nodes.iter().all(|node| node.reported_role.is_none()) {
+        return String::new();
+    }
+    format!(
+        "This machine doesn't reach the members' own addresses, so a row without figures shows what \
+         {} knows.\n",
+        status.name
+    )
+}
+
+/// The role of a member, if the leader of the witness hears it.
+fn role_by(witness: &Status, problems: &[Problem], node: u128) -> Option<&'static str> {
+    let is_absent =
+        |it: &Problem| [it.node, it.peer] == [node; 2] && it.severity == Severity::Absent;
+    if witness.leader.is_none() || problems.iter().any(is_absent) {
+        return None;
+    }
+    Some(match witness.members.iter().find(|member| member.node == node)? {
+        MemberInfo { leader: true, .. } => "leader",
+        MemberInfo { voter: true, .. } => "follower",
+        _ => "learner",
+    })
+}
