@@ -57,21 +57,21 @@ impl Session {
         }
     }
 
-    /// Takes all received bytes, and appends the data in them to `plain`.
+    /// Takes all received bytes, and appends the data in them to `plain`, also that before an error.
     pub fn decrypt(&mut self, mut received: &[u8], plain: &mut impl BufMut) -> io::Result<()> {
         self.count_records(received);
         while !received.is_empty() && !self.has_peer_closed {
             self.connection.read_tls(&mut received)?;
             let state = self.connection.process_new_packets();
-            let state =
-                state.map_err(|why| io::Error::new(ErrorKind::InvalidData, reason(&why)))?;
-            self.has_peer_closed = state.peer_has_closed();
             let mut reader = self.connection.reader();
             while let Ok(data @ [_, ..]) = reader.fill_buf() {
                 let count = data.len();
                 plain.put_slice(data);
                 reader.consume(count);
             }
+            let state =
+                state.map_err(|why| io::Error::new(ErrorKind::InvalidData, reason(&why)))?;
+            self.has_peer_closed = state.peer_has_closed();
         }
         Ok(())
     }

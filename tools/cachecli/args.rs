@@ -142,7 +142,9 @@ pub struct Options {
     #[arg(long, global = true, value_name = "MS", default_value_t = 5000,
           value_parser = clap::value_parser!(u64).range(1..))]
     pub timeout_ms: u64,
-    /// The database, 0 to 15. By default it is 0, and import and export take all
+    /// The database, 0 to 15
+    ///
+    /// By default it is 0, and import and export take all.
     #[arg(long = "db", global = true, value_name = "DB")]
     #[arg(value_parser = clap::value_parser!(u8).range(0..16))]
     pub chosen_db: Option<u8>,
@@ -337,7 +339,7 @@ pub enum Command {
     /// The backup holds every write that was acknowledged before the command began. `cached
     /// restore` founds a new cluster from it.
     Backup(Backup),
-    /// Copy the data of a Redis, an RDB file or a backup, also without downtime
+    /// Copy the data of a Redis, an RDB file or a backup
     ///
     /// It takes all databases, deadlines and functions. What it can't take is named, and then the
     /// exit code is 4.

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftcache::format::Format;
 use raftcache::request::call::ImportMode;
-use raftcache::request::shards::Shard;
+use raftcache::request::shards::{Map, Shard};
 use serde_json::json;
 
 use crate::across;
@@ -62,6 +62,9 @@ const MAX_NAMED: u64 = 1000;
 
 /// The variable with the password of the source.
 pub const SOURCE_PASSWORD: &str = "CACHECLI_SOURCE_PASSWORD";
+
+const NOTHING_CHOSEN: &str =
+    "the source has no living key that fits the options: check their spelling";
 
 const EXISTS: &str = "it exists already, and --replace isn't given";
 
@@ -228,7 +231,11 @@ impl Job<'_> {
         let (start, plan) = (Instant::now(), self.plan);
         let Some(path) = &plan.source else {
             self.writer.target.restart()?;
-            return self.writer.finish().map(|()| done("no import is under way now"));
+            if self.writer.target.position.is_empty() {
+                return Ok(done("no import was unfinished, and no import is under way now"));
+            }
+            self.writer.finish()?;
+            return Ok(done("the import has ended as it is; no import is under way now"));
         };
         let selection = plan.selection(self.options, &self.shards)?;
         let mut source = Source::open(path, plan, selection, &self.writer.progress)?;
@@ -277,7 +284,13 @@ impl Job<'_> {
                     });
                 return Err(Failure::Condition(format!("{reason}, or give {flags} as it did")));
             }
-            let place = Position::place_in(&stored).filter(|_| self.plan.follow && failures == 0);
+            if self.plan.follow && failures > 0 {
+                return Err(stream::ended(
+                    "another client has written here during the earlier import, or a command of the \
+                     source has failed, so the data differs",
+                ));
+            }
+            let place = Position::place_in(&stored).filter(|_| self.plan.follow);
             return place.map(Some).ok_or_else(|| Failure::Condition(reason.to_owned()));
         }
         if let Kind::Servers(servers, _) = &source.kind
@@ -287,9 +300,25 @@ impl Job<'_> {
             examine::check_fit(servers, &here, shards, &source.selection, self.plan.replace)?;
         }
         if stored_mode.is_some() {
+            self.check_may_supersede()?;
             self.writer.finish()?;
         }
         self.writer.flush().map(|()| None).map_err(|failure| self.give_up(failure))
+    }
+
+    /// Checks that this import can complete an unfinished one. Otherwise it would only end the warning.
+    fn check_may_supersede(&self) -> Result<(), Failure> {
+        let map = Map { shards: self.shards.clone(), ..Map::default() };
+        let advice = if self.shards.len() > 1 && !map.is_balanced() {
+            "slots wait for its end. Run `cachecli import --finish`, wait until `cachecli shards` says \
+             balanced, and repeat it with --replace"
+        } else if !self.plan.replace {
+            "only some of its keys are here. Repeat it with --replace, or accept them with `cachecli \
+             import --finish`"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::Condition(format!("an earlier import is unfinished, and {advice}")))
     }
 
     fn copy(&mut self, source: &mut Source) -> Result<(), Failure> {
@@ -318,7 +347,7 @@ impl Job<'_> {
         }
         Failure::Condition(format!(
             "{failure} The data doesn't fit, so only some of its keys are imported: raise maxmemory, \
-             and import it again"
+             and import it again with --replace"
         ))
     }
 
@@ -327,7 +356,15 @@ impl Job<'_> {
         self.writer.check_libraries()?;
         let counted = self.writer.target.state()?.failures;
         self.writer.finish()?;
+        if self.writer.next.mode == ImportMode::Merge
+            && let Ok(reply) = self.writer.target.ask(0, &[b"INFO", b"memory"])
+        {
+            Info::of(&reply).inspect(examine::warn_of_eviction);
+        }
         let counts = &self.writer.counts;
+        if counts.keys + counts.lost + counts.commands == 0 && !self.writer.selection.is_all() {
+            examine::warn(NOTHING_CHOSEN);
+        }
         let (failures, foreign_writes) = match self.plan.follow {
             // A failed command would have ended the import.
             true => (0, counted + counts.foreign_library_changes),

@@ -8,6 +8,7 @@ use crate::request::shards::Standing;
 use crate::types::Object;
 use crate::types::base::key::HIDDEN;
 use crate::types::hidden::functions;
+use crate::types::hidden::import::{self, Mode, State};
 use crate::types::rdb::export::Writer;
 
 /// Why a snapshot can't be exported.
@@ -27,6 +28,7 @@ pub struct Export {
     standing: Option<Bytes>,
     /// The functions. They come last, because only those of the first shard count.
     libraries: Option<Object>,
+    has_unfinished_import: bool,
 }
 
 impl Export {
@@ -38,7 +40,7 @@ impl Export {
             Some(_) => Check::with_trees(head),
             None => Check::new(head.encoded().into()).map_err(ExportError::Damaged)?,
         };
-        Ok(Self { check, writer, standing: None, libraries: None })
+        Ok(Self { check, writer, standing: None, libraries: None, has_unfinished_import: false })
     }
 
     /// Returns the next bytes of the file, with the keys that this piece completes.
@@ -48,6 +50,10 @@ impl Export {
             let is_hidden = |name: &str| db == HIDDEN && item.name() == name.as_bytes();
             if is_hidden(Standing::KEY) {
                 self.standing = Some(item.value_bytes());
+            }
+            if is_hidden(import::KEY) {
+                let mode = Mode::of(State::decode(item.value()).position);
+                self.has_unfinished_import = mode.is_some_and(|mode| mode != Mode::Merge);
             }
             let Some(writer) = &mut self.writer else { return };
             if is_hidden(functions::HIDDEN[0]) {
@@ -59,6 +65,11 @@ impl Export {
         checked.map_err(ExportError::Damaged)?;
         let bytes = self.writer.as_mut().map(Writer::take).unwrap_or_default();
         refused.map_or(Ok(bytes), |key| Err(ExportError::TimedField(key)))
+    }
+
+    /// Whether the pieces so far show that another server's data had only partly arrived.
+    pub fn has_unfinished_import(&self) -> bool {
+        self.has_unfinished_import
     }
 
     /// Returns the unfinished file and the standing of a shard, if no key is missing or differs.

@@ -10,10 +10,10 @@ use crate::units;
 /// The flags that make a node keep its old segments and snapshots.
 #[derive(Debug, Clone, Args)]
 pub struct HistoryFlags {
-    /// How far back `cached rewind` can go, such as 24h.
+    /// How far back `cached rewind` can go.
     ///
-    /// The node keeps its old log and a few snapshots for that long, also with data that was deleted
-    /// since. Default: off, which keeps only the log since the last snapshot but one.
+    /// With 24h, the node keeps its old log and a few snapshots for a day, also with data that was
+    /// deleted since. Default: off, which keeps only the log since the last snapshot but one.
     #[arg(long, env = "CACHED_HISTORY", value_name = "TIME", value_parser = duration_or_off)]
     #[arg(help_heading = "Memory and disk")]
     history: Option<Duration>,

@@ -2,16 +2,18 @@
 
 use crate::fsm::Action;
 use crate::request::{Command, Key, Verb};
+use crate::types::hidden::functions;
 
 /// The names under which the log holds commands that clients send by other names. Commands that
 /// aren't listed keep their own.
-const STORED_AS: [(&str, &str); 9] = [
+const STORED_AS: [(&str, &str); 10] = [
     ("set", "setex psetex setnx getset mset msetnx msetex"),
     ("del", "unlink getdel delex delifeq"),
     ("expire", "pexpire expireat pexpireat persist getex"),
     ("incrby", "incr decr decrby"),
     ("rename", "renamenx move"),
     (SCRIPT, "eval evalsha fcall"),
+    ("function", ""),
     ("acl", "setuser deluser"),
     ("config", ""),
     ("shards", ""),
@@ -19,6 +21,9 @@ const STORED_AS: [(&str, &str); 9] = [
 
 /// The name by which all writes of scripts are found.
 const SCRIPT: &str = "script";
+
+/// The name of a write that stores functions.
+const LOAD: &str = "function|load";
 
 /// Returns the name that [`Change::is_called`] needs for a command's name in lower case, if that is
 /// another one, or if it stands for more than a command.
@@ -71,7 +76,10 @@ pub fn changes_of(action: &Action) -> Vec<Change> {
         | Action::UpdateMemory(_) => return Vec::new(),
     };
     let steps = batch.commands.iter().flat_map(Command::steps);
-    steps.filter_map(change_of).map(|change| Change { is_scripted, ..change }).collect()
+    // Loading a library runs its Lua, but is no write of a script.
+    let mark =
+        |change: Change| Change { is_scripted: is_scripted && change.command != LOAD, ..change };
+    steps.filter_map(change_of).map(mark).collect()
 }
 
 fn change_of(step: &Command) -> Option<Change> {
@@ -88,6 +96,7 @@ fn change_of(step: &Command) -> Option<Change> {
             Verb::Delete => "del",
             Verb::Get | Verb::Exists => return None,
         },
+        Command::Call(call) if functions::is_load(call) => LOAD,
         Command::Call(call) if call.is_internal() => return None,
         _ => step.name(),
     };

@@ -72,8 +72,9 @@ impl<F: DiskFile> History<F> {
         }
         let mut replay = self.load_base(&stretch, last, &mut has_memory)?;
         self.apply_until(&stretch, last, &mut replay, &mut has_memory)?;
-        // The first entry after a gap may be much later than that time, and so may its base.
-        if matches!(before, Moment::WallMs(ms) if replay.fsm.written_ms() >= ms) {
+        // The first entry after a gap may be much later than that time, and so may its base. A
+        // state without any time is from before the cluster's first write.
+        if matches!(before, Moment::WallMs(ms) if !(1..ms).contains(&replay.fsm.written_ms())) {
             return Err(RewindError::OutOfReach);
         }
         Ok(replay)

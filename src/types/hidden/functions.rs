@@ -11,6 +11,7 @@
 
 use super::scripts::{self, Digest, kill};
 use crate::collection::{Iter, Kind, Name, Row, Rows};
+use crate::types::Call;
 use crate::types::base::data::{Content, Data, Outcome};
 use crate::types::base::definition::Code::{Change, Lua, Query};
 use crate::types::base::definition::{Definition, Script};
@@ -120,6 +121,11 @@ fn flush(words: &Words, data: &mut Data) -> Outcome {
         return Err(words.bad_options());
     }
     scripts::flush(words, data, KEY, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+}
+
+/// Whether a call is what FUNCTION LOAD or FUNCTION RESTORE becomes in the log.
+pub fn is_load(call: &Call) -> bool {
+    call.declaration().name == "_putlibraries"
 }
 
 /// Word 1 is LOAD, APPEND, REPLACE or FLUSH. Each `LIBRARY name digest text` that follows has a

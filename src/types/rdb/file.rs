@@ -84,6 +84,8 @@ pub enum Partial {
     ClusterNode,
     /// It is of a replica that has lost its master.
     CutOffReplica,
+    /// It is a backup of a cluster into which another server's data was being imported.
+    UnfinishedImport,
 }
 
 /// What a converter makes of a key.

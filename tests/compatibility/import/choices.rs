@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::{Import, fill_large, import, node, save, server, url, wait_for};
 use crate::differential::{REDIS_8, ask};
-use crate::export::{contents, fill, run};
+use crate::export::{LIBRARY, contents, fill, run};
 
 /// The databases and names of all keys.
 fn names(address: &str) -> Vec<String> {
@@ -14,7 +14,7 @@ fn names(address: &str) -> Vec<String> {
 #[test]
 fn patterns_and_databases_choose_the_keys() {
     let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
-    let (_cluster, address, mut ours) = node(&[]);
+    let (cluster, address, mut ours) = node(&[]);
     run(&mut client, "MSET user:1 a user:tmp b job c; SELECT 2; SET user:2 d");
     let (source, file) = (&url(&theirs), save(&mut client));
     let (zero, two, file) =
@@ -33,6 +33,20 @@ fn patterns_and_databases_choose_the_keys() {
         import(&address, &[words, &["--verify"]].concat()).ends(0, &[", 0 differ"]);
     }
     import(&address, &[source, "--db", "1"]).ends(2, &["--source-db"]);
+    import(&address, &[two, "--source-db", "0"]).ends(2, &["--source-db"]);
+    import(&address, &[source, "--match", "usr:*"]).ends(0, &["check their spelling"]);
+
+    // These are the rights that the manual names.
+    let rights = "+@admin +@write +@read +@connection +@transaction +@scripting +info";
+    run(&mut ours, &format!("ACL SETUSER mover on >pw ~* {rights}"));
+    let password = cluster.dir.path().join("password");
+    std::fs::write(&password, "pw").unwrap();
+    client.ask(&["FUNCTION", "LOAD", LIBRARY]);
+    run(&mut ours, "FLUSHALL");
+    for flag in ["--replace", "--verify"] {
+        let login = ["--user", "mover", "--password-file", password.to_str().unwrap()];
+        import(&address, &[&login[..], &[source, flag]].concat()).ends(0, &[]);
+    }
 }
 
 #[test]

@@ -201,7 +201,9 @@ fn a_server_that_refuses_replicas_is_scanned_and_its_password_is_never_shown() {
     let source = &format!("redis://app:se%40cret@{}", theirs.address);
     import(ours, &[source]).ends(0, &["key by key", "2501 keys, 1 libraries"]);
     assert_same(ours, &theirs);
-    run(&mut client, "EXPIRE list 5000");
+    run(&mut client, "EXPIRE list 5000; ACL SETUSER app -function");
+    import(ours, &[source, "--replace", "--match", "list"]).ends(0, &["1 keys"]);
+    run(&mut client, "ACL SETUSER app +function");
     import(ours, &[source, "--replace"]).ends(0, &[]);
     let ours = &mut RespClient::to(ours);
     run(ours, "SELECT 7");
@@ -261,6 +263,24 @@ fn a_damaged_file_writes_nothing_and_a_damaged_stream_says_what_it_wrote() {
         .ends(1, &[&format!("at byte {cut}"), "nothing was written"]);
     assert_eq!(ask(&mut RespClient::to(ours), "DBSIZE").integer(), Some(0));
     Import::start(ours, &["-"], File::open(&file).unwrap()).ends(1, &["6 keys"]);
+    cluster.nodes[0].wait_warning("an import is unfinished");
+
+    // Neither another import nor a backup makes these keys look complete.
+    fs::write(&file, &intact).unwrap();
+    import(ours, &[file.to_str().unwrap(), "--match", "other"]).ends(4, &["--replace"]);
+    let backup = cluster.dir.path().join("backup");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_cachecli"));
+    assert!(
+        command
+            .env_clear()
+            .args(["--addr", ours, "backup"])
+            .arg(&backup)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    import(ours, &[backup.to_str().unwrap(), "--replace"]).ends(4, &["taken during an import"]);
     cluster.nodes[0].wait_warning("an import is unfinished");
 }
 

@@ -74,7 +74,10 @@ fn a_source_that_asks_for_a_client_certificate_gets_one() {
     let words = [&format!("rediss://{secure}")[..], "--source-ca", ca];
     import(&address, &words).ends(3, &["--source-cert"]);
     let words = [&words[..], &["--source-cert", certificate, "--source-key", key]].concat();
-    import(&address, &words).ends(0, &["imported 1 keys"]);
+    // Redis 8 ends a copy with an invalid record of TLS, which may arrive together with the last data.
+    run(&mut client, &format!("MSET {}", numbered(9000, |i| format!("k{i} {i:0>100}"))));
+    import(&address, &words).ends(0, &["imported 9001 keys"]);
+    import(&address, &[&words[..], &["--verify"]].concat()).ends(0, &["9001 keys are equal"]);
 }
 
 #[test]

@@ -197,6 +197,8 @@ fn the_list_is_filtered_and_shows_neither_values_nor_passwords_nor_control_chara
     let cluster = Cluster::one(&KEEPING);
     let client = &mut RespClient::to(&cluster.nodes[0].address);
     client.ask(&["SET", "red\x1b[31m\n", "secret"]);
+    let library = "#!lua name=lib\nredis.register_function('secret', function() return 1 end)";
+    client.ask(&["FUNCTION", "LOAD", library]);
     for line in [
         "HSET user:1 secret secret",
         "UNLINK user:1",
@@ -215,6 +217,7 @@ fn the_list_is_filtered_and_shows_neither_values_nor_passwords_nor_control_chara
     };
     let all = [
         r#"set  db0  "red\u{1b}[31m\n""#,
+        "function|load",
         r#"hset  db0  "user:1""#,
         r#"del  db0  "user:1""#,
         "acl",
@@ -222,10 +225,11 @@ fn the_list_is_filtered_and_shows_neither_values_nor_passwords_nor_control_chara
         "flushdb  db2",
     ];
     assert!(listed("").ends_with(&all.map(String::from)), "{:?}", listed(""));
-    assert_eq!(listed("--key 'user:*'"), [all[1], all[2], all[5]]);
-    assert_eq!(listed("--command UNLINK --command eval --since 1h"), [all[2], all[4]]);
+    assert_eq!(listed("--key 'user:*'"), [all[2], all[3], all[6]]);
+    assert_eq!(listed("--command UNLINK --command eval --since 1h"), [all[3], all[5]]);
     assert!(listed("--command hset --until 1h").is_empty());
     says(&cluster, "cached history --data-dir node1 --command flushal", 2, "no such command");
+    says(&cluster, "cached rewind --data-dir node1 --before 2h f", 1, "doesn't reach");
     says(&cluster, "cached history --data-dir missing", 1, "missing");
 }
 
@@ -427,5 +431,5 @@ fn eviction_goes_on_while_a_backup_is_imported_and_after_the_tool_has_died() {
     says(&cluster, "head -c -500000 f | cachecli import - --replace", 1, "keys were written");
     cluster.nodes[0].wait_warning("an import is unfinished");
     many.write(&mut cluster.user(), 2);
-    says(&cluster, "cachecli import f --replace", 0, "imported 2001 keys");
+    says(&cluster, "cachecli import f --replace", 0, "may have been evicted");
 }

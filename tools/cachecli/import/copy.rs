@@ -18,11 +18,18 @@ const WINDOW_BYTES: usize = 4 << 20;
 const FIRST_WINDOW_KEYS: usize = 8;
 const MAX_WINDOW_KEYS: usize = 1000;
 
-/// Reads all data: as of one moment, or key by key if the server refuses replicas. `used_dbs` are its
-/// databases with keys, if they are known.
+/// The parts of a server that a scan has to look at.
+pub struct Scope {
+    /// The server's databases with keys, if they are known.
+    pub used_dbs: Option<BTreeSet<u64>>,
+    /// Whether its functions are wanted.
+    pub has_libraries: bool,
+}
+
+/// Reads all data: as of one moment, or key by key if the server refuses replicas.
 pub fn copy(
     server: &Server,
-    used_dbs: Option<&BTreeSet<u64>>,
+    scope: &Scope,
     converter: &mut Converter,
     progress: &ProgressBar,
 ) -> io::Result<()> {
@@ -50,7 +57,7 @@ pub fn copy(
         )));
     }
     eprintln!("cachecli: the source refuses a replica ({refusal}), so it is read key by key");
-    scan(&mut link, used_dbs, converter, progress)
+    scan(&mut link, scope, converter, progress)
 }
 
 /// Reads the first copy for a replica. Returns the link, at the beginning of the stream.
@@ -100,19 +107,14 @@ fn stopped(error: CommandError) -> io::Error {
 /// Copies the functions and all databases with SCAN and DUMP, over a new connection.
 pub fn scan(
     link: &mut Link,
-    used_dbs: Option<&BTreeSet<u64>>,
+    scope: &Scope,
     converter: &mut Converter,
     progress: &ProgressBar,
 ) -> io::Result<()> {
-    match link.ask(&[b"FUNCTION", b"DUMP"])? {
-        // Functions came with Redis 7.
-        Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
-        Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
-        payload => libraries_in(payload.bytes()).and_then(|mut texts| {
-            texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
-        }),
+    if scope.has_libraries {
+        copy_libraries(link, converter)?;
     }
-    .map_err(stopped)?;
+    let used_dbs = scope.used_dbs.as_ref();
     let mut scan = Scan { link, converter, progress, window_keys: FIRST_WINDOW_KEYS };
     scan.database(0)?;
     for db in (1..=u16::MAX.into()).filter(|db| used_dbs.is_none_or(|used| used.contains(db))) {
@@ -127,6 +129,18 @@ pub fn scan(
         }
     }
     Ok(())
+}
+
+fn copy_libraries(link: &mut Link, converter: &mut Converter) -> io::Result<()> {
+    match link.ask(&[b"FUNCTION", b"DUMP"])? {
+        // Functions came with Redis 7.
+        Reply::Error(text) if text.starts_with("ERR unknown command") => Ok(()),
+        Reply::Error(text) => (converter.take)(Record::Lost(format!("any functions: {text}"))),
+        payload => libraries_in(payload.bytes()).and_then(|mut texts| {
+            texts.try_for_each(|text| (converter.take)(Record::Library(&text?)))
+        }),
+    }
+    .map_err(stopped)
 }
 
 struct Scan<'a, 'b> {

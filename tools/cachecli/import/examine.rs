@@ -152,6 +152,15 @@ pub fn check_fit(
     Ok(())
 }
 
+/// Warns if the cluster, whose INFO this is, is so full that it may have evicted imported keys.
+pub fn warn_of_eviction(here: &Info) {
+    let (used_bytes, limit_bytes) = (here.number("used_memory"), here.number("maxmemory"));
+    let is_full = used_bytes.zip(limit_bytes).is_some_and(|(used, limit)| used >= limit / 10 * 9);
+    if is_full && here.text("maxmemory_policy") != "noeviction" {
+        warn("the cache is full, so keys may have been evicted: `import --verify` names them");
+    }
+}
+
 /// The masters of a Redis Cluster, as one of its nodes knows them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Topology {
@@ -229,6 +238,9 @@ pub fn explain(partial: Partial) -> &'static str {
         }
         Partial::CutOffReplica => {
             "this is a replica without a link to its master, so its data is stale: name the master"
+        }
+        Partial::UnfinishedImport => {
+            "this backup was taken during an import that was unfinished, so it may lack keys"
         }
         Partial::ClusterNode => {
             "this is the data of only one node of a Redis Cluster: name a running node, by a user \

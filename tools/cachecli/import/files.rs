@@ -75,11 +75,16 @@ fn read_backup(input: impl Read + Send, converter: &mut Converter) -> io::Result
         export: Some(export),
         bytes: Cursor::default(),
         standing: None,
+        has_unfinished_import: false,
         failure: None,
     };
     let converted = converter.file(&mut rdb);
     // The converter would name an offset in the RDB file, which the user doesn't have.
     rdb.failure.map_or(converted.map_err(io::Error::other), Err)?;
+    if rdb.has_unfinished_import {
+        let record = Record::Partial(Partial::UnfinishedImport);
+        (converter.take)(record).map_err(|error| io::Error::other(error.0))?;
+    }
     Ok(Ending { standing: rdb.standing.filter(|it| it.map.revision > 0), further_bytes: 0 })
 }
 
@@ -94,6 +99,7 @@ struct BackupAsRdb<R> {
     export: Option<Export>,
     bytes: Cursor<Vec<u8>>,
     standing: Option<Standing>,
+    has_unfinished_import: bool,
     failure: Option<io::Error>,
 }
 
@@ -102,6 +108,7 @@ impl<R: Read + Send> BackupAsRdb<R> {
     fn next_bytes(&mut self, mut export: Export) -> io::Result<Vec<u8>> {
         let block = self.backup.next_block();
         let Some(block) = block.map_err(|error| io::Error::other(backup::explain(&error)))? else {
+            self.has_unfinished_import = export.has_unfinished_import();
             let (writer, standing) = export.finish().map_err(explain)?;
             self.standing = standing;
             return Ok(writer.expect("the export was begun with one").finish().0);
@@ -177,6 +184,11 @@ pub fn open(path: &Path, progress: &ProgressBar) -> io::Result<Opened> {
 pub fn backups_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path()));
     let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    if paths.iter().any(|path| path.extension().is_some_and(|extension| extension == "manifest")) {
+        return Err(io::Error::other(
+            "it holds an append-only file: start a Redis on it, and import that",
+        ));
+    }
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "backup"));
     paths.sort();
     if paths.is_empty() { Err(io::Error::other("it has no file NAME.backup")) } else { Ok(paths) }

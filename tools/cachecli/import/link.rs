@@ -102,6 +102,8 @@ pub struct Link {
     /// The bytes that were taken from the socket, and not yet decrypted.
     unread: Vec<u8>,
     input: BytesMut,
+    /// The error of TLS that has come behind that input.
+    failure: Option<io::Error>,
     /// The number of bytes that were read.
     pub offset: u64,
 }
@@ -124,6 +126,7 @@ impl Link {
             received: vec![0; 64 << 10],
             unread: Vec::new(),
             input: BytesMut::new(),
+            failure: None,
             offset: 0,
         })
     }
@@ -185,9 +188,16 @@ impl Link {
             self.input.extend_from_slice(&unread);
             return Ok(());
         };
-        session.decrypt(&unread, &mut self.input)?;
-        // The handshake may need an answer.
-        self.write(&[])
+        match session.decrypt(&unread, &mut self.input) {
+            // The handshake may need an answer.
+            Ok(()) => self.write(&[]),
+            Err(error) if self.input.is_empty() => Err(error),
+            // Redis 8 follows a complete copy with an invalid record.
+            Err(error) => {
+                self.failure = Some(error);
+                Ok(())
+            }
+        }
     }
 
     pub fn send(&mut self, words: &[&[u8]]) -> io::Result<()> {
@@ -238,6 +248,9 @@ fn has_come(read: io::Result<()>) -> io::Result<bool> {
 impl BufRead for Link {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         while self.input.is_empty() {
+            if let Some(error) = self.failure.take() {
+                return Err(error);
+            }
             if self.unread.is_empty() {
                 self.take_from_socket()?;
             }

@@ -16,6 +16,9 @@ use crate::commands::Failure;
 /// The time to wait for an answer that is asked for again and again, and that may be done without.
 pub const SHORT_PATIENCE: Duration = Duration::from_secs(2);
 
+/// The time to wait for the first answer. A Redis without TLS never answers a handshake.
+const FIRST_PATIENCE: Duration = Duration::from_secs(10);
+
 /// The fields of a reply to INFO.
 #[derive(Debug, Default)]
 pub struct Info(BTreeMap<String, String>);
@@ -148,7 +151,7 @@ impl Server {
     /// Turns the address of a sentinel into that of its master. Any other address stays.
     pub fn pass_sentinel(&mut self, master_name: Option<&str>) -> io::Result<()> {
         // A sentinel often has no password, although its master has one.
-        let (mut link, _) = self.open(&self.address, PATIENCE)?;
+        let (mut link, _) = self.open(&self.address, FIRST_PATIENCE)?;
         let info = Info::of(&link.ask(&[b"INFO", b"server"])?).unwrap_or_default();
         let is_sentinel = [info.text("redis_mode"), info.text("server_mode")].contains(&"sentinel");
         if !is_sentinel && master_name.is_none() {

@@ -10,10 +10,11 @@ use indicatif::ProgressBar;
 use raftcache::client::Error;
 use raftcache::request::call::rdb::{Converter, Key, Partial, Product, Record};
 
+use super::copy::Scope;
 use super::examine::{Examined, Topology, check_endings, explain};
 use super::files::{self, Checked, Opened};
 use super::selection::Selection;
-use super::server::Server;
+use super::server::{Info, Server};
 use super::{Import, copy};
 use crate::commands::Failure;
 
@@ -86,13 +87,18 @@ impl<'a> Source<'a> {
     fn open_server(&mut self, mut server: Server) -> Result<(), Failure> {
         // Most URLs end in `/0`, which alone doesn't ask for only that database.
         let named_db = server.db.filter(|&db| db != 0 || self.selection.target_db.is_some());
+        if let Some((given, named)) = self.selection.source_db.zip(server.db.filter(|&db| db != 0))
+            && given != named
+        {
+            let reason = format!("the URL names database {named}, but --source-db names {given}");
+            return Err(Failure::Usage(reason));
+        }
         self.selection.source_db = self.selection.source_db.or(named_db);
         let passed = server.pass_sentinel(self.plan.source_master.as_deref());
-        passed.map_err(|error| unreachable(&server.address, &error))?;
+        passed.map_err(|error| unreachable(&server, &error))?;
         self.name.clone_from(&server.address);
         let examine = |server: Server| {
-            let address = server.address.clone();
-            Examined::new(server).map_err(|error| unreachable(&address, &error))
+            Examined::new(server.clone()).map_err(|error| unreachable(&server, &error))
         };
         let mut servers = vec![examine(server.clone())?];
         let mut cluster = None;
@@ -113,6 +119,9 @@ impl<'a> Source<'a> {
             }
         }
         servers.iter().try_for_each(|server| server.check_role(self.plan))?;
+        if servers.iter().any(|server| server.info.as_ref().is_some_and(Info::is_cut_off)) {
+            self.is_part_accepted.set(true);
+        }
         let used_dbs = servers.iter().map(Examined::used_dbs).collect::<Option<Vec<_>>>();
         let used_dbs = used_dbs.map(|all| BTreeSet::from_iter(all.into_iter().flatten()));
         self.kind = Kind::Servers(servers, cluster);
@@ -120,7 +129,10 @@ impl<'a> Source<'a> {
     }
 
     fn open_files(&mut self, path: &Path) -> Result<(), Failure> {
-        let unreadable = |error| Failure::Usage(format!("cannot read {}: {error}", path.display()));
+        let is_address = !path.exists() && self.name.contains(':');
+        let advice = if is_address { "; a server is written as redis://HOST:PORT" } else { "" };
+        let unreadable =
+            |error| Failure::Usage(format!("cannot read {}: {error}{advice}", path.display()));
         let pipe = if path.as_os_str() == "-" {
             self.name = "standard input".to_owned();
             Opened::new(self.progress.wrap_read(io::stdin()))
@@ -186,20 +198,12 @@ impl<'a> Source<'a> {
             }
             Kind::Servers(servers, cluster) => {
                 for examined in servers {
-                    let used_dbs = examined.used_dbs();
-                    self.convert(
-                        product,
-                        |_| true,
-                        take,
-                        |converter| {
-                            copy::copy(
-                                &examined.server,
-                                used_dbs.as_ref(),
-                                converter,
-                                &self.progress,
-                            )
-                        },
-                    )?;
+                    let has_libraries = self.selection.selects_libraries();
+                    let scope = Scope { used_dbs: examined.used_dbs(), has_libraries };
+                    let read = |converter: &mut Converter| {
+                        copy::copy(&examined.server, &scope, converter, &self.progress)
+                    };
+                    self.convert(product, |_| true, take, read)?;
                 }
                 let Some((node, before)) = cluster else { return Ok(()) };
                 if Topology::of(node).map_err(Stop::Unreadable)? == *before {
@@ -247,8 +251,18 @@ fn damaged(name: &str, error: &io::Error) -> Failure {
     Failure::Damaged(format!("cannot import {name}: {error}; nothing was written"))
 }
 
-fn unreachable(address: &str, error: &io::Error) -> Failure {
-    let mut reason = format!("{address}: {error}").replace("--tls-ca", "--source-ca");
+fn unreachable(server: &Server, error: &io::Error) -> Failure {
+    let mut reason = format!("{}: {error}", server.address).replace("--tls-ca", "--source-ca");
+    match (error.kind(), server.has_tls()) {
+        (io::ErrorKind::TimedOut, true) => {
+            reason +=
+                ": if that port has no TLS, write redis://, without --source-ca and --source-cert";
+        }
+        (io::ErrorKind::ConnectionReset, false) => {
+            reason += ": if that port has TLS, write rediss://"
+        }
+        _ => {}
+    }
     if reason.contains("CertificateRequired") {
         reason += ": it asks for a client certificate, so add --source-cert and --source-key";
     }

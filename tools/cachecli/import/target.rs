@@ -298,7 +298,12 @@ impl<'a> Target<'a> {
     pub fn ask(&mut self, db: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
         let mut batch = Batch::default();
         batch.push_in(db, words);
-        self.settle().and_then(|()| self.exchange(&batch))
+        self.settle()?;
+        self.exchange(&batch).map_err(|failure| match failure {
+            // The outcome of such a command doesn't matter.
+            Failure::Client(Error::Unknown(reason)) => refused(reason),
+            other => other,
+        })
     }
 
     /// Sends a batch, and returns what [`receive`] does. It tries other nodes until one gives a final

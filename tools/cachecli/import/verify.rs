@@ -10,9 +10,11 @@ use raftcache::client::Error;
 use raftcache::request::call::rdb::{Converter, Key, Product, Record};
 use serde_json::json;
 
+use super::copy::Scope;
+use super::examine::warn;
 use super::server::Server;
 use super::source::{Source, Stop};
-use super::{MAX_NAMED, PATIENCE, copy, now_ms};
+use super::{MAX_NAMED, NOTHING_CHOSEN, PATIENCE, copy, now_ms};
 use crate::commands::{Failure, Outcome};
 use crate::output::Shown;
 
@@ -143,15 +145,23 @@ pub fn run(mut source: Source, node: &Server, progress: &ProgressBar) -> Outcome
         Stop::Failed(failure) => failure,
     })?;
 
+    if comparison.keys.is_empty() && !selection.is_all() {
+        warn(NOTHING_CHOSEN);
+    }
+
     let here = selection.here();
     let take = &mut |record: Record| {
         comparison.take_of_cluster(record);
         Ok(())
     };
     let converter = &mut Converter { product, selects: &|key| here.selects(key), take };
+    let scope = Scope { used_dbs: None, has_libraries: selection.selects_libraries() };
     let scanned = node
         .connect(PATIENCE)
-        .and_then(|mut link| copy::scan(&mut link, None, converter, progress));
-    scanned.map_err(|error| Error::Unreachable(format!("{}: {error}", node.address)))?;
+        .and_then(|mut link| copy::scan(&mut link, &scope, converter, progress));
+    scanned.map_err(|error| match error.to_string() {
+        denial if denial.starts_with("NOPERM") => Failure::Condition(denial),
+        reason => Error::Unreachable(format!("{}: {reason}", node.address)).into(),
+    })?;
     Ok(comparison.finish(selection.selects_libraries()))
 }
