@@ -42,7 +42,7 @@ ADDRESSES = $(shell for i in $$(seq 0 $(LAST)); do printf '%s:%s,' $(HOST) $$(($
 
 .PHONY: help demo test build dist install run runfollower1 runfollower2 runset runget cluster \
         clean clean-data check lint fix bench bench-build instructions sim mutants soak clients upgrades \
-        memcheck verify
+        memcheck verify hosts
 
 help: ## list the commands
 	@awk -F ':.*## ' '/^[a-z0-9%-]+:.*## / { sub("%", "N", $$1); printf "make %-13s %s\n", $$1, $$2 }' Makefile
@@ -131,6 +131,10 @@ clients: build ## run the installed Redis and HTTP clients against a cluster; ON
 upgrades: ## run this version beside the last release, or beside RELEASE=a436f22 or RELEASE=d5b30b7
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
 	RELEASED='$(RELEASED)' $(CARGO) test --locked --test end_to_end upgrades::from_$(RELEASE) -- --ignored --nocapture --test-threads=1
+
+hosts: dist ## run the package under systemd and the image under Docker, in an emulated guest; ONLY=docker selects one
+	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE) '$(RELEASED)' '$(abspath $(TARGET))'
+	RELEASE=$(RELEASE) RELEASED='$(RELEASED)' tools/dist/hosts/run.sh $(or $(ONLY),systemd docker)
 
 check: lint test ## check format, lints, documentation and tests; changes no file
 	$(CARGO) test --locked $(COMPARISON)

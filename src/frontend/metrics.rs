@@ -474,7 +474,8 @@ mod tests {
         let (silent_members, tolerated_failures) = (vec!["a".to_owned()], Some(2));
         let health = Health { silent_members, tolerated_failures, replicas: Vec::new() };
         let security = Security { certificate_days_left: Some(9), ..Security::default() };
-        let node = NodeState { counts, health, security, ..NodeState::default() };
+        let disk = Some(DiskSpace { free_bytes: 1, size_bytes: 2 });
+        let node = NodeState { counts, health, security, disk, ..NodeState::default() };
         node.durations.sync.observe(0.001);
         let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [

@@ -75,6 +75,8 @@ impl Shards {
         for (&shard, probes) in &net.probes {
             let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());
             let withheld = probes.survey.as_ref().map_or(0, |survey| survey.withheld.count());
+            let backup_ms = probes.survey.as_ref().map_or(0, |survey| survey.last_backup_ms);
+            counts.noted_backup_ms = counts.noted_backup_ms.max(backup_ms);
             counts.shards_down += u64::from(probes.is_down());
             counts.slots_unavailable += if probes.is_down() { slots } else { withheld } as u64;
         }

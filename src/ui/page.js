@@ -302,13 +302,12 @@ function age(seconds) {
 
 /** Shows the free disk and the age of the last backup. @param {Metrics} metrics */
 function showStorage({ at, values }) {
-  const [free = 0, size = 0, backup = 0, shards = 1] =
-    ["disk_free_bytes", "disk_size_bytes", "last_backup_timestamp_seconds", "shards"].map((name) => values.get(name));
+  const [free = 0, size = 0, backup = 0] =
+    ["disk_free_bytes", "disk_size_bytes", "last_backup_timestamp_seconds"].map((name) => values.get(name));
   const facts = [];
   if (size > 0) facts.push(fact(free < LOW_DISK * size ? "warn" : "good", "Disk", `${bytes(free)} of ${bytes(size)} free`));
   const seconds = at / 1000 - backup;
   if (backup > 0) facts.push(fact(seconds > OLD_BACKUP_S ? "warn" : "good", "Last backup", `${age(seconds)} ago`));
-  else if (shards > 1) facts.push(fact("", "Last backup", "None is known here; the first shard has its time"));
   else facts.push(fact("warn", "Last backup", "There has been none"));
   fill("storage", ...facts);
 }

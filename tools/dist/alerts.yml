@@ -1,4 +1,5 @@
-# Alert rules for Prometheus. Scrape each cluster as one job whose name contains "raftcache".
+# Alert rules for Prometheus. Scrape each cluster, with all its shards, as one job whose name contains
+# "raftcache".
 groups:
   - name: raftcache
     rules:
@@ -16,8 +17,19 @@ groups:
         annotations:
           summary: "No node of {{ $labels.job }} leads, so writes are refused."
           description: Start the nodes that are down, and check the peer ports.
+      - alert: RaftcacheSlotsUnavailable
+        expr: max by (job) (raftcache_slots_unavailable) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A shard of {{ $labels.job }} doesn't serve, so {{ $value }} of 16384 slots are refused."
+          description: Run cachecli shards, and start the nodes of that shard or follow its warning.
       - alert: RaftcacheSeveralLeaders
-        expr: sum by (job) (raftcache_is_leader) > 1
+        # Each shard has a leader. One that waits to be added doesn't count, and version 0.3 doesn't
+        # tell the number of shards.
+        expr: >-
+          count by (job) (raftcache_is_leader == 1 unless on (job, instance) raftcache_shard_unlisted == 1)
+          > on (job) (max by (job) (raftcache_shards) or group by (job) (raftcache_is_leader))
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -65,6 +77,16 @@ groups:
         annotations:
           summary: "The data of {{ $labels.instance }} is near its limit, and no keys are evicted."
           description: Raise --max-memory-bytes, delete keys, or let them be evicted.
+      - alert: RaftcacheDiskNearlyFull
+        # A node writes its next snapshot before it deletes an old one.
+        expr: >-
+          raftcache_disk_free_bytes < 0.15 * raftcache_disk_size_bytes
+          or raftcache_disk_free_bytes < 2 * raftcache_last_snapshot_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B left."
+          description: Free space, enlarge the disk, or lower --history-bytes.
       - alert: RaftcacheConnectionsNearlyFull
         expr: raftcache_connections / raftcache_connections_limit > 0.9
         for: 5m
@@ -109,7 +131,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last backup of {{ $labels.job }} is more than a day old."
-          description: Check the job that runs cachecli backup.
+          description: Read the log of cached-backup.service, or of the chart's job.
+      - alert: RaftcacheBackupMissing
+        expr: max by (job) (max_over_time(raftcache_last_backup_timestamp_seconds[7d])) == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "No backup of {{ $labels.job }} has ever succeeded."
+          description: Enable cached-backup.timer or the chart's job, and read its log.
       - alert: RaftcacheNoLoginRequired
         expr: min by (job) (raftcache_login_required) == 0
         for: 15m

@@ -20,13 +20,13 @@ for program in cached cachecli; do
 done
 gzip -9n "$root"/usr/share/man/man1/*
 install -D -m 644 -t "$docs" tools/dist/LICENSE-*
-install -D -m 644 -t "$docs/manual" src/docs/*.md
+python3 tools/dist/manual.py "$docs/manual"
 install -D -m 644 -t "$root/usr/share/raftcache" tools/dist/{alerts.yml,grafana.json}
 python3 tools/dist/licences.py >"$docs/LICENSES-OF-DEPENDENCIES"
 
 name=raftcache-$version-$(uname -m)-linux
 cp -r "$root/usr" "$work/$name"
-install -m 644 -t "$work/$name/share/raftcache" tools/dist/cached.{service,env}
+install -m 644 -t "$work/$name/share/raftcache" tools/dist/cached{.service,.env,-backup.service,-backup.timer}
 tar --create --directory "$work" --sort=name --owner=0 --group=0 --numeric-owner \
     --mtime="@$SOURCE_DATE_EPOCH" "$name" | gzip -9n >"$output/$name.tar.gz"
 echo "$output/$name.tar.gz"
@@ -36,8 +36,22 @@ if ! command -v dpkg-shlibdeps >/dev/null; then
     exit
 fi
 mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
-cat tools/dist/LICENSE-* >"$docs/copyright"
-install -D -m 644 -t "$root/lib/systemd/system" tools/dist/cached.service
+maintainer="${DEBFULLNAME:-The developers of raftcache} <${DEBEMAIL:-raftcache@example.invalid}>"
+rm "$docs"/LICENSE-*
+cat - tools/dist/LICENSE-MIT >"$docs/copyright" <<END
+You may use raftcache under the Apache License 2.0, which is in
+/usr/share/common-licenses/Apache-2.0, or under the licence below. The file
+LICENSES-OF-DEPENDENCIES has the licences of the libraries that it contains.
+
+END
+gzip -9n >"$docs/changelog.gz" <<END
+raftcache ($version) stable; urgency=medium
+
+  * manual/upgrading.md says what has changed, and how to upgrade a cluster.
+
+ -- $maintainer  $(date --utc --rfc-email --date="@$SOURCE_DATE_EPOCH")
+END
+install -D -m 644 -t "$root/lib/systemd/system" tools/dist/cached{.service,-backup.service,-backup.timer}
 install -D -m 644 -t "$root/etc/cached" tools/dist/cached.env
 install -D -t "$root/DEBIAN" tools/dist/debian/*
 echo /etc/cached/cached.env >"$root/DEBIAN/conffiles"
@@ -52,9 +66,10 @@ cat >"$root/DEBIAN/control" <<END
 Package: raftcache
 Version: $version
 Architecture: $architecture
-Maintainer: ${DEBFULLNAME:-The developers of raftcache} <${DEBEMAIL:-root@localhost}>
+Maintainer: $maintainer
 Installed-Size: $(du -sk --apparent-size "$root" | cut -f 1)
-Depends: adduser, init-system-helpers, ${libraries#*=}
+Depends: adduser, init-system-helpers (>= 1.52), ${libraries#*=}
+Recommends: rclone
 Section: database
 Priority: optional
 Description: replicated cache that speaks Redis

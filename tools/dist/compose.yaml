@@ -17,17 +17,17 @@ services:
     <<: *node
     command: [--id=a, "--advertise=a:3001", "--peer-advertise=a:4001"]
     ports: ["127.0.0.1:3001:3001"]
-    volumes: ["a:/data"]
+    volumes: [{type: volume, source: a, target: /data}]
   b:
     <<: *node
     command: [--id=b, "--advertise=b:3001", "--peer-advertise=b:4001"]
     ports: ["127.0.0.1:3002:3001"]
-    volumes: ["b:/data"]
+    volumes: [{type: volume, source: b, target: /data}]
   c:
     <<: *node
     command: [--id=c, "--advertise=c:3001", "--peer-advertise=c:4001"]
     ports: ["127.0.0.1:3003:3001"]
-    volumes: ["c:/data"]
+    volumes: [{type: volume, source: c, target: /data}]
 
 volumes:
   a:

@@ -79,6 +79,8 @@ pub struct Survey {
     pub testimony: Testimony,
     /// Its nodes that have a list of named connections.
     pub listing_nodes: Vec<u128>,
+    /// The time of the last backup that has ended in this shard, in milliseconds since 1970, or 0.
+    pub last_backup_ms: u64,
 }
 
 /// What a node knows about a shard from its probes.
@@ -164,7 +166,7 @@ wire_structs! {
     Settings { policy, notified, notifies_all_shards }
     Survey {
         format, keys, memory_bytes, limit_bytes, settings, is_in_doubt, withheld, testimony,
-        listing_nodes
+        listing_nodes, last_backup_ms
     }
     Health { shard, is_down, has_tls, survey }
     Overview { node, own, map, health }

@@ -109,6 +109,7 @@ pub fn survey(group: &Group, asker: ShardId, listing_nodes: Vec<u128>) -> Survey
         withheld: doubted.map(|own| own.withheld()).unwrap_or_default(),
         testimony: own.map(|own| own.testimony_on(asker)).unwrap_or_default(),
         listing_nodes,
+        last_backup_ms: fsm.last_backup_ms(),
     }
 }
 

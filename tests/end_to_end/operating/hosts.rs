@@ -91,13 +91,15 @@ fn all_nodes_know_the_time_of_the_last_backup_also_after_a_restart() {
 }
 
 #[test]
-fn the_first_shard_knows_the_time_of_a_backup_of_all() {
+fn each_shard_knows_the_time_of_a_backup_of_all() {
     let shards = Shards::start(2, 1, &[]);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 1");
     shards.add(1);
     wait_for(&shards.all.nodes[1], "/metrics", "\nraftcache_shard_unlisted 0");
     shards.says("cachecli backup all", 0, "2 shards");
-    wait_for(&shards.all.nodes[0], "/metrics", "\nraftcache_last_backup_timestamp_seconds 1");
+    for node in &shards.all.nodes {
+        wait_for(node, "/metrics", "\nraftcache_last_backup_timestamp_seconds 1");
+    }
 }
 
 #[test]

@@ -2,10 +2,10 @@
 image: ""
 imagePullSecrets: []
 
-# The number of nodes in each shard. Change it by one at a time, as the manual's page deploy.md says.
+# The number of nodes in each shard. Change it by one at a time, as the manual's page kubernetes.md says.
 replicas: 3
 
-# The number of shards. Read shards.md before you raise it, and deploy.md before you lower it.
+# The number of shards. Read shards.md before you raise it, and kubernetes.md before you lower it.
 shards: 1
 
 # The Secret whose key `password` closes a new cluster. An empty name leaves the cluster open.
@@ -16,8 +16,12 @@ tls:
   secret: ""
   # With `optional`, clients may also connect without TLS.
   clients: only
+  # With `only`, the nodes never talk to each other without TLS. Before you set this for a cluster
+  # that exists, run `cachecli tls require`.
+  peers: optional
 
-# Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru.
+# Further variables of cached, such as CACHED_MAX_MEMORY_POLICY: allkeys-lru. Unless it is set here,
+# CACHED_READ_MODE is read-index.
 settings: {}
 
 # The data set may take half of the limit on memory.
@@ -37,8 +41,33 @@ tolerations: []
 podAnnotations: {}
 clusterDomain: cluster.local
 
+# The beginning of all names, in place of the release's name. Another one gives a new, empty cluster.
+fullnameOverride: ""
+# Further labels of all objects and pods.
+labels: {}
+# The user and the group of all processes.
+uid: 10001
+
+# The service for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# A ServiceMonitor for the Prometheus Operator, with the labels by which your Prometheus selects it.
+serviceMonitor:
+  enabled: false
+  labels: {}
+
+# Without a place or a claim, there are no backups.
 backup:
-  # An existing PersistentVolumeClaim, which gets one backup for each day of the week. An empty name
-  # means no backups.
+  # A place of rclone, such as s3:bucket/cache, and the Secret whose key rclone.conf defines it.
+  place: ""
+  rcloneSecret: raftcache-rclone
+  keepDays: 14
+  # An existing PersistentVolumeClaim, which gets one backup for each day of the week.
   claim: ""
   schedule: "15 3 * * *"
+
+# With true, the pods keep their volumes but run no node, so that you can restore or repair them. The
+# manual's page kubernetes.md has the steps.
+maintenance: false

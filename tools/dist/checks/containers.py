@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import unittest
@@ -18,16 +19,18 @@ from typing import Any
 
 import yaml
 from machines import ROOT, Machine, Network, run, wait_for
+from s3 import start_s3
 
 DIST = ROOT / "tools/dist"
 IMAGE = dict(re.findall(r"^([A-Z]+) (.*)", (DIST / "Containerfile").read_text(), re.MULTILINE))
+RELEASE = "f89a6c44"
 Object = dict[str, Any]
 
 
-def render(*values: str) -> dict[str, Object]:
-    """Returns the objects of the chart, by kind and name."""
-    flags = [f"--set={value}" for value in ("image=raftcache", *values)]
-    text = run("helm", "template", "cache", DIST / "chart", "--namespace=default", *flags)
+def render(*values: str, chart: Path = DIST / "chart") -> dict[str, Object]:
+    """Returns the objects of a chart, by kind and name. A value with dashes is a flag of Helm."""
+    flags = [it if it.startswith("--") else f"--set={it}" for it in ("image=raftcache", *values)]
+    text = run("helm", "template", "cache", chart, "--namespace=default", *flags)
     Path("rendered.yaml").write_text(text)
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in yaml.safe_load_all(text)}
 
@@ -41,15 +44,18 @@ class Container:
         self.machine, self.mounts = Machine(f"10.0.0.{next(self.numbers)}"), mounts
         self.variables = dict(it.split("=") for it in IMAGE["ENV"].split()) | variables
         self.process: subprocess.Popen[bytes] | None = None
+        self.path = os.environ["PATH"]
 
     def command(self, words: list[str]) -> list[str]:
         words = [f"{name}={value}" for name, value in self.variables.items()] + words
         for point, folder in self.mounts.items():
             words = [re.sub(rf"(?<=[= ]){point}\b", str(folder), word) for word in words]
-        return [*self.machine.enter, "env", "-i", f"PATH={os.environ['PATH']}", *words]
+        return [*self.machine.enter, "env", "-i", f"PATH={self.path}", *words]
 
     def start(self, arguments: list[str]) -> None:
-        words = json.loads(IMAGE["ENTRYPOINT"]) + arguments
+        self.run(json.loads(IMAGE["ENTRYPOINT"]) + arguments)
+
+    def run(self, words: list[str]) -> None:
         with open("log", "ab") as log:
             self.process = subprocess.Popen(self.command(words), stderr=log)
 
@@ -95,6 +101,8 @@ class Pod(Container):
             for it in self.spec["env"]
         }
         super().__init__(variables, mounts)
+        if self.spec["image"] == RELEASE:
+            self.path = f"{os.environ['TARGET']}/released/{RELEASE}:{self.path}"
 
     def expanded(self, field: str) -> list[str]:
         def value(found: re.Match[str]) -> str:
@@ -132,6 +140,7 @@ class Chart(Cluster):
     def setUp(self) -> None:
         super().setUp()
         self.pods: dict[str, Pod] = {}
+        self.chart = DIST / "chart"
         self.addCleanup(self.remove_pods)
 
     def remove_pods(self) -> None:
@@ -149,7 +158,7 @@ class Chart(Cluster):
             pod.remove()
 
     def create_secrets(self) -> None:
-        page = (ROOT / "src/docs/deploy.md").read_text().split("## Kubernetes")[1]
+        page = (ROOT / "src/docs/kubernetes.md").read_text()
         run("bash", "-ec", page.split("```sh")[1].split("kubectl")[0])
         run("install", "-Dt", "raftcache-password", "password")
         for key, file in ("ca.crt", "ca.crt"), ("tls.crt", "node.crt"), ("tls.key", "node.key"):
@@ -157,7 +166,7 @@ class Chart(Cluster):
 
     def apply(self, *values: str) -> None:
         """Creates and deletes pods like a StatefulSet, and waits for nothing."""
-        self.objects = render(*values)
+        self.objects = render(*values, chart=self.chart)
         templates = {}
         for it in self.of_kind("StatefulSet"):
             spec = it["spec"]
@@ -177,7 +186,10 @@ class Chart(Cluster):
         new = {name: Pod(name, it) for name, it in templates.items() if name not in self.pods}
         self.pods |= new
         for pod in new.values():
-            pod.start(pod.expanded("args"))
+            if "command" in pod.spec:
+                pod.run(pod.expanded("command"))
+            else:
+                pod.start(pod.expanded("args"))
         # As in Kubernetes, a name resolves only after its pod has started.
         domain = f"{spec['serviceName']}.default.svc.cluster.local"
         self.publish({f"{name}.{domain}": pod for name, pod in self.pods.items()})
@@ -194,16 +206,106 @@ class Chart(Cluster):
             names = list(group)
             self.assert_voters(self.pods[names[0]], names)
 
+    def update(self, *values: str) -> None:
+        """Replaces one pod after the other as soon as the last is ready. Each write has to succeed."""
+        for name in sorted(self.pods, reverse=True):
+            self.pods.pop(name).remove()
+            next(iter(self.pods.values())).exec(f"cachecli set {name} gone --addr 127.0.0.1")
+            self.settle(*values)
+
     def test_the_objects_fit_the_schema(self) -> None:
         everything = (
             "tls.secret=t,backup.claim=b,spread=preferred,storage.class=c,settings.CACHED_USER=u"
         )
-        for values in "replicas=3", "passwordSecret=,backup.claim=b", f"{everything},shards=3":
+        own = "labels.team=a,uid=7,service.type=NodePort,fullnameOverride=b,backup.place=s3:b"
+        for values in (
+            "replicas=3",
+            "passwordSecret=,backup.claim=b",
+            f"{everything},shards=3",
+            f"{own},maintenance=true,global.any=1,enabled=true",
+        ):
             render(values)
             run("kubernetes-validate", "--strict", "rendered.yaml")
             self.assertNotIn("helm.sh/hook", Path("rendered.yaml").read_text())
         for wrong in "replicas=2", "image=", "spread=no", "tls.clients=no", "settings.LISTEN=x":
             self.assertRaisesRegex(AssertionError, "Error: ", render, wrong)
+        for wrong in "image.tag=1", "tls.peers=only", f"fullnameOverride={'a' * 46},shards=2":
+            self.assertRaisesRegex(AssertionError, "Error: ", render, wrong)
+
+    def test_an_unknown_value_fails_an_install_but_no_upgrade(self) -> None:
+        self.assertRaisesRegex(AssertionError, "unknown: tls.secretName", render, "tls.secretName=t")
+        self.assertEqual(render("tls.secretName=t", "--is-upgrade"), render())
+
+    def test_the_released_chart_is_upgraded_with_its_values_and_its_image(self) -> None:
+        run("sh", "-c", f"git -C {DIST} archive {RELEASE} chart | tar -x")
+        self.create_secrets()
+        values = "tls.secret=cache-tls,backup.claim=backups"
+        self.chart = Path("chart")
+        self.settle(values, f"image={RELEASE}")
+        self.pods["cache-0"].exec("cachecli seed --keys 100")
+        before = self.objects
+
+        # With --reuse-values, Helm takes the defaults of the old chart.
+        defaults = Path("chart/values.yaml").read_text()
+        shutil.copytree(DIST / "chart", "chart", dirs_exist_ok=True)
+        Path("chart/values.yaml").write_text(defaults)
+        self.update(values, f"image={RELEASE}", "--is-upgrade")
+        self.assertEqual(self.objects.keys(), before.keys())
+        for name, field in itertools.product(before, ("selector", "volumeClaimTemplates")):
+            self.assertEqual(self.objects[name]["spec"].get(field), before[name]["spec"].get(field))
+        self.update(values, "--is-upgrade")
+        self.pods["cache-0"].exec("cachecli upgrade")
+        self.pods["cache-0"].exec("cachecli read --keys 100")
+
+    def test_a_new_pod_is_ready_only_once_every_living_voter_reaches_it(self) -> None:
+        self.settle("passwordSecret=")
+        self.pods["cache-0"].exec("cachecli transfer cache-1")
+        self.pods.pop("cache-2").remove()
+        self.pods["cache-0"].machine.sh(f"""
+            ip route add blackhole 10.0.0.0/25; ip route add blackhole 10.0.0.128/25
+            ip route add {self.pods["cache-1"].machine.address} dev eth0
+            ip route add 10.0.0.254 dev eth0""")
+        self.apply("passwordSecret=")
+        new = self.pods["cache-2"]
+        wait_for("a pod that serves", lambda: new.exec("cachecli ping --addr 127.0.0.1"))
+        wait_for(
+            "the warning",
+            lambda: "can't connect" in new.exec("cachecli status --addr 127.0.0.1"),
+        )
+        self.assertEqual([it.probe("readiness") for it in self.pods.values()], [True, True, False])
+        self.pods["cache-0"].machine.sh("ip route flush type blackhole")
+        wait_for("a ready pod", lambda: new.probe("readiness"))
+
+    def test_a_cluster_is_restored_and_recovered_in_maintenance(self) -> None:
+        self.create_secrets()
+        bucket = start_s3(self)
+        run("install", "-Dt", "raftcache-rclone", "rclone.conf")
+        values = "tls.secret=cache-tls,tls.peers=only,backup.place=s3:bucket/cache"
+        self.settle(values)
+        self.pods["cache-0"].exec("cachecli seed --keys 100")
+        self.run_job(self.objects["CronJob/cache-backup"]["spec"]["jobTemplate"])
+        [backup] = bucket.glob("cache/*/*/first.backup")
+
+        def repair(line: str, at: str, emptied: list[str]) -> None:
+            self.remove_pods()
+            for name in emptied:
+                shutil.rmtree(f"data-{name}")
+            self.apply(values, "maintenance=true")
+            backups = Pod("cache-backups", self.objects["Pod/cache-backups"]["spec"])
+            fetch = backups.command(["rclone", "cat", f"s3:{backup.relative_to(bucket.parent)}"])
+            command = shlex.join(self.pods[at].command(line.split()))
+            try:
+                run("sh", "-c", f"{shlex.join(fetch)} | {command}")
+            finally:
+                backups.remove()
+                self.remove_pods()
+            self.settle(values)
+            self.pods["cache-2"].exec("cachecli read --keys 100")
+
+        with self.assertRaisesRegex(AssertionError, "name an empty directory"):
+            repair("cached restore -", at="cache-0", emptied=[])
+        repair("cached restore -", at="cache-0", emptied=["cache-0", "cache-1", "cache-2"])
+        repair("cached recover --unsafe-new-cluster", at="cache-1", emptied=["cache-0", "cache-2"])
 
     def test_growing_to_five_restarts_no_pod(self) -> None:
         three, five = (render(f"replicas={count}")["StatefulSet/cache"]["spec"] for count in (3, 5))
@@ -299,6 +401,8 @@ class Compose(Cluster):
                 service["environment"], {IMAGE["VOLUME"]: self.work / name}
             )
             self.addCleanup(containers[name].remove)
+            [volume] = service["volumes"]
+            self.assertEqual((volume["source"], volume["target"]), (name, IMAGE["VOLUME"]))
             containers[name].start(service["command"])
         self.publish(containers)
         checks = [

@@ -73,6 +73,7 @@ class Network(unittest.TestCase):
         for name in "hosts", "nsswitch.conf":
             run("mount", "--bind", name, f"/etc/{name}")
             self.addCleanup(run, "umount", f"/etc/{name}")
+        run("ip", "link", "set", "lo", "up")
         run("ip", "link", "add", "switch", "up", "type", "bridge")
         self.addCleanup(run, "ip", "link", "delete", "switch")
         run("ip", "address", "add", "10.0.0.254/24", "dev", "switch")

@@ -3,15 +3,23 @@
 Each machine has its own layer over /etc, /usr and /var, so the real ones stay as they are.
 """
 
+import json
 import os
 import re
+import shlex
+import subprocess
 import unittest
+from functools import partial
 from pathlib import Path
 
 from machines import ROOT, Machine, Network, run, wait_for
+from s3 import start_s3
 
 BUILT = Path(os.environ["TARGET"], "dist")
 VERSION = run("cached", "--version").split()[1]
+
+# These panels of the dashboard are empty in a healthy cluster.
+PANELS_OF_FAILURES = {"Refused requests"}
 
 # This script runs the manual's import while a Redis with keys of all types takes writes.
 BUSY_IMPORT = r"""
@@ -28,18 +36,36 @@ kill -INT $import; wait $import
 redis-cli get counter:__rand_int__ >counted
 """
 
-# This stand-in records its calls. It starts the service with the unit's user, variables and command.
+# This stand-in records its calls. It runs a service with the unit's user, variables and command.
 SYSTEMCTL = r"""#!/bin/bash
 echo "$*" >>/run/calls
-unit() { sed -n "s/^$1=//p" /lib/systemd/system/cached.service; }
+name=${*: -1}
+unit() { sed -z 's/\\\n//g' "/lib/systemd/system/${name%.service}.service" | sed -n "s/^$1=//p"; }
+execute() {
+    exec setpriv --reuid "$(unit User)" --regid "$(unit User)" --clear-groups env -i $(unit Environment) \
+        $(grep -v '^#' "$(unit EnvironmentFile)") sh -c "exec $(unit ExecStart)" </dev/null
+}
+start() { execute &>>/run/log & echo $! >/run/pid; }
+stop() { kill "$(</run/pid)" && flock /var/lib/cached/lock true; }
 case $* in
-*--now* | *start*)
-    setpriv --reuid "$(unit User)" --regid "$(unit User)" --clear-groups env -i $(unit Environment) \
-        $(grep -v '^#' "$(unit EnvironmentFile)") $(unit ExecStart) </dev/null &>/run/log &
-    echo $! >/run/pid ;;
-*stop*) kill "$(</run/pid)" ;;
+*stop*) stop ;;
+*.timer) ;;
+*backup*) install -d -o cached "/var/cache/$(unit CacheDirectory)"; execute ;;
+*restart*) stop; start ;;
+*--now* | *start*) start ;;
 esac
 """
+
+
+def block(page: str, heading: str, language: str) -> str:
+    """Returns the first block in this language below a heading of the manual."""
+    text = (ROOT / "src/docs" / page).read_text().split(f"# {heading}\n")[1]
+    return text.split(f"```{language}\n")[1].split("```")[0]
+
+
+def commands_in(text: str) -> list[tuple[str, str]]:
+    """Returns the machine and the command of each prompt. Only a here document has further lines."""
+    return re.findall(r"^([abc])# ([^\n]*<<END\n.*?^END|[^\n]*)", text, re.MULTILINE | re.DOTALL)
 
 
 class Package(Network):
@@ -62,32 +88,100 @@ class Package(Network):
         ssh.chmod(0o700)
         return machine
 
-    def test_the_commands_of_the_manual_make_a_closed_cluster(self) -> None:
+    def sh(self, name: str, script: str) -> str:
+        return self.machines[name].sh(self.shells[name] + script)
+
+    def follow(self, commands: list[tuple[str, str]]) -> None:
+        """Types commands. A variable stays set for the later ones on its machine."""
+        for name, command in commands:
+            if re.match(r"export |\w+=", command):
+                self.shells[name] += command + "\n"
+            else:
+                self.sh(name, command)
+
+    def wait_for_three_voters(self) -> None:
+        wait_for("three voters", lambda: self.sh("a", "cachecli status").count(" follower ") == 2)
+
+    def install(self) -> None:
         Path("systemctl").write_text(SYSTEMCTL)
-        machines = {name: self.machine(name, f"10.0.0.{i}") for i, name in enumerate("abc", 1)}
-        page = (ROOT / "src/docs/deploy.md").read_text()
-        commands = re.findall(r"^([abc])# (.*?)\n(?=[abc]# |```)", page, re.MULTILINE | re.DOTALL)
+        self.machines = {name: self.machine(name, f"10.0.0.{i}") for i, name in enumerate("abc", 1)}
+        self.shells = dict.fromkeys(self.machines, "cd /run; export PATH=/usr/bin:/usr/sbin\n")
+        commands = commands_in((ROOT / "src/docs/deploy.md").read_text())
         self.assertIn(len(commands), range(10, 16))
-        shell = "cd /run; export PATH=/usr/bin:/usr/sbin\n"
-
-        def a(script: str) -> str:
-            return machines["a"].sh(shell + script)
-
         for name, command in commands:
             if command.startswith("cachecli import"):
+                self.wait_for_three_voters()
                 command = BUSY_IMPORT.format(command=command.replace("//old:", "//127.0.0.1:"))
-            machines[name].sh(shell + command)
+            self.follow([(name, command)])
             if command.startswith("apt install"):
-                self.assertEqual(
-                    set(machines[name].sh("cat /run/calls").splitlines()), {"daemon-reload"}
-                )
-            if command.startswith("export"):
-                shell += command + "\n"
-                wait_for("three voters", lambda: a("cachecli status").count(" follower ") == 2)
+                calls = self.sh(name, "cat /run/calls").splitlines()
+                self.assertEqual(set(calls), {"daemon-reload"})
+
+    def undo_a_flush(self) -> None:
+        self.sh("a", "cachecli set session:1 kept; cachecli flushall")
+        find, rewind, put_back = commands_in(
+            block("disasters.md", "Data was deleted by mistake", "console")
+        )
+        wait_for("the flush", lambda: self.sh(*find))
+        index = self.sh(*find).split()[0]
+        self.follow([(rewind[0], re.sub(r"\d+", index, rewind[1])), put_back])
+        self.assertEqual(self.sh("a", "cachecli scan"), "session:1\n")
+
+    def serve(self, *words: str) -> None:
+        """Runs a server on machine a until the test ends."""
+        server = subprocess.Popen([*self.machines["a"].enter, *words], stderr=subprocess.DEVNULL)
+        self.addCleanup(server.wait)
+        self.addCleanup(server.kill)
+
+    def scrape(self) -> None:
+        settings = block("operations.md", "Alerts and metrics", "yaml")
+        Path("prometheus.yml").write_text("global: {scrape_interval: 1s}\n" + settings)
+        self.sh("a", "install -D certs/ca.crt /etc/prometheus/raftcache-ca.crt")
+        self.serve(
+            "prometheus",
+            f"--config.file={self.work}/prometheus.yml",
+            "--storage.tsdb.path=/run/prometheus",
+            "--web.listen-address=127.0.0.1:9090",
+        )
+
+        def query(expression: str) -> list[str]:
+            words = ["promtool", "query", "instant", "http://127.0.0.1:9090", expression]
+            return re.findall(r"=> (\S+)", self.sh("a", shlex.join(words)))
+
+        wait_for("three scraped nodes", lambda: query("sum(up)") == ["3"])
+        self.assertIn("RaftcacheUnavailable", self.sh("a", "curl 127.0.0.1:9090/api/v1/rules"))
+        panels = json.loads((ROOT / "tools/dist/grafana.json").read_text())["panels"]
+        for panel in (it for it in panels if it["title"] not in PANELS_OF_FAILURES):
+            expression = panel["targets"][0]["expr"].replace("$__rate_interval", "1m")
+            expression = expression.replace("$job", "raftcache").replace("$instance", ".*")
+            wait_for(panel["title"], partial(query, expression))
+
+    def restart_behind_the_balancer(self) -> None:
+        Path("haproxy.cfg").write_text(block("operations.md", "Load balancers", "haproxy"))
+        self.serve("haproxy", "-db", "-f", f"{self.work}/haproxy.cfg")
+        read = "cachecli --addr 127.0.0.1:6379 get session:1"
+        wait_for("the balancer", lambda: self.sh("a", read) == "kept\n")
+        self.sh("a", block("operations.md", "A rolling restart", "sh"))
+        for name in self.machines:
+            self.assertIn("restart cached", self.sh(name, "cat calls"))
+        self.wait_for_three_voters()
+        wait_for("the balancer", lambda: self.sh("a", read) == "kept\n")
+
+    def lose_all_nodes(self) -> None:
+        for name in self.machines:
+            self.sh(name, "systemctl stop cached; find /var/lib/cached -mindepth 1 -delete")
+        self.sh("a", "rm cache.backup")
+        self.follow(commands_in(block("disasters.md", "All nodes are lost", "console")))
+        self.wait_for_three_voters()
+        self.assertEqual(self.sh("a", "cachecli get session:1"), "kept\n")
+
+    def test_the_commands_of_the_manual_make_and_run_a_closed_cluster(self) -> None:
+        self.install()
+        a = partial(self.sh, "a")
         self.assertIn(": 100001 keys", a("cachecli backup --check cache.backup"))
         self.assertEqual(a("cachecli get counter:__rand_int__"), a("cat counted"))
         self.assertIn("<title>", a("curl --fail --cacert certs/ca.crt https://10.0.0.1:3001/ui"))
-        a("cachecli seed --keys 1000")
+        self.assertIn('"requires_tls":true', a("cachecli status --output json"))
         self.assertRaisesRegex(
             AssertionError, "exit code 4", a, "CACHED_PASSWORD_FILE= cachecli get k"
         )
@@ -100,12 +194,32 @@ class Package(Network):
         )
         self.assertIn("--peer-listen", a("man cached"))
 
+        self.undo_a_flush()
+        self.follow(commands_in(block("disasters.md", "Backups", "console")))
+        start_s3(self)
+        a(f"cp {self.work}/rclone.conf .")
+        self.follow(commands_in(block("disasters.md", "Nightly backups", "console")))
+        self.scrape()
+        self.restart_behind_the_balancer()
+        self.lose_all_nodes()
+
         # An upgrade keeps the process and its settings, and a purge keeps the data.
+        a("cachecli seed --keys 1000; rm calls")
         a("dpkg --install raftcache_*.deb; grep ^CACHED_JOIN /etc/cached/cached.env")
         self.assertNotRegex(a("cat calls"), "start|stop")
         a("cachecli read --keys 1000; dpkg --purge raftcache")
         self.assertIn("stop cached.service", a("cat calls"))
         a("test -f /var/lib/cached/identity; test ! -e /usr/bin/cached")
+
+    def test_the_package_follows_the_policy_and_its_manual_has_no_dead_link(self) -> None:
+        [package] = BUILT.glob(f"raftcache_{VERSION}_*.deb")
+        run("lintian", "--allow-root", "--fail-on=error", package)
+        run("dpkg-deb", "--extract", package, "files")
+        manual = Path("files/usr/share/doc/raftcache/manual")
+        text = "".join(page.read_text() for page in manual.iterdir())
+        links = set(re.findall(r"\]\(([\w./-]+)[#)]", text))
+        self.assertIn("../../../raftcache/alerts.yml", links)
+        self.assertEqual([link for link in links if not (manual / link).exists()], [])
 
     def test_the_tarball_has_stripped_programs_and_their_licences(self) -> None:
         [tarball] = BUILT.glob(f"raftcache-{VERSION}-*.tar.gz")

@@ -1,23 +1,41 @@
+{{/*
+`helm upgrade --reuse-values` doesn't add the defaults of a newer chart. So a template must also work
+without any value that version 0.3 lacked.
+*/}}
+
+{{/* The name with which those of all objects begin. */}}
+{{- define "raftcache.name" -}}
+{{ .Values.fullnameOverride | default .Release.Name }}
+{{- end }}
+
+{{/* The labels that select all pods of this cluster. */}}
+{{- define "raftcache.selector" -}}
+app.kubernetes.io/name: raftcache
+app.kubernetes.io/instance: {{ include "raftcache.name" . | quote }}
+{{- end }}
+
 {{/* The labels of all objects. */}}
 {{- define "raftcache.labels" -}}
-app.kubernetes.io/name: raftcache
-app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{ include "raftcache.selector" . }}
+{{- range $name, $value := .Values.labels }}
+{{ quote $name }}: {{ quote $value }}
+{{- end }}
 {{- end }}
 
 {{/* The name of a StatefulSet. Here and below, .shard is the name of a shard, or empty for the first. */}}
 {{- define "raftcache.set" -}}
-{{ .Release.Name }}{{ with .shard }}-{{ . }}{{ end }}
+{{ include "raftcache.name" . }}{{ with .shard }}-{{ . }}{{ end }}
 {{- end }}
 
 {{/* The labels that select the nodes of one shard, and not the pods of jobs. */}}
 {{- define "raftcache.nodes" -}}
-{{ include "raftcache.labels" . }}
+{{ include "raftcache.selector" . }}
 app.kubernetes.io/component: {{ .shard | default "node" }}
 {{- end }}
 
 {{/* The domain in which each pod has its name. */}}
 {{- define "raftcache.domain" -}}
-{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "raftcache.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
 {{/*
@@ -39,9 +57,10 @@ nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 securityContext:
   runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
+  {{- $uid := .Values.uid | default 10001 | int }}
+  runAsUser: {{ $uid }}
+  runAsGroup: {{ $uid }}
+  fsGroup: {{ $uid }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 {{- end }}
@@ -62,7 +81,15 @@ env:
   {{- if .Values.tls.secret }}
   - {name: CACHECLI_TLS_CA, value: /secrets/tls/ca.crt}
   {{- end }}
-  {{- range $name, $value := .Values.settings }}
+  {{- /* Most pods run on virtual machines, whose clocks may stop while they are moved. */}}
+  {{- $defaults := dict "CACHED_READ_MODE" "read-index" }}
+  {{- if eq (toString .Values.tls.peers) "only" }}
+  {{- $_ := set $defaults "CACHED_PEER_TLS" "only" }}
+  {{- end }}
+  {{- if .usesRclone }}
+  {{- $_ := set $defaults "RCLONE_CONFIG" "/secrets/rclone/rclone.conf" }}
+  {{- end }}
+  {{- range $name, $value := merge (dict) (.Values.settings | default dict) $defaults }}
   - {name: {{ $name }}, value: {{ quote $value }}}
   {{- end }}
 volumeMounts:
@@ -72,6 +99,9 @@ volumeMounts:
   {{- end }}
   {{- if .Values.tls.secret }}
   - {name: tls, mountPath: /secrets/tls, readOnly: true}
+  {{- end }}
+  {{- if .usesRclone }}
+  - {name: rclone, mountPath: /secrets/rclone, readOnly: true}
   {{- end }}
 {{- end }}
 
@@ -91,4 +121,9 @@ volumeMounts:
       - {key: {{ . }}, path: {{ . }}}
       {{- end }}
 {{- end }}
+{{- end }}
+
+{{/* The command of a container that only waits for `kubectl exec`. */}}
+{{- define "raftcache.idle" -}}
+[sh, -c, "trap exit TERM; sleep infinity & wait"]
 {{- end }}

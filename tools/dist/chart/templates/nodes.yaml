@@ -9,7 +9,7 @@ metadata:
   labels: {{- include "raftcache.labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ include "raftcache.name" . }}-nodes
   # No pod is ready without a majority, so none may wait for the one before it.
   podManagementPolicy: Parallel
   minReadySeconds: 5
@@ -17,7 +17,9 @@ spec:
     matchLabels: {{- include "raftcache.nodes" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "raftcache.nodes" . | nindent 8 }}
+      labels:
+        {{- include "raftcache.labels" . | nindent 8 }}
+        app.kubernetes.io/component: {{ .shard | default "node" }}
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "raftcache.pod" . | nindent 6 }}
@@ -40,6 +42,9 @@ spec:
       containers:
         - name: cached
           {{- include "raftcache.container" . | nindent 10 }}
+          {{- if .Values.maintenance }}
+          command: {{ include "raftcache.idle" . }}
+          {{- else }}
           args:
             - --id=$(POD_NAME)
             - --advertise=$(POD_NAME).{{ include "raftcache.domain" . }}:3001
@@ -56,10 +61,6 @@ spec:
             - --tls-key=/secrets/tls/tls.key
             - --tls-ca=/secrets/tls/ca.crt
             {{- end }}
-          ports:
-            - {name: client, containerPort: 3001}
-            - {name: peer, containerPort: 4001}
-          resources: {{ toJson .Values.resources }}
           # A node answers only after it has read its data. This allows a day for that.
           startupProbe:
             httpGet: {path: /health, port: client, scheme: {{ $scheme }}}
@@ -69,9 +70,15 @@ spec:
             httpGet: {path: /health, port: client, scheme: {{ $scheme }}}
             timeoutSeconds: 5
             failureThreshold: 6
+          {{- end }}
+          ports:
+            - {name: client, containerPort: 3001}
+            - {name: peer, containerPort: 4001}
+          resources: {{ toJson .Values.resources }}
+          # An update stops the next pod once this one is ready, so all voters have to reach it by then.
           # One failure isn't enough, so that an election takes no node out of the service.
           readinessProbe:
-            httpGet: {path: /ready, port: client, scheme: {{ $scheme }}}
+            httpGet: {path: "/ready?reached", port: client, scheme: {{ $scheme }}}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3

@@ -3,13 +3,15 @@ The selector of a StatefulSet can't change, so no label is common to all nodes a
 shards, the names of the ports keep the pods of jobs out of the services.
 */ -}}
 {{- $hasShards := gt (int .Values.shards) 1 -}}
-{{- $selector := include (ternary "raftcache.labels" "raftcache.nodes" $hasShards) . -}}
+{{- $selector := include (ternary "raftcache.selector" "raftcache.nodes" $hasShards) . -}}
 # This service gives each pod its name. Nodes have to find each other before any of them is ready.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
-  labels: {{- include "raftcache.labels" . | nindent 4 }}
+  name: {{ include "raftcache.name" . }}-nodes
+  labels:
+    {{- include "raftcache.labels" . | nindent 4 }}
+    app.kubernetes.io/component: nodes
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -22,9 +24,11 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "raftcache.name" . }}
   labels: {{- include "raftcache.labels" . | nindent 4 }}
+  annotations: {{ (.Values.service).annotations | default dict | toJson }}
 spec:
+  type: {{ (.Values.service).type | default "ClusterIP" }}
   selector: {{- $selector | nindent 4 }}
   ports:
     - {name: client, port: 3001{{ if $hasShards }}, targetPort: client{{ end }}}

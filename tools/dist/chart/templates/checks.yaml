@@ -1,0 +1,56 @@
+{{/*
+The values that this chart doesn't know, as a list in words. values.schema.json can't refuse them, because
+an upgrade has to go on with values that an earlier chart has ignored. Helm sets `global`, and a parent
+chart `enabled`.
+*/}}
+{{- define "raftcache.unknownValues" -}}
+{{- $groups := dict
+  "tls" (list "secret" "clients" "peers")
+  "storage" (list "size" "class")
+  "service" (list "type" "annotations")
+  "serviceMonitor" (list "enabled" "labels")
+  "backup" (list "place" "rcloneSecret" "keepDays" "claim" "schedule") }}
+{{- $others := list "image" "imagePullSecrets" "replicas" "shards" "passwordSecret" "settings" "resources"
+  "spread" "nodeSelector" "tolerations" "podAnnotations" "clusterDomain" "fullnameOverride" "labels" "uid"
+  "maintenance" "global" "enabled" }}
+{{- $unknown := list }}
+{{- range $name, $value := .Values }}
+  {{- if and (hasKey $groups $name) (kindIs "map" $value) }}
+    {{- range $key, $_ := $value }}
+      {{- if not (has $key (get $groups $name)) }}
+        {{- $unknown = append $unknown (print $name "." $key) }}
+      {{- end }}
+    {{- end }}
+  {{- else if not (has $name $others) }}
+    {{- $unknown = append $unknown $name }}
+  {{- end }}
+{{- end }}
+{{- join ", " $unknown }}
+{{- end }}
+
+{{- $unknown := include "raftcache.unknownValues" . }}
+{{- if and $unknown .Release.IsInstall }}
+{{- fail (printf "These values are unknown: %s. See values.yaml for their names." $unknown) }}
+{{- end }}
+
+{{- if and (eq (toString .Values.tls.peers) "only") (not .Values.tls.secret) }}
+{{- fail "tls.peers=only needs tls.secret." }}
+{{- end }}
+
+{{- range list "name" "instance" "component" }}
+{{- if hasKey ($.Values.labels | default dict) (print "app.kubernetes.io/" .) }}
+{{- fail (printf "The label app.kubernetes.io/%s selects the pods, so labels can't set it." .) }}
+{{- end }}
+{{- end }}
+
+{{- /* Kubernetes appends up to eleven letters to the name of a StatefulSet or a CronJob, and allows 63. */}}
+{{- $name := include "raftcache.name" . }}
+{{- $longest := $name }}
+{{- if gt (int .Values.shards) 1 }}
+{{- $longest = print $name "-shard" .Values.shards }}
+{{- else if or .Values.backup.claim .Values.backup.place }}
+{{- $longest = print $name "-backup" }}
+{{- end }}
+{{- if gt (len $longest) 52 }}
+{{- fail (printf "The name %s has more than 52 letters: set a shorter fullnameOverride." $longest) }}
+{{- end }}

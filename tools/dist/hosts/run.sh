@@ -1,0 +1,76 @@
+#!/usr/bin/env bash
+# run.sh NAME…: runs the checks systemd or docker in a Debian guest; src/docs/testing.md describes them.
+# qemu emulates the guest's processor, and gives it no network card.
+set -euo pipefail
+cd "$(dirname "$0")/../../.."
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+built=$target/hosts
+work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-hosts.XXXXXX")
+trap 'rm -rf "$work"' EXIT
+job=$work/job
+mkdir -p "$built" "$job"
+mirror=${MIRROR:-$(apt-get indextargets --format "\$(REPO_URI)" 'Label: Debian' | sed -n 1p)}
+
+# The guest runs /job/guest.sh from its second disk at each boot, with its output on the second serial port.
+build_guest() {
+    mmdebstrap --quiet --variant=apt trixie "$work/root" "$mirror" \
+        --include=systemd-sysv,udev,dbus,linux-image-cloud-amd64,iproute2,adduser,curl,rclone \
+        --include=docker.io,docker-cli,apparmor,iptables,ca-certificates
+    mkdir "$work/root/job"
+    echo '/dev/vdb /job ext4 defaults' >"$work/root/etc/fstab"
+    cat >"$work/root/etc/systemd/system/job.service" <<END
+[Unit]
+RequiresMountsFor=/job
+After=multi-user.target
+[Service]
+ExecStart=/job/guest.sh
+StandardOutput=tty
+TTYPath=/dev/ttyS1
+[Install]
+WantedBy=graphical.target
+END
+    systemctl --quiet --root "$work/root" enable job.service
+    systemctl --quiet --root "$work/root" disable docker.service containerd.service
+    cp "$work"/root/boot/vmlinuz-* "$built/kernel"
+    cp "$work"/root/boot/initrd.img-* "$built/initrd"
+    mke2fs -q -t ext4 -d "$work/root" "$work/disk" 8G
+    # There is no registry of images here, so this stands for debian:bookworm-slim.
+    mmdebstrap --quiet --variant=apt bookworm "$built/base.tar" "$mirror"
+    mv "$work/disk" "$built/disk"
+}
+
+prepare_systemd() {
+    cp "$target"/dist/raftcache_*.deb "$job/new.deb"
+    mkdir "$work/release"
+    git archive "$RELEASE" | tar -xC "$work/release"
+    SOURCE_DATE_EPOCH=0 bash "$work/release/tools/dist/build.sh" "$RELEASED" "$work/release/built" >/dev/null
+    cp "$work"/release/built/*.deb "$job/old.deb"
+    cp "$target/servers/rclone/bin/rclone" "$job/s3-server"
+}
+
+# The build stage needs a network, so its commands run here, in folders that become the image `build`.
+prepare_docker() {
+    local stage=$work/stage
+    mkdir -p "$stage" "$job/source/tools/dist"
+    sed -En "1,/^FROM.*slim/ { s,^RUN ,,; T; s, /(unpacked|rclone), $stage/\1,g; p }" tools/dist/Containerfile |
+        while read -r line; do sh -ec "$line" </dev/null >/dev/null; done
+    install -D -t "$stage/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
+    tar -cf "$job/build.tar" -C "$stage" .
+    sed -n '/^FROM.*slim/,$p' tools/dist/Containerfile >"$job/source/tools/dist/Containerfile"
+    cp tools/dist/compose.yaml "$job/source/tools/dist"
+    cp "$built/base.tar" "$target/servers/compose/bin/docker-compose" "$stage/unpacked/bin/cachecli" "$job"
+}
+
+[[ -e $built/disk ]] || build_guest
+for name in "${@:?name a check}"; do
+    "prepare_$name"
+    echo "$name" >>"$job/checks"
+done
+cp tools/dist/hosts/{guest,systemd,docker}.sh "$job"
+mke2fs -q -t ext4 -d "$job" "$work/job.disk" 2G
+timeout 40m qemu-system-x86_64 -accel tcg -cpu max -smp 2 -m 4096 -nic none -display none \
+    -serial "file:$built/console" -serial stdio -kernel "$built/kernel" -initrd "$built/initrd" \
+    -append 'root=/dev/vda rw console=ttyS0' \
+    -drive "file=$built/disk,format=raw,if=virtio,snapshot=on" \
+    -drive "file=$work/job.disk,format=raw,if=virtio,cache=unsafe" </dev/null | tee "$work/output"
+grep -q '^All checks have passed' "$work/output"
