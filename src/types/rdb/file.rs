@@ -330,7 +330,9 @@ impl Converter<'_> {
             let value = Some(input.string()?).filter(|_| !input.sink.0).ok_or(TOO_LARGE)?;
             let mut words: Vec<&[u8]> = vec![b"SET", key.name, &value];
             words.extend(deadline.into_iter().flat_map(|ms| [b"PXAT", ms]));
-            words.extend((!replaces).then_some(&b"NX"[..]));
+            if !replaces {
+                words.push(b"NX");
+            }
             return self.whole(key, &words, 0);
         }
         let mut body = vec![code];
@@ -342,8 +344,12 @@ impl Converter<'_> {
         if result.is_ok() && memory_bytes <= memory_limit(&body) {
             let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
             let mut words = vec![b"RESTORE", key.name, deadline.unwrap_or(b"0"), &payload];
-            words.extend(deadline.map(|_| &b"ABSTTL"[..]));
-            words.extend(replaces.then_some(&b"REPLACE"[..]));
+            if deadline.is_some() {
+                words.push(b"ABSTTL");
+            }
+            if replaces {
+                words.push(b"REPLACE");
+            }
             // Old releases of Redis could save a collection without elements.
             return if memory_bytes == 0 { Ok(()) } else { self.whole(key, &words, memory_bytes) };
         }

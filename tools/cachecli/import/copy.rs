@@ -37,9 +37,7 @@ pub fn copy(
     link.ask(&[b"REPLCONF", b"rdb-only", b"1"])?;
     // A user for replicas has only the right to PSYNC, and Redis 2.6 knows only SYNC.
     if let Reply::Error(text) = link.ask(&[b"PSYNC", b"?", b"-1"])? {
-        if text.starts_with("NOMASTERLINK") {
-            (converter.take)(Record::Partial(Partial::CutOffReplica)).map_err(stopped)?;
-        }
+        doubt_if_cut_off(&text, converter)?;
         link.send(&[b"SYNC"])?;
     }
     let header = line(&mut link)?;
@@ -47,9 +45,7 @@ pub fn copy(
         return read_rdb(&mut link, &header, converter, progress);
     };
     let refusal = String::from_utf8_lossy(refusal);
-    if refusal.starts_with("NOMASTERLINK") {
-        (converter.take)(Record::Partial(Partial::CutOffReplica)).map_err(stopped)?;
-    }
+    doubt_if_cut_off(&refusal, converter)?;
     let mut link = server.connect(PATIENCE)?;
     if let Reply::Error(text) = link.ask(&[b"SCAN", b"0"])? {
         return Err(io::Error::other(format!(
@@ -58,6 +54,14 @@ pub fn copy(
     }
     eprintln!("cachecli: the source refuses a replica ({refusal}), so it is read key by key");
     scan(&mut link, scope, converter, progress)
+}
+
+/// Passes on that the data is stale, if a refusal of a replica shows that.
+fn doubt_if_cut_off(refusal: &str, converter: &mut Converter) -> io::Result<()> {
+    if !refusal.starts_with("NOMASTERLINK") {
+        return Ok(());
+    }
+    (converter.take)(Record::Partial(Partial::CutOffReplica)).map_err(stopped)
 }
 
 /// Reads the first copy for a replica. Returns the link, at the beginning of the stream.
