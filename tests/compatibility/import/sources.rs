@@ -14,8 +14,8 @@ fn a_replica_without_its_master_and_the_base_of_an_aof_need_the_users_word() {
     let (replica, mut other) = server(REDIS_8, &[]).unwrap();
     let (_cluster, address, mut ours) = node(&[]);
     run(&mut client, "SET k v");
-    replicate(&mut other, &master);
     let base = save(&mut client).with_file_name("appendonlydir/appendonly.aof.1.base.rdb");
+    replicate(&mut other, &master);
     import(&address, &[base.to_str().unwrap()]).ends(4, &["only the base", "--accept-stale"]);
 
     drop(master);
