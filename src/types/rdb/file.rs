@@ -183,12 +183,22 @@ impl Sink for Skip {
 }
 
 /// Adds up the memory of a value, and fails if that is too much for a RESTORE.
-struct Measure(usize);
+#[derive(Default)]
+struct Measure {
+    memory_bytes: usize,
+    /// The time at which the last part expires. Only a field of a hash can do that.
+    end_ms: u64,
+}
 
 impl Sink for Measure {
     fn take(&mut self, part: Part) -> Outcome<()> {
-        self.0 += build::cost(part).1;
-        ensure(self.0 <= WHOLE_MEMORY_BYTES)
+        let deadline_ms = match part {
+            Part::Field { deadline_ms, .. } => deadline_ms,
+            _ => None,
+        };
+        self.end_ms = self.end_ms.max(deadline_ms.unwrap_or(u64::MAX));
+        self.memory_bytes += build::cost(part).1;
+        ensure(self.memory_bytes <= WHOLE_MEMORY_BYTES)
     }
 }
 
@@ -339,8 +349,9 @@ impl Converter<'_> {
         let source = Tap(input.source.take(WHOLE_BYTES), |read: &io::Result<&[u8]>| {
             body.extend(*read.as_ref().unwrap_or(&&[][..]));
         });
-        let mut trial = Decoder { source, sink: Measure(0), is_valkey };
-        let (result, memory_bytes) = (trial.value(code), trial.sink.0);
+        let mut trial = Decoder { source, sink: Measure::default(), is_valkey };
+        let result = trial.value(code);
+        let Measure { memory_bytes, end_ms } = trial.sink;
         if result.is_ok() && memory_bytes <= memory_limit(&body) {
             let payload = seal(body, if is_valkey { VALKEY_9 } else { REDIS_8_8 });
             let mut words = vec![b"RESTORE", key.name, deadline.unwrap_or(b"0"), &payload];
@@ -351,7 +362,13 @@ impl Converter<'_> {
                 words.push(b"REPLACE");
             }
             // Old releases of Redis could save a collection without elements.
-            return if memory_bytes == 0 { Ok(()) } else { self.whole(key, &words, memory_bytes) };
+            if memory_bytes == 0 {
+                return Ok(());
+            }
+            // A hash expires with its last field at the latest.
+            let end_ms = end_ms.min(key.deadline_ms.unwrap_or(u64::MAX));
+            let key = Key { deadline_ms: (end_ms < u64::MAX).then_some(end_ms), ..*key };
+            return self.whole(&key, &words, memory_bytes);
         }
         let temporary = temporary_name(key.name);
         (self.take)(Record::LargeKey(key, &temporary))?;

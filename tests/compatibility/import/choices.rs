@@ -123,9 +123,10 @@ fn a_key_that_has_expired_in_the_file_does_not_replace_a_living_one() {
     let Some((_theirs, mut client)) = server(REDIS_8, &[]) else { return };
     let (_cluster, address, mut ours) = node(&[]);
     run(&mut client, "SET text old PX 1500; SADD set old; PEXPIRE set 1500");
+    run(&mut client, "HSETEX hash PX 1500 FIELDS 2 f old g old");
     let file = save(&mut client);
-    wait_for(&mut client, "EXISTS text set", ":0");
-    run(&mut ours, "MSET text new set new");
+    wait_for(&mut client, "EXISTS text set hash", ":0");
+    run(&mut ours, "MSET text new set new hash new");
     import(&address, &[file.to_str().unwrap(), "--replace"]).ends(0, &["imported 0 keys"]);
-    assert_eq!(ask(&mut ours, "MGET text set").text(), "*[$new $new]");
+    assert_eq!(ask(&mut ours, "MGET text set hash").text(), "*[$new $new $new]");
 }
