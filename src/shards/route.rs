@@ -275,7 +275,7 @@ impl Client {
         batch: &Batch,
         target: Target,
     ) -> Option<Way> {
-        if calls_of(batch).any(|call| call.definition().route == Route::EveryShard) {
+        if calls_of(batch).any(Call::changes_functions) {
             let (request, knows_slots) = (request.clone(), self.knows_slots);
             return Some(Way::reply_by(async move |cx| {
                 common::change(cx, request, knows_slots).await

@@ -8,7 +8,7 @@ use super::base::data::{Budget, Context, Data, Object, OtherKeys, Slot};
 use super::base::declaration::{Access, Category, Declaration};
 use super::base::definition::{Code, Definition};
 use super::base::event::Events;
-use super::base::facts::Flags;
+use super::base::facts::{Flags, Route};
 use super::base::key::{DATABASES, HIDDEN, Key};
 use super::base::notices;
 use super::base::syntax::{CommandError, wrong_arity};
@@ -109,6 +109,11 @@ impl Call {
     /// Whether the call sends a message, which changes no key.
     pub(crate) fn publishes(&self) -> bool {
         self.definition().has(Flags::PUBLISHES)
+    }
+
+    /// Whether a client asks to load or remove libraries of functions.
+    pub(crate) fn changes_functions(&self) -> bool {
+        self.definition().route == Route::EveryShard
     }
 
     /// Whether only nodes make this call.

@@ -2,6 +2,7 @@
 
 use crate::mutants::{self, Mutant};
 use crate::request::{Batch, Command, Verb};
+use crate::types::Route;
 use crate::types::hidden::import::{Mode, POSITION_BYTES, follows, is_step};
 
 /// The error for a write that an import keeps out. Clients of Redis know its first word.
@@ -16,6 +17,9 @@ pub(crate) fn step_of(command: &Command) -> Option<[&[u8]; 2]> {
 
 /// Whether an import in this mode keeps a batch out of the log. Messages and subscriptions pass, and
 /// so does a script, whose own commands are judged one by one.
+///
+/// A step can't load functions, because that needs Lua. So the import marks its own changes of them
+/// by a transaction that begins with IMPORT STATE.
 pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
     if mutants::on(Mutant::ReadOnlyImportWritten) {
         return false;
@@ -23,7 +27,12 @@ pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
     if mode != Some(Mode::FollowReadOnly) || batch.commands.first().and_then(step_of).is_some() {
         return false;
     }
+    let is_marked = matches!(
+        batch.commands.first(),
+        Some(Command::Call(call)) if call.definition().route == Route::ImportState
+    );
     batch.commands.iter().any(|command| match command {
+        Command::Call(call) if call.changes_functions() => !is_marked,
         Command::Call(call) if call.is_script() => false,
         Command::Call(call) => {
             call.is_write() && !call.named_keys().is_empty() && !call.publishes()

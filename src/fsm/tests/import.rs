@@ -83,6 +83,12 @@ fn a_read_only_import_keeps_out_every_write_but_its_own() {
         assert!(!is_kept_out(Some(Mode::Follow), &Batch::of(write)));
     }
     assert!(!is_out(vec![Command::Get(key("k")), call("LLEN l"), call("PUBLISH news text")]));
+
+    for change in ["FUNCTION FLUSH", "FUNCTION LOAD text"] {
+        assert!(is_out(vec![call(change)]));
+        assert!(!is_out(vec![call("IMPORT STATE"), call(change)]));
+    }
+    assert!(is_out(vec![call("IMPORT STATE"), increment("n", 1)]));
 }
 
 #[test]

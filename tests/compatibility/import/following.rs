@@ -161,6 +161,7 @@ fn a_worker_that_is_moved_early_takes_no_job_even_if_the_tool_and_the_leader_die
     let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
     let (mut cluster, address) = follower();
     run(&mut client, "RPUSH jobs a b c; XADD events 1 f v; XGROUP CREATE events g 0");
+    client.ask(&["FUNCTION", "LOAD", LIBRARY]);
     let follow = |flags: &[&str]| {
         import(&address, &[&[&url(&theirs)[..], "--follow"], flags].concat())
             .after("can be switched")
@@ -182,14 +183,20 @@ fn a_worker_that_is_moved_early_takes_no_job_even_if_the_tool_and_the_leader_die
         "XREADGROUP GROUP g c STREAMS events >",
         "EVAL return(redis.call('lpop','jobs')) 0",
         "FLUSHALL",
+        "FUNCTION FLUSH",
+        "FUNCTION DELETE lib",
+        "FUNCTION RESTORE payload",
     ] {
         assert!(ask(ours, line).text().contains("READONLY"), "{line}");
     }
+    assert!(ours.ask(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]).text().contains("READONLY"));
     assert!(cluster.user().set("k", "v").unwrap_err().to_string().contains("READONLY"));
     run(ours, "LLEN jobs; EVAL return(redis.call('llen','jobs')) 0; PUBLISH news text");
-    run(&mut client, "LPOP jobs");
+    run(&mut client, "LPOP jobs; FUNCTION DELETE lib");
+    client.ask(&["FUNCTION", "LOAD", &LIBRARY.replace('7', "8")]);
     running.signal("-INT");
     running.ends(0, &[]);
+    assert_same(&address, &theirs);
     assert_eq!(ask(ours, "LPOP jobs").text(), "$b");
 }
 
@@ -278,8 +285,7 @@ fn functions_that_another_client_has_changed_spoil_the_import() {
     let Some((theirs, mut client)) = server(REDIS_8, &[]) else { return };
     let (_cluster, address, mut ours) = node(&[]);
     client.ask(&["FUNCTION", "LOAD", LIBRARY]);
-    let running =
-        import(&address, &[&url(&theirs), "--follow", "--read-only"]).after("can be switched");
+    let running = Import::follow(&address, &theirs);
     run(&mut ours, "FUNCTION FLUSH");
     running.signal("-INT");
     running.ends(4, &["other clients have written here 1 times"]);

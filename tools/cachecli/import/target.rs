@@ -298,8 +298,26 @@ impl<'a> Target<'a> {
     pub fn ask(&mut self, db: u64, words: &[&[u8]]) -> Result<Reply, Failure> {
         let mut batch = Batch::default();
         batch.push_in(db, words);
+        self.ask_batch(&batch)
+    }
+
+    /// Like [`Self::ask`], for a command that changes the functions. IMPORT STATE marks it as the
+    /// import's own, which `--read-only` lets through.
+    pub fn change_functions(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
+        let mut batch = Batch::default();
+        batch.push(&[b"MULTI"]);
+        batch.push(&[b"IMPORT", b"STATE"]);
+        batch.push(words);
+        batch.push(&[b"EXEC"]);
+        match self.ask_batch(&batch)? {
+            Reply::List(mut replies) => Ok(replies.pop().unwrap_or(Reply::Nil)),
+            refusal => Ok(refusal),
+        }
+    }
+
+    fn ask_batch(&mut self, batch: &Batch) -> Result<Reply, Failure> {
         self.settle()?;
-        self.exchange(&batch).map_err(|failure| match failure {
+        self.exchange(batch).map_err(|failure| match failure {
             // The outcome of such a command doesn't matter.
             Failure::Client(Error::Unknown(reason)) => refused(reason),
             other => other,

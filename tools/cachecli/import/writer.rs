@@ -284,8 +284,7 @@ impl<'a> Writer<'a> {
         Ok(has_stayed.then_some(EXISTS))
     }
 
-    /// Counts a change of the functions by another client. The cluster can't tell those from the
-    /// import's own, which are in no step.
+    /// Counts a change of the functions by another client. The cluster counts only those of keys.
     pub fn check_libraries(&mut self) -> Result<(), Failure> {
         if !self.next.mode.follows() {
             return Ok(());
@@ -301,7 +300,7 @@ impl<'a> Writer<'a> {
     /// Runs a command that changes the functions.
     pub fn change_libraries(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
         self.check_libraries()?;
-        let reply = self.target.ask(0, words)?;
+        let reply = self.target.change_functions(words)?;
         self.libraries = None;
         self.check_libraries().map(|()| reply)
     }
