@@ -145,7 +145,7 @@ pub(crate) fn command_like(command: &Command) -> &'static Declaration {
 /// The Redis command with the same effect, and its access to the first key.
 fn meaning_of(command: &Command) -> (&'static Declaration, KeyAccess) {
     match command {
-        Command::Get(_) => (GET, KeyAccess::READ),
+        Command::Get(_) | Command::Peek { .. } => (GET, KeyAccess::READ),
         Command::Exists(_) => (EXISTS, KeyAccess::INSPECT),
         Command::Ttl(_) | Command::Deadline(_) => (TTL, KeyAccess::READ),
         Command::Count { .. } | Command::CountExpiring { .. } => (DBSIZE, KeyAccess::INSPECT),

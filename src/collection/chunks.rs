@@ -1,6 +1,8 @@
-//! A string in rows, so that a change of one bit doesn't copy and hash megabytes.
+//! A string in rows, so that a change of one byte doesn't copy and hash megabytes.
 //!
 //! Row `n` has the bytes from `n * CHUNK_BYTES` on. No row is missing, and only the last is shorter.
+
+use std::ops::Range;
 
 use super::row::Name;
 use super::rows::Rows;
@@ -21,4 +23,34 @@ pub fn joined_len(chunks: &Rows) -> usize {
 /// The whole string.
 pub fn joined(chunks: &Rows) -> Vec<u8> {
     chunks.iter().map(|chunk| chunk.value).collect::<Vec<_>>().concat()
+}
+
+/// A part of the string. The range has to lie within it.
+pub fn joined_part(chunks: &Rows, bytes: Range<usize>) -> Vec<u8> {
+    let mut part = Vec::with_capacity(bytes.len());
+    let mut skipped = bytes.start % CHUNK_BYTES;
+    for chunk in chunks.range(bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES)) {
+        let rest = &chunk.value[std::mem::take(&mut skipped)..];
+        part.extend_from_slice(&rest[..rest.len().min(bytes.len() - part.len())]);
+    }
+    part
+}
+
+/// Writes bytes from an offset on. If that lies beyond the end, zeros fill the gap.
+pub fn overwrite(chunks: &mut Rows, offset: usize, part: &[u8]) {
+    let end = offset + part.len();
+    let first = offset.min(joined_len(chunks)) / CHUNK_BYTES;
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+    for number in first..end.div_ceil(CHUNK_BYTES) {
+        let start = number * CHUNK_BYTES;
+        let written = offset.max(start)..end.min(start + CHUNK_BYTES);
+        chunk.clear();
+        chunk.extend_from_slice(chunks.get(chunk_name(number)).unwrap_or_default());
+        chunk.resize(chunk.len().max(written.end - start), 0);
+        if !written.is_empty() {
+            let source = &part[written.start - offset..written.end - offset];
+            chunk[written.start - start..written.end - start].copy_from_slice(source);
+        }
+        chunks.put(chunk_name(number), &chunk);
+    }
 }

@@ -90,7 +90,7 @@ impl Leaf {
         low..low
     }
 
-    /// Replaces the result of [`Leaf::find`]. Returns false, and changes nothing, if the new row
+    /// Replaces the rows at these positions by at most one. Returns false, and changes nothing, if the new row
     /// doesn't fit.
     pub fn splice(&mut self, old: Range<usize>, new: Option<Row>) -> bool {
         let (start, end) = (self.offset(old.start), self.offset(old.end));

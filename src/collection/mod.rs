@@ -18,7 +18,7 @@ mod rows;
 mod tests;
 mod tree;
 
-pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len};
+pub use chunks::{CHUNK_BYTES, chunk_name, joined, joined_len, joined_part, overwrite};
 pub use row::{DEADLINES, MEMBERS, Name, Row, put_varint, take_varint};
 pub use rows::{FLAT_BYTES, Iter, Rows, Totals};
 pub use tree::Garbage;
@@ -28,7 +28,7 @@ use crate::encoding::{Malformed, Reader, wire_enum};
 /// The type of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A string. Only a large bitmap keeps it in rows.
+    /// A string. Only a large one that is changed in parts is kept in rows.
     String,
     /// Fields with values.
     Hash,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::leaf::Leaf;
 use super::row::{DEADLINES, Name, Row};
-use super::tree::{Edit, Garbage, Node};
+use super::tree::{Edit, Garbage, Node, cut};
 
 /// Rows whose leaf has ever been larger than this are a tree. A part of the format.
 pub const FLAT_BYTES: usize = 1024;
@@ -156,6 +156,26 @@ impl Rows {
         for (section, number, bytes) in self.range(ranks).map(owned).collect::<Vec<_>>() {
             self.remove(Name::new(section, number, &bytes));
             also(self, Name::new(section, number, &bytes));
+        }
+    }
+
+    /// Removes the rows of these ranks, as far as they exist. It drops whole subtrees, and only reads
+    /// their rows for the totals.
+    pub fn cut(&mut self, ranks: Range<usize>) {
+        let mut removed = Totals::default();
+        let rows = self.range(ranks.clone());
+        let count = rows.len();
+        if count == 0 {
+            return;
+        }
+        if self.totals.is_some() {
+            rows.for_each(|row| removed.add(row));
+        }
+        cut(&mut self.root, ranks.start..ranks.start + count);
+        self.len -= count;
+        if let Some(totals) = &mut self.totals {
+            totals.hash = totals.hash.wrapping_sub(removed.hash);
+            totals.memory_bytes -= removed.memory_bytes;
         }
     }
 

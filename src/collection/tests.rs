@@ -61,6 +61,53 @@ fn rows_grow_and_shrink_like_a_map_and_their_clones_stay() {
 }
 
 #[test]
+fn a_cut_removes_just_its_ranks_and_leaves_a_tree_that_can_be_written() {
+    for seed in 0..40 {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (mut rows, mut model) = (Rows::default(), Model::new());
+        let (count, length) = [(20, 10), (500, 100), (12_000, 1500)][seed as usize % 3];
+        for added in [count, count / 10, 0, 0, 5] {
+            for _ in 0..added {
+                let (number, value) = (rng.random(), vec![7; rng.random_range(0..length)]);
+                rows.put(Name::new(0, number, &[]), &value);
+                model.insert((0, number, Vec::new()), value);
+            }
+            let (clone, before) = (rows.clone(), model.len());
+            let mut end = || rng.random_range(0..=before * 3 / 2).saturating_sub(before / 4);
+            let (one, other) = (end(), end());
+            let ranks = one.min(other)..one.max(other);
+            rows.cut(ranks.clone());
+            let mut all_ranks = 0..;
+            model.retain(|_, _| !ranks.contains(&all_ranks.next().unwrap()));
+            assert_same(&rows, &model, seed);
+            assert_eq!(clone.iter().count(), before, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn chunks_are_read_and_overwritten_like_one_string() {
+    let mut rng = SmallRng::seed_from_u64(1);
+    for _ in 0..100 {
+        let (mut chunks, mut whole) = (Rows::empty_tree(), Vec::new());
+        for byte in 1..10 {
+            let mut near_border = || {
+                let border: usize = rng.random_range(0..=4) * CHUNK_BYTES;
+                (border + rng.random_range(0..3)).saturating_sub(1)
+            };
+            let (offset, part) = (near_border(), vec![byte; near_border().max(1)]);
+            overwrite(&mut chunks, offset, &part);
+            whole.resize(whole.len().max(offset + part.len()), 0);
+            whole[offset..offset + part.len()].copy_from_slice(&part);
+            assert_eq!((joined(&chunks), joined_len(&chunks)), (whole.clone(), whole.len()));
+            let end = near_border().min(whole.len());
+            let start = near_border().min(end);
+            assert_eq!(joined_part(&chunks, start..end), whole[start..end]);
+        }
+    }
+}
+
+#[test]
 fn flat_rows_have_the_recorded_bytes_and_damaged_ones_never_panic() {
     let mut rows = Rows::default();
     rows.put(Name::new(1, 0x0102, b"b"), b"v");

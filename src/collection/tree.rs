@@ -114,11 +114,7 @@ impl Edit<'_> {
             children.insert(0, Child::new(Separator::default(), Arc::clone(root)));
             *root = Arc::new(Node::Inner(children));
         }
-        while let Node::Inner(children) = &**root
-            && let [only] = &children[..]
-        {
-            *root = Arc::clone(&only.node);
-        }
+        shorten(root);
     }
 
     /// Writes the row below a node. Returns the siblings that were split off, if any.
@@ -162,6 +158,60 @@ impl Edit<'_> {
         *leaf = leaves.remove(0);
         let nodes = leaves.into_iter().map(|leaf| Arc::new(Node::Leaf(leaf)));
         lows.into_iter().zip(nodes).map(|(low, node)| Child::new(low, node)).collect()
+    }
+}
+
+/// Removes the levels at the root that have only one child.
+fn shorten(root: &mut Arc<Node>) {
+    while let Node::Inner(children) = &**root
+        && let [only] = &children[..]
+    {
+        *root = Arc::clone(&only.node);
+    }
+}
+
+/// Removes the rows of these ranks from a tree. There is at least one, and all of them exist.
+pub fn cut(root: &mut Arc<Node>, ranks: Range<usize>) {
+    if ranks.len() == root.len() {
+        *root = Arc::new(Node::Leaf(Leaf::default()));
+        return;
+    }
+    cut_below(root, ranks);
+    shorten(root);
+}
+
+/// Does that below a node which keeps some of its rows.
+fn cut_below(node: &mut Arc<Node>, ranks: Range<usize>) {
+    let children = match Arc::make_mut(node) {
+        Node::Inner(children) => children,
+        Node::Leaf(leaf) => {
+            let has_fitted = leaf.splice(ranks, None);
+            debug_assert!(has_fitted, "a leaf that shrinks has room");
+            return;
+        }
+    };
+    // The positions of the children that lose only some of their rows. There are at most two.
+    let mut thinned = Vec::new();
+    let mut first = 0;
+    let mut kept = 0;
+    children.retain_mut(|child| {
+        let own = first..first + child.rows;
+        first = own.end;
+        let lost = ranks.start.max(own.start)..ranks.end.min(own.end);
+        if lost == own {
+            return false;
+        }
+        if !lost.is_empty() {
+            child.rows -= lost.len();
+            cut_below(&mut child.node, lost.start - own.start..lost.end - own.start);
+            thinned.push(kept);
+        }
+        kept += 1;
+        true
+    });
+    // A merge moves only the later children, so the positions of the earlier ones stay valid.
+    for at in thinned.into_iter().rev() {
+        mend(children, at);
     }
 }
 

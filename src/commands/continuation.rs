@@ -5,6 +5,7 @@ use super::context::limits::Limits;
 use super::context::node_context::NodeContext;
 use super::exec;
 use super::node::info;
+use super::peek::Part;
 use super::plan::{Continuation, Step, batch_request};
 use super::reply::format;
 use super::reply::writer::Writer;
@@ -46,7 +47,7 @@ pub fn write(
         }
         (Continuation::Watch(keys), Reply::Answers(answers)) => {
             for (key, answer) in keys.into_iter().zip(answers) {
-                state.watched.push(Guard { key, version: answer.version() });
+                state.watched.push(Guard { key, version: Part::NONE.of(answer).answer.version() });
             }
             state.publish_description(node);
             out.ok();

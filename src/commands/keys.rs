@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use rand::RngExt;
 
+use super::peek::{Part, Peeked, peek};
 use super::plan::{
     Continuation, Invocation, Plan, PlanResult, Spec, Step, batch_request, execute, mismatch,
 };
 use super::reply::format::Format;
 use super::reply::writer::Writer;
-use super::strings::get;
 use crate::collection::Kind;
 use crate::encoding::parse_i64;
 use crate::format;
@@ -17,6 +17,9 @@ use crate::request::{
     Answer, Command, Consistency, EvictionOrder, Expiry, Key, Only, Request, Verb,
 };
 use crate::types::{Route, commands};
+
+/// Redis calls a string up to this length embedded.
+const EMBEDDED_BYTES: usize = 44;
 
 commands! {
     static COMMANDS: [Spec];
@@ -71,11 +74,12 @@ commands! {
     /// Returns the encoding that Redis would use for a value.
     "OBJECT ENCODING key"
     "object|encoding" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
-        get(call, 2, Format::of(|answer, out| match answer {
+        let beginning = Part { from: 0, to: EMBEDDED_BYTES as i64 };
+        peek(call, 2, beginning, |peeked, out| match peeked.answer {
             Answer::Collection(it) => out.bulk(format!("{:?}", it.encoding).to_lowercase()),
-            Answer::Item(Some(item)) => out.bulk(encoding_of(&item.value)),
+            Answer::Item(Some(_)) => out.bulk(encoding_of(peeked.bytes)),
             _ => out.null(),
-        }))
+        })
     };
     /// Says how often a key is used, if the node has an LFU policy.
     "OBJECT FREQ key"
@@ -88,7 +92,10 @@ commands! {
     /// Returns 1 if the key exists.
     "OBJECT REFCOUNT key"
     "object|refcount" 3 [] [Keyspace Read] [INSPECT.at(2)] => |call| {
-        get(call, 2, Format::of(|it, out| if it.version() > 0 { out.integer(1) } else { out.null() }))
+        peek(call, 2, Part::NONE, |peeked, out| match peeked.answer.version() {
+            0 => out.null(),
+            _ => out.integer(1),
+        })
     };
     /// Removes a key's TTL.
     "PERSIST key"
@@ -144,11 +151,11 @@ commands! {
     /// Returns the type of a value.
     "TYPE key"
     "type" 2 [] [Keyspace Read Fast] [INSPECT.at(1)] => |call| {
-        get(call, 1, Format::of(|answer, out| out.simple(match answer {
+        peek(call, 1, Part::NONE, |peeked, out| out.simple(match peeked.answer {
             Answer::Collection(collection) => collection.kind.name(),
             Answer::Item(Some(_)) => "string",
             _ => "none",
-        })))
+        }))
     };
     /// Deletes keys.
     "UNLINK key [key ...]"
@@ -358,7 +365,6 @@ fn write_random(answer: &Answer, random: u64, out: &mut Writer<'_>) {
 /// Returns the encoding that Redis uses for a string that was just set. Redis changes it to `raw`
 /// when a command alters the string, which isn't tracked here.
 fn encoding_of(value: &[u8]) -> &'static str {
-    const EMBEDDED_BYTES: usize = 44;
     if parse_i64(value).is_some() {
         "int"
     } else if value.len() <= EMBEDDED_BYTES {
@@ -401,10 +407,9 @@ fn memory_usage(call: &mut Invocation<'_>) -> PlanResult {
         return Err(SYNTAX);
     }
     let bytes = call[2].len() + ITEM_BYTES;
-    let format = Format::of(move |answer, out| match answer {
+    peek(call, 2, Part::NONE, move |Peeked { answer, length, .. }, out| match answer {
         Answer::Collection(collection) => out.integer(collection.memory_bytes as i64),
-        Answer::Item(Some(item)) => out.integer((item.value.len() + bytes) as i64),
+        Answer::Item(Some(_)) => out.integer((length + bytes) as i64),
         _ => out.null(),
-    });
-    get(call, 2, format)
+    })
 }

@@ -21,6 +21,7 @@
 //! | `pending_commands` | the commands that have no reply yet, as `SLOWLOG` shows them |
 //! | `unknown`, `syntax` | the error for a command that we lack; the line of syntax in a row |
 //! | `state`, `plan` | the state of a connection; a row, one invocation, and its plan |
+//! | `peek` | reading only a part of a value, or its type and length |
 //! | `before_lua` | the known scripts. Kept for released versions; skip it on a first reading |
 //! | `strings`, `keys`, `transaction` | the commands on strings and on whole keys; `MULTI` |
 //! | `rights` | the one function that judges a user's rights to a command |
@@ -42,6 +43,7 @@ mod keys;
 #[cfg(feature = "server")]
 pub mod native;
 mod node;
+mod peek;
 mod pending_commands;
 pub mod plan;
 pub mod reply;

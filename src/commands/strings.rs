@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use super::peek::{Part, peek_string};
 use super::plan::{Invocation, Plan, PlanResult, Spec, execute};
-use super::reply::format::{Format, value};
+use super::reply::format::Format;
 use super::reply::lcs::Lcs;
 use super::reply::writer::Writer;
 use crate::encoding::{digest, parse_i64};
@@ -141,17 +142,17 @@ commands! {
 const COMPARISONS: &[&str] = &["IFEQ", "IFNE", "IFDEQ", "IFDNE"];
 
 /// Reads the key in word `i`. The format makes the reply of its value.
-pub fn get(call: &Invocation<'_>, i: usize, format: Format) -> PlanResult {
+fn get(call: &Invocation<'_>, i: usize, format: Format) -> PlanResult {
     execute(Command::Get(call.key(i)), format)
 }
 
 fn getrange(call: &mut Invocation<'_>) -> PlanResult {
-    let (from, to) = (call.integer(2)?, call.integer(3)?);
-    get(call, 1, Format::Range(from, to))
+    let part = Part { from: call.integer(2)?, to: call.integer(3)? };
+    peek_string(call, part, |peeked, out| out.bulk(peeked.bytes))
 }
 
 fn strlen(call: &mut Invocation<'_>) -> PlanResult {
-    get(call, 1, Format::of_string(|answer, out| out.integer(value(answer).len() as i64)))
+    peek_string(call, Part::NONE, |peeked, out| out.integer(peeked.length as i64))
 }
 
 fn conditional_set(key: Key, value: Bytes, expiry: Expiry, condition: Condition) -> Command {

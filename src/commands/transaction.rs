@@ -2,12 +2,13 @@
 
 use bytes::Bytes;
 
+use super::peek::Part;
 use super::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use super::reply::format::Format;
 use super::state::{Exec, Queued, State, Transaction};
 use crate::acl::Calls;
 use crate::request::syntax::CommandError;
-use crate::request::{Batch, Category, Command, Consistency, Guard, Key, MAX_PARTS, Request};
+use crate::request::{Batch, Category, Consistency, Guard, Key, MAX_PARTS, Request};
 use crate::types::hidden::import;
 use crate::types::{Flags, Words, commands};
 
@@ -89,7 +90,7 @@ fn watch(call: &mut Invocation<'_>) -> PlanResult {
             return too_many();
         }
     }
-    let reads = keys.iter().cloned().map(Command::Get).collect();
+    let reads = keys.iter().map(|key| Part::NONE.read(call, key.clone())).collect();
     let request = batch_request(reads, call.state.settings.consistency);
     Ok(Plan::Request((request, Continuation::Watch(keys))))
 }

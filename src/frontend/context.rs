@@ -149,7 +149,7 @@ impl fmt::Display for Context<'_> {
 
 impl NodeContext for Context<'_> {
     fn format(&self) -> Format {
-        self.host.counts().format
+        self.host.usable_format()
     }
 
     fn node_info(&self) -> NodeInfo {

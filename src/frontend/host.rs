@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crate::acl::Claim;
+use crate::format::Format;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::sentinel::Directory;
@@ -27,6 +28,12 @@ pub trait Host {
     /// The counts of the replica and the cluster format, for INFO and `/metrics`.
     fn counts(&self) -> Counts {
         Counts::default()
+    }
+
+    /// The format by which commands are planned; see [`Counts::may_have_older_shard`].
+    fn usable_format(&self) -> Format {
+        let counts = self.counts();
+        usable_format(counts.format, counts.may_have_older_shard)
     }
 
     /// The memory limit that is in force.
@@ -69,4 +76,9 @@ pub trait Host {
 
     /// Loads keys into the processor's caches, because the next requests will use them.
     fn prefetch<'a>(&self, _find_keys: &dyn Fn() -> Expected<'a>) {}
+}
+
+/// The format that all shards have, given that of the own one. Shards came with format 3.
+pub(crate) fn usable_format(own: Format, may_have_older_shard: bool) -> Format {
+    if may_have_older_shard { own.min(Format::V3) } else { own }
 }

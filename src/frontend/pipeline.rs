@@ -79,6 +79,9 @@ pub struct Pipeline {
     lost_slots: Slots,
     /// The label of the last decoded request.
     label: Label,
+    /// Whether the last request had to wait for a turn. Then the next ones probably will too, so their
+    /// keys aren't loaded in advance.
+    was_passed_on: bool,
     /// An error that ends the connection. The client gets it after all replies.
     farewell: Option<ProtocolError>,
     /// Whether the client has sent bytes that aren't RESP, as opposed to a request that is too large.
@@ -110,6 +113,7 @@ impl Pipeline {
             }
             if count % expected::MOST == 0
                 && self.input.len() >= PREFETCH_FROM_BYTES
+                && !self.was_passed_on
                 && let Some((_, codec)) = &self.codec
             {
                 cx.host.prefetch(&|| codec.peek_keys(&self.input));
@@ -251,15 +255,17 @@ impl Pipeline {
         if is_paused {
             self.delayed = Some(Delayed::Request(request, claim));
         } else if is_next_read && let Some(reply) = cx.host.read(permit, cx.id, &request, &claim) {
+            self.was_passed_on = false;
             cx.common.count_reply(&reply);
             self.replies.set(number, SlotReply::Reply(reply));
-            // A GET takes hardly longer than reading the clock, so several share one reading.
-            if !(follows_read && is_one_get(&request)) {
+            // A read such as GET takes hardly longer than reading the clock, so several share one.
+            if !(follows_read && is_one_quick_read(&request)) {
                 cx.read_clock();
             }
             // Encoding the reply now frees its memory for the next one.
             self.encode_since_reading(cx);
         } else {
+            self.was_passed_on = true;
             let ticket = Ticket { connection: cx.id, number };
             self.pass_on(ticket, request, claim, cx);
         }
@@ -477,6 +483,10 @@ impl Pipeline {
     }
 }
 
-fn is_one_get(request: &Request) -> bool {
-    reads_of(request).is_some_and(|batch| matches!(batch.commands[..], [Command::Get(_)]))
+fn is_one_quick_read(request: &Request) -> bool {
+    match reads_of(request).map(|batch| &batch.commands[..]) {
+        Some([Command::Get(_)]) => true,
+        Some([Command::Call(call)]) => call.words().len() <= 3 && call.visited_rows() == 0,
+        _ => false,
+    }
 }

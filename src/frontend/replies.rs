@@ -125,7 +125,8 @@ impl ReplyQueue {
                 values += match command {
                     // Changes of subscriptions have short replies, and have to share a commit.
                     Command::Call(call) if subscriptions::is_change(call) => 0,
-                    Command::Get(_) | Command::Operation(_) | Command::Call(_) => 1,
+                    Command::Get(_) | Command::Peek { .. } => 1,
+                    Command::Operation(_) | Command::Call(_) => 1,
                     Command::Many(many) if many.verb() == Verb::Get => many.count(),
                     _ => 0,
                 };

@@ -57,16 +57,18 @@ struct Caller {
 }
 
 /// The node, as far as the commands of a script ask for it.
-#[derive(Default)]
-struct Leader(NoNode);
+struct Leader {
+    format: Format,
+    rest: NoNode,
+}
 
 impl NodeContext for Leader {
     fn format(&self) -> Format {
-        Format::V3
+        self.format
     }
 
     fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-        self.0.slow_log()
+        self.rest.slow_log()
     }
 }
 
@@ -98,7 +100,8 @@ impl Caller {
 
     fn plan(&self, spec: &'static Spec, planner: Planner, words: &Words) -> PlanResult {
         let state = &mut *self.state.borrow_mut();
-        let (node, limits) = (&mut Leader::default(), &Limits::default());
+        let node = &mut Leader { format: self.run.setting.format, rest: NoNode::default() };
+        let limits = &Limits::default();
         planner(&mut Invocation { spec, words, packed: None, state, node, limits })
     }
 

@@ -141,7 +141,7 @@ pub trait Codec {
         0
     }
 
-    /// The keys that the next GETs in `input` will read, as far as they can be found cheaply. The
+    /// The keys that the next reads in `input` will use, as far as they can be found cheaply. The
     /// state machine looks up several keys at a time faster than one after the other.
     fn peek_keys<'a>(&self, _input: &'a [u8]) -> Expected<'a> {
         Expected::default()

@@ -23,7 +23,7 @@ use crate::request::shards::Slots;
 use crate::request::{Declaration, Expected, Reply, Request};
 pub use crate::types::hidden::scripts::REDIS_VERSION;
 pub(super) use parse::check_limits;
-use parse::{Parser, keys_of_gets};
+use parse::{Parser, second_words};
 
 /// Finds the declaration of a command, or of a subcommand such as `client|id`.
 pub fn find_declaration(name: &[u8]) -> Option<&'static Declaration> {
@@ -83,7 +83,7 @@ impl Codec for RespCodec {
     }
 
     fn peek_keys<'a>(&self, input: &'a [u8]) -> Expected<'a> {
-        Expected::new(keys_of_gets(input).map(|name| (self.session.state.settings.db, name)))
+        Expected::new(second_words(input).map(|name| (self.session.state.settings.db, name)))
     }
 
     fn encode_with(

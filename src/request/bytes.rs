@@ -271,7 +271,7 @@ fn decode_db(reader: &mut Reader) -> Result<u8, Malformed> {
 const WHEN: u8 = 18;
 const CHAIN: u8 = 20;
 const OPERATION: u8 = 21;
-const CALL: u8 = 23;
+pub(crate) const CALL: u8 = 23;
 
 wire_enum! { Command, "unknown command";
     0 (Command::Get(key)) key;
@@ -300,6 +300,7 @@ wire_enum! { Command, "unknown command";
     CALL (Command::Call(call)) call;
     24 (Command::ScanKind { db, cursor, count, pattern, kind })
         db = decode_db, cursor, count, pattern, kind;
+    25 (Command::Peek { key, from, to }) key, from, to;
 }
 
 impl Wire for Operation {

@@ -1,5 +1,7 @@
 //! The commands on keys.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::call::Call;
@@ -178,6 +180,30 @@ pub enum Command {
         /// The type.
         kind: Kind,
     },
+    /// Reads a part of a value, and takes no time for the rest. The answer is [`Answer::Nested`]
+    /// with two answers: that of `Get`, but with only this part of a string, and the whole length of
+    /// that string as [`Answer::Integer`].
+    Peek {
+        /// The key to read.
+        key: Key,
+        /// The position of the first byte. A negative one counts from the end.
+        from: i64,
+        /// The position of the last byte, likewise.
+        to: i64,
+    },
+}
+
+/// The offsets of the bytes from one position to another in a string of this length, as GETRANGE
+/// takes them.
+pub(crate) fn offsets_between(from: i64, to: i64, length: usize) -> Range<usize> {
+    let length = length as i64;
+    let at = |position: i64| if position < 0 { position.saturating_add(length) } else { position };
+    if from < 0 && to < 0 && from > to {
+        return 0..0;
+    }
+    // In Redis, an end before the first byte means the first byte.
+    let (from, to) = (at(from).max(0), at(to).max(0).min(length - 1));
+    if from > to { 0..0 } else { from as usize..to as usize + 1 }
 }
 
 /// Roughly the memory that a command, a test or a guard takes besides its names and values.
@@ -235,7 +261,8 @@ impl Command {
             | Self::Count { .. }
             | Self::CountExpiring { .. }
             | Self::Scan { .. }
-            | Self::ScanKind { .. } => false,
+            | Self::ScanKind { .. }
+            | Self::Peek { .. } => false,
             Self::Set { .. }
             | Self::Delete(_)
             | Self::Expire { .. }
@@ -271,7 +298,7 @@ impl Command {
     /// The name in statistics.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Get(_) => "get",
+            Self::Get(_) | Self::Peek { .. } => "get",
             Self::Exists(_) => "exists",
             Self::Ttl(_) | Self::Deadline(_) => "ttl",
             Self::Count { .. } | Self::CountExpiring { .. } => "count",
@@ -319,6 +346,7 @@ impl Command {
             Self::Many(_) => Format::V2,
             Self::Call(call) => call.format(),
             Self::ScanKind { .. } => Format::V3,
+            Self::Peek { .. } => Format::V4,
             Self::When { then, .. } | Self::Chain { then, .. } => {
                 then.iter().map(Self::format).max().unwrap_or_default()
             }
@@ -340,6 +368,7 @@ impl Command {
             | Self::Increment { key, .. }
             | Self::IncrementFloat { key, .. }
             | Self::Append { key, .. }
+            | Self::Peek { key, .. }
             | Self::SetRange { key, .. } => see(key),
             Self::Operation(operation) => operation.keys().iter().for_each(see),
             Self::Call(call) => call.keys().iter().for_each(|(key, _)| see(key)),
@@ -358,6 +387,21 @@ impl Command {
             | Self::ScanKind { .. }
             | Self::Many(_) => {}
         }
+    }
+
+    /// The database and the name of the first key, for [`Expected`](super::Expected). Only frequent
+    /// commands have one.
+    pub(crate) fn expected_key(&self) -> Option<(u8, &[u8])> {
+        let key = match self {
+            Self::Get(key)
+            | Self::Delete(key)
+            | Self::Set { key, .. }
+            | Self::Expire { key, .. }
+            | Self::Increment { key, .. } => key,
+            Self::Call(call) => &call.named_keys().first()?.0,
+            _ => return None,
+        };
+        Some((key.db, &key.name))
     }
 
     /// The database of a command that isn't about single keys, or `None` if it is about all of

@@ -98,6 +98,11 @@ impl Router {
         Counts { waiters, blocking_keys, subscribers, tracked, ..counts }
     }
 
+    /// See [`Counts::may_have_older_shard`].
+    pub(crate) fn may_have_older_shard(&self) -> bool {
+        self.shards.may_have_older_shard()
+    }
+
     /// Whether clients should use this node.
     pub fn availability(&self, now: Time) -> Availability {
         let own = || self.monitor.availability(&self.group, now);

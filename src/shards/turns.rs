@@ -15,6 +15,7 @@ use super::orders::facts;
 use super::texts::Texts;
 use super::warnings;
 use crate::acl::Claim;
+use crate::format::Format;
 use crate::group::requests::pending::PendingRequest;
 use crate::group::{Counts, Effects, Group, Input, Now, SharedPush, Ticket, TunnelEnd};
 use crate::raft::NodeId;
@@ -69,8 +70,17 @@ impl Shards {
         warnings::all(group, &self.net.borrow())
     }
 
+    /// Whether another shard of the map isn't known to have format 4.
+    pub fn may_have_older_shard(&self) -> bool {
+        let net = self.net.borrow();
+        let format_of = |shard| Some(net.probes.get(&shard)?.survey.as_ref()?.format);
+        let mut others = net.standing().map.shards.iter().filter(|shard| shard.id != net.own.id);
+        others.any(|shard| format_of(shard.id) < Some(Format::V4))
+    }
+
     /// Adds what the probes have found to the node's counts.
     pub fn count(&self, counts: &mut Counts) {
+        counts.may_have_older_shard = self.may_have_older_shard();
         let net = self.net.borrow();
         for (&shard, probes) in &net.probes {
             let slots = net.standing().map.get(shard).map_or(0, |listed| listed.slots.count());

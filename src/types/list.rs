@@ -136,8 +136,10 @@ impl End {
     }
 
     fn remove(self, list: &mut Rows, elements: usize) {
-        for _ in 0..elements.min(list.len()) {
-            self.row(list).map(position).map(|position| list.remove(name(position)));
+        let len = list.len();
+        match self {
+            Left => list.cut(0..elements),
+            Right => list.cut(len.saturating_sub(elements)..len),
         }
     }
 }
@@ -326,7 +328,7 @@ fn linsert(words: &Words, data: &mut Data) -> Outcome {
     let mut elements = list.range(moved.clone()).map(copy).collect::<Outcome<Vec<_>>>()?;
     elements.insert(pivot + side - moved.start, words[4].to_vec());
     let list = data.edit(&words[1], List);
-    list.remove_range(moved, |_, _| ());
+    list.cut(moved);
     for element in elements {
         position = position.wrapping_add(step);
         list.put(name(position), &element);

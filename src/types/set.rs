@@ -15,6 +15,7 @@ use super::base::words::Words;
 use crate::collection::Kind::Set;
 use crate::collection::{Name, Row, Rows};
 use crate::encoding::parse_i64;
+use crate::format::Format;
 
 commands! {
     static COMMANDS: [Definition];
@@ -209,8 +210,16 @@ fn intersection(data: &Data, mut sets: Vec<&Rows>) -> Outcome<Rows> {
     select(data, &sets, true, usize::MAX)
 }
 
+/// Each member of the first set is looked up in all others. From format 4 on, the small ones among
+/// those are united first, so that the work follows the sum of the sizes and not their product.
 fn difference(data: &Data, sets: Vec<&Rows>) -> Outcome<Rows> {
-    select(data, &sets, false, usize::MAX)
+    let (small, large): (Vec<&Rows>, Vec<&Rows>) =
+        sets[1..].iter().partition(|set| set.len() < sets[0].len() / 2);
+    if small.len() < 2 || data.format < Format::V4 {
+        return select(data, &sets, false, usize::MAX);
+    }
+    let united = union(data, small)?;
+    select(data, &[&[sets[0], &united], &large[..]].concat(), false, usize::MAX)
 }
 
 /// Up to `limit` members of the first set that all other sets have, or that all of them lack.

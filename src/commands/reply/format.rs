@@ -29,9 +29,6 @@ pub enum Format {
     OldValueIfPresent,
     /// An array of this many values.
     Bulks(usize),
-    /// The part of a value between two positions. Both are included, and negative ones count from
-    /// the end.
-    Range(i64, i64),
     /// A remaining time or a deadline.
     Time {
         /// The unit of the reply, in milliseconds.
@@ -118,7 +115,6 @@ impl Format {
             (Self::Ok, Answer::NotStored { .. }) => out.null(),
             (Self::Ok | Self::AllOk(_), _) => out.ok(),
             (Self::Integer | Self::Copied, _) => out.integer(integer(answer)),
-            (Self::Range(from, to), _) => out.bulk(part(value(answer), *from, *to)),
             (Self::Time { unit_ms }, _) => out.integer(time(answer, *unit_ms)),
             _ => write_item(answer, out),
         }
@@ -162,19 +158,6 @@ pub fn time(answer: &Answer, unit_ms: u64) -> i64 {
     }
 }
 
-/// Returns the bytes of a value from one position to another. Both are included, and negative ones
-/// count from the end.
-fn part(value: &[u8], from: i64, to: i64) -> &[u8] {
-    let length = value.len() as i64;
-    let at = |position: i64| if position < 0 { position.saturating_add(length) } else { position };
-    if value.is_empty() || (from < 0 && to < 0 && from > to) {
-        return &[];
-    }
-    // In Redis, an end before the first byte means the first byte.
-    let (from, to) = (at(from).max(0), at(to).max(0).min(length - 1));
-    if from > to { &[] } else { &value[from as usize..=to as usize] }
-}
-
 /// The error for a reply that doesn't match its request. That would be a bug, but without an answer
 /// the client would wait forever.
 pub const NO_VALID_REPLY: &str = "UNKNOWN the node lost the answer";
@@ -207,28 +190,6 @@ pub fn write_error(reply: &Reply, out: &mut Writer<'_>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn ranges_are_those_of_redis() {
-        let table: &[(i64, i64, &str)] = &[
-            (0, 3, "This"),
-            (-3, -1, "ing"),
-            (0, -1, "This is a string"),
-            (10, 100, "string"),
-            (5, 3, ""),
-            (100, 200, ""),
-            (-100, -90, "T"),
-            (-90, -100, ""),
-            (-100, 0, "T"),
-            (0, 0, "T"),
-            (i64::MIN, i64::MAX, "This is a string"),
-            (i64::MIN, i64::MIN, "T"),
-        ];
-        for (from, to, expected) in table {
-            assert_eq!(part(b"This is a string", *from, *to), expected.as_bytes(), "{from} {to}");
-        }
-        assert_eq!(part(b"", 0, -1), b"");
-    }
 
     #[test]
     fn remaining_times_are_rounded_as_in_redis() {

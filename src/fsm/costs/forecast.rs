@@ -14,10 +14,12 @@ use hashbrown::HashMap;
 
 use super::growth::{Growth, growth_of};
 use crate::encoding::digest;
+use crate::format::Format;
 use crate::fsm::data::form::Form;
-use crate::fsm::data::item::DEADLINE_BYTES;
+use crate::fsm::data::item::{DEADLINE_BYTES, Item};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::fsm::execution::call::ROW_COST_BYTES;
+use crate::fsm::execution::edit::WHOLE_STRING_BYTES;
 use crate::fsm::execution::execute::COMMAND_COST_BYTES;
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
@@ -224,9 +226,7 @@ impl Forecast {
                 sum.add(by_words, Reserve::None);
             }
             Command::Append { key, .. } | Command::SetRange { key, .. } => {
-                sum.add(by_words, Reserve::None);
-                sum.cost.work_bytes += self.string_bytes(fsm, key);
-                self.note(hash_of(key), by_words);
+                self.follow_part(fsm, key, by_words, sum);
             }
             Command::Expire { .. } | Command::ExpireOnly { .. } => {
                 sum.add(by_words, Reserve::Whole)
@@ -263,6 +263,7 @@ impl Forecast {
             }
             // There is no arm for all others, so that a new write has to state its cost.
             Command::Get(_)
+            | Command::Peek { .. }
             | Command::Exists(_)
             | Command::Ttl(_)
             | Command::Deadline(_)
@@ -276,6 +277,27 @@ impl Forecast {
             }
             Command::When { .. } | Command::Chain { .. } => {}
         }
+    }
+
+    /// Adds the cost of writing a part of a string. Chunks take up to a quarter more memory than
+    /// their bytes, and a whole string may have to be split into them.
+    fn follow_part(&mut self, fsm: &Fsm, key: &Key, by_words: Growth, sum: &mut Sum) {
+        let key_hash = hash_of(key);
+        let pending = self.pending(key_hash);
+        let is_copied = |item: &Item| !item.form().is_tree() || fsm.format < Format::V4;
+        let whole_bytes = fsm.find(key).filter(is_copied).map_or(0, Item::string_len) as u64;
+        sum.cost.work_bytes += (whole_bytes + pending.likely_bytes).min(GROWN_VALUE_BYTES as u64);
+
+        let most_whole_bytes =
+            whole_bytes.max(SMALL_BYTES) + pending.max_bytes + self.pending(ANY_KEY).max_bytes;
+        let may_be_split = most_whole_bytes + by_words.max_bytes > WHOLE_STRING_BYTES as u64;
+        let split_bytes =
+            if may_be_split { most_whole_bytes.min(GROWN_VALUE_BYTES as u64) / 4 } else { 0 };
+        let added = Growth { max_bytes: by_words.max_bytes * 5 / 4, ..by_words };
+        sum.add(added, Reserve::None);
+        sum.add_unsure(split_bytes);
+        self.note(key_hash, added);
+        self.note(key_hash ^ EXTENSIONS, Growth { likely_bytes: 0, max_bytes: split_bytes });
     }
 
     fn follow_call(

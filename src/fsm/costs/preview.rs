@@ -179,6 +179,12 @@ impl Preview {
         }
     }
 
+    /// Accounts for the entry after `seen`, such that nothing is predicted until it is applied.
+    pub(crate) fn follow_blindly(&mut self) {
+        self.seen += 1;
+        self.unknown_until = self.seen;
+    }
+
     /// Begins a script behind `seen`, and returns its stamp, which is at least `now_ms`. Returns
     /// `None` if entries have to be applied first.
     pub fn begin(&mut self, fsm: &Fsm, now_ms: u64) -> Option<u64> {

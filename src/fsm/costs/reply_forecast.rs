@@ -12,6 +12,7 @@ use crate::fsm::data::item::Item;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::execution::view::View;
 use crate::fsm::state::Fsm;
+use crate::request::command::offsets_between;
 use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
 use crate::types::Content;
 use crate::types::Words;
@@ -127,6 +128,9 @@ impl Fsm {
         let sizes = Sizes(view.as_ref());
         let (reply_bytes, copied_bytes) = match command {
             Command::Get(key) => (Some(sizes.of_string(key)), 0),
+            Command::Peek { key, from, to } => {
+                (Some(offsets_between(*from, *to, sizes.of_string(key)).len()), 0)
+            }
             Command::Many(many) if many.verb() == Verb::Get => (Some(sizes.of_strings(many)), 0),
             Command::Rename { from, .. } | Command::Copy { from, .. } => (None, sizes.of_key(from)),
             Command::Call(call) if call.is_script() => {

@@ -31,7 +31,7 @@ use bytes::{Buf, BufMut, Bytes};
 use super::memory::MemorySettings;
 use super::origin::Origin;
 use crate::encoding::{Malformed, Reader, Wire};
-use crate::request::bytes::{decode_batch, decode_stamp, encode_batch, encode_stamp};
+use crate::request::bytes::{CALL, decode_batch, decode_stamp, encode_batch, encode_stamp};
 use crate::request::shards::Change;
 use crate::request::{Batch, SecurityChange, SessionStamp, SettingsChange};
 pub use crate::types::base::key::{MAX_TIME_MS, to_log_ms, to_wall_ms};
@@ -117,7 +117,7 @@ impl Proposal {
     }
 
     /// Finds the first key of an encoded batch, with its database, if the batch has neither a
-    /// session nor guards and begins with a plain write. The result is used to load keys in
+    /// session nor guards and begins with a plain write or a call. The result is used to load keys in
     /// advance; see [`Expected`](crate::request::Expected).
     pub fn first_key(encoded: &[u8]) -> Option<(u8, &[u8])> {
         // The version, the stamp, a batch without a session, no guards, and the number of commands.
@@ -126,9 +126,16 @@ impl Proposal {
         else {
             return None;
         };
-        // Set, delete, expire or increment.
-        let (&[4..=7, db, a, b, c, d], name) = batch.split_first_chunk()? else { return None };
-        Some((db, name.get(..u32::from_le_bytes([a, b, c, d]) as usize)?))
+        match *batch {
+            // Set, delete, expire or increment.
+            [4..=7, db, ref key @ ..] => Some((db, split_word(key)?.0)),
+            // The flag for RESP3 and the length of all words come before the name of the command.
+            [CALL, db, _, _, _, _, _, ref words @ ..] => {
+                let (_, arguments) = split_word(words)?;
+                Some((db, split_word(arguments)?.0))
+            }
+            _ => None,
+        }
     }
 
     /// Finds the change of security in an encoded proposal, without decoding any other action.
@@ -198,6 +205,12 @@ impl Proposal {
         reader.finish()?;
         Ok(Self { stamp_ms, action })
     }
+}
+
+/// Splits off a byte string that begins with its length.
+fn split_word(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
 fn decode_action(reader: &mut Reader) -> Result<Action, Malformed> {

@@ -14,6 +14,7 @@ use super::view::View;
 use crate::fsm::entries::command::DECIMAL_BYTES;
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::answer::ANSWER_BYTES;
+use crate::request::command::offsets_between;
 use crate::request::{Batch, Category, Command, Key, Verb};
 
 /// The most that an operation answers besides the values of its keys, such as an error.
@@ -33,6 +34,7 @@ pub fn answers_fit(batch: &Batch, view: &View<'_>, limit_bytes: usize) -> bool {
     let steps = || batch.commands.iter().flat_map(Command::steps);
     let most_bytes = |step: &Command| match step {
         Command::Get(_) => GROWN_VALUE_BYTES,
+        Command::Peek { .. } => GROWN_VALUE_BYTES + 2 * ANSWER_BYTES,
         Command::Operation(operation) => {
             operation.keys().len() * GROWN_VALUE_BYTES + OPERATION_BYTES
         }
@@ -80,6 +82,12 @@ impl Sizes<'_> {
     fn follow(&mut self, command: &Command) -> usize {
         match command {
             Command::Get(key) => return self.of(key),
+            Command::Peek { key, from, to } => {
+                // A shorter string can have a longer part if the positions count from both ends.
+                let is_from_start = *from >= 0 && *to >= 0;
+                let part_bytes = offsets_between(*from, *to, self.of(key)).len();
+                return 2 * ANSWER_BYTES + if is_from_start { part_bytes } else { self.of(key) };
+            }
             Command::Scan { .. } | Command::ScanKind { .. } => return SCAN_BYTES,
             Command::Operation(operation) => {
                 let bytes: usize = operation.keys().iter().map(|key| self.of(key)).sum();

@@ -5,10 +5,17 @@
 use std::borrow::Cow;
 
 use super::execute::Execution;
+use crate::collection::{Kind, Rows, overwrite};
+use crate::format::Format;
 use crate::fsm::data::item::{Item, NEVER};
 use crate::fsm::entries::limits::GROWN_VALUE_BYTES;
 use crate::request::decimal::Decimal;
 use crate::request::{Answer, Failure, Item as ItemAnswer, Key, Only};
+use crate::types::{Content, Object};
+
+/// From format 4 on, a longer string is split into chunks when a part of it changes. Otherwise each
+/// change would copy and hash all of it. A part of the format.
+pub(in crate::fsm) const WHOLE_STRING_BYTES: usize = 16 << 10;
 
 impl Execution<'_> {
     /// The value and the deadline of a key. An absent key has an empty value and no deadline.
@@ -19,12 +26,7 @@ impl Execution<'_> {
 
     pub(super) fn append(&mut self, key: &Key, tail: &[u8]) -> Result<Answer, Failure> {
         let old_length = self.view().find_string(key)?.map_or(0, Item::string_len);
-        let length = checked_length(old_length, tail.len())?;
-        self.spend(length)?;
-        let (old, deadline_ms) = self.current(key);
-        let value = [&old, tail].concat();
-        self.put(key, &value, deadline_ms, "append");
-        Ok(integer(length))
+        self.write_part(key, old_length, tail, "append")
     }
 
     pub(super) fn set_range(
@@ -37,14 +39,57 @@ impl Execution<'_> {
         if part.is_empty() {
             return Ok(integer(old_length));
         }
-        let end = checked_length(offset as usize, part.len())?;
-        self.spend(old_length.max(end))?;
+        self.write_part(key, offset as usize, part, "setrange")
+    }
+
+    /// Writes bytes into a string from an offset on, and answers with its new length.
+    fn write_part(
+        &mut self,
+        key: &Key,
+        offset: usize,
+        part: &[u8],
+        event: &'static str,
+    ) -> Result<Answer, Failure> {
+        let item = self.view().find_live(key);
+        let old_length = item.map_or(0, Item::string_len);
+        let has_chunks = item.is_some_and(|item| item.form().is_tree());
+        let end = checked_length(offset, part.len())?;
+        let length = old_length.max(end);
+        if self.format >= Format::V4 && (has_chunks || length > WHOLE_STRING_BYTES) {
+            let changed_bytes = if has_chunks { end - offset.min(old_length) } else { length };
+            self.spend(changed_bytes)?;
+            self.write_chunks(key, offset, part, event);
+            return Ok(integer(length));
+        }
+        self.spend(length)?;
         let (old, deadline_ms) = self.current(key);
-        let mut value = vec![0; old.len().max(end)];
-        value[..old.len()].copy_from_slice(&old);
-        value[end - part.len()..end].copy_from_slice(part);
-        self.put(key, &value, deadline_ms, "setrange");
-        Ok(integer(value.len()))
+        let mut value = Vec::with_capacity(length);
+        value.extend_from_slice(&old);
+        value.resize(length, 0);
+        value[offset..end].copy_from_slice(part);
+        self.put(key, &value, deadline_ms, event);
+        Ok(integer(length))
+    }
+
+    /// Does that in the chunks of the string, into which a whole one is split first.
+    fn write_chunks(&mut self, key: &Key, offset: usize, part: &[u8], event: &'static str) {
+        let is_new = self.notified_kind(key).is_none();
+        let old = self.store.lend(key, self.now_ms);
+        let deadline_ms = old.as_ref().and_then(|object| object.deadline_ms);
+        let mut chunks = Rows::empty_tree();
+        match old.map(|object| object.content) {
+            Some(Content::Rows(_, rows)) => chunks = rows,
+            Some(Content::String(whole)) => overwrite(&mut chunks, 0, &whole),
+            None => {}
+        }
+        overwrite(&mut chunks, offset, part);
+        let object = Object { content: Content::Rows(Kind::String, chunks), deadline_ms };
+        let version = self.index;
+        self.write(key.db, |store| store.put_object(key, object, version));
+        if is_new {
+            self.store.notify('n', "new", key);
+        }
+        self.store.notify('$', event, key);
     }
 
     pub(super) fn increment_float(&mut self, key: &Key, by: &[u8]) -> Result<Answer, Failure> {

@@ -236,10 +236,7 @@ impl<'a> Execution<'a> {
             self.progress.lists.pop().unwrap_or_else(|| (0, Vec::with_capacity(commands.len())));
         for (place, command) in (first..).zip(&commands[first..]) {
             if place % expected::MOST == 0 && commands.len() > place + 2 {
-                let keys = commands[place..].iter().map_while(|command| match command {
-                    Command::Set { key, .. } | Command::Delete(key) => Some((key.db, &*key.name)),
-                    _ => None,
-                });
+                let keys = commands[place..].iter().map_while(Command::expected_key);
                 self.store.prefetch(&Expected::new(keys));
             }
             // In a chain, a read may have to keep a write from destroying a collection.
@@ -304,6 +301,7 @@ impl<'a> Execution<'a> {
             }
             Command::Chain { tests, then } => self.execute_if(tests, then, true).transpose()?,
             Command::Get(_)
+            | Command::Peek { .. }
             | Command::Exists(_)
             | Command::Ttl(_)
             | Command::Deadline(_)

@@ -1,11 +1,12 @@
 //! Answers reads at one log time. A key whose deadline is not after it is absent.
 
 use std::cell::Cell;
+use std::ops::Range;
 
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use crate::collection::{Kind, joined};
+use crate::collection::{Kind, joined, joined_part};
 use crate::encoding::digest;
 use crate::format::Format;
 use crate::fsm::data::form::Form;
@@ -14,6 +15,7 @@ use crate::fsm::data::store::Store;
 use crate::fsm::entries::command::{MAX_TIME_MS, to_log_ms, to_wall_ms};
 use crate::fsm::entries::limits::SCANNED_KEYS;
 use crate::mutants::{self, Mutant};
+use crate::request::command::offsets_between;
 use crate::request::glob::Pattern;
 use crate::request::{
     Answer, Collection, Command, Condition, Expiry, Failure, Guard, Item as ItemAnswer, Key, Test,
@@ -45,7 +47,7 @@ pub struct View<'a> {
     pub offset_ms: i64,
     /// The cluster format, which decides the options that calls know. A new view has the newest.
     pub(in crate::fsm) format: Format,
-    /// The size of the large bitmaps that were read. Other large strings are shared, not copied.
+    /// The size of the strings in chunks that were read. Other large strings are shared, not copied.
     pub(in crate::fsm) joined_bytes: Cell<usize>,
     /// In a preview, the store that has all other keys.
     pub(in crate::fsm) beneath: Option<Beneath<'a>>,
@@ -137,6 +139,13 @@ impl<'a> View<'a> {
             Command::Get(key) => {
                 self.find_live(key).map_or(Answer::Item(None), |item| self.get(item))
             }
+            Command::Peek { key, from, to } => {
+                let item = self.find_live(key);
+                let length = item.map_or(0, Item::string_len);
+                let offsets = offsets_between(*from, *to, length);
+                let part = item.map_or(Answer::Item(None), |item| self.get_part(item, offsets));
+                Answer::Nested(Some(vec![part, count(length as u64)]))
+            }
             Command::Exists(key) => Answer::Integer(i64::from(self.find_live(key).is_some())),
             Command::Ttl(key) => self.ttl(key, |ms| ms.saturating_sub(self.clock_ms())),
             Command::Deadline(key) => self.ttl(key, |ms| to_wall_ms(ms, self.offset_ms)),
@@ -179,6 +188,24 @@ impl<'a> View<'a> {
             _ => item.value_bytes(),
         };
         Answer::Item(Some(ItemAnswer { value, version }))
+    }
+
+    fn get_part(&self, item: Item, offsets: Range<usize>) -> Answer {
+        if item.kind() != Kind::String {
+            return self.get(item);
+        }
+        let value = match item.object().content {
+            Content::String(whole) => whole.slice(offsets),
+            Content::Rows(_, chunks) => {
+                self.joined_bytes.update(|bytes| bytes + offsets.len());
+                // Such a reply is refused, so further copies would only take memory.
+                if self.joined_bytes.get() > max_answer_bytes(Format::V3) {
+                    return Answer::Failed(Failure::TooMuch);
+                }
+                joined_part(&chunks, offsets).into()
+            }
+        };
+        Answer::Item(Some(ItemAnswer { value, version: item.version() }))
     }
 
     /// Answers with the deadline of a key, which `show` converts from log time.

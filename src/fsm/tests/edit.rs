@@ -76,6 +76,46 @@ fn values_are_appended_to_and_overwritten() {
 }
 
 #[test]
+fn a_small_edit_of_a_large_string_takes_little_work_from_format_4_on() {
+    for (format, is_cheap) in [(Format::V3, false), (Format::V4, true)] {
+        let mut node = Node::new();
+        node.fsm.apply_format(1, format, Some(Secret(7)));
+        let mut expected = "a".repeat(1_000_000);
+        node.run(1, set("k", &expected, Expiry::AtMs(50)));
+        node.run(1, append("k", "b"));
+        for edit in [append("k", "c"), set_range("k", 1023, "de"), set_range("k", 1_000_004, "f")] {
+            assert!(matches!(node.run(1, edit), Answer::Integer(1_000_002..=1_000_005)));
+            assert_eq!(node.fsm.last_work_bytes() < 10_000, is_cheap, "{format}");
+        }
+        expected.replace_range(1023..1025, "de");
+        expected.push_str("bc\0\0f");
+        let stored = get_with_deadline(&node, &key("k")).unwrap();
+        assert!(stored == (expected.into(), node.fsm.applied(), Ttl::Ms(50)), "{format}");
+    }
+}
+
+#[test]
+fn a_peek_has_a_part_and_the_length_of_a_whole_string_and_of_one_in_chunks() {
+    let mut node = calls::node();
+    let text = "0123456789".repeat(5000);
+    node.run(1, set("whole", &text, Expiry::Never));
+    node.run(1, append("chunks", &text));
+    node.run(1, calls::call("RPUSH list a"));
+    let peek = |name, from, to| match node.ask(0, Command::Peek { key: key(name), from, to }) {
+        Answer::Nested(Some(answers)) => <[Answer; 2]>::try_from(answers).unwrap(),
+        answer => panic!("{answer:?}"),
+    };
+    for (name, version) in [("whole", 2), ("chunks", 3)] {
+        for (from, to, part) in [(1, 0, ""), (1022, 1025, "2345"), (-2, 99_999, "89")] {
+            let item = Answer::Item(Some(Item { value: part.into(), version }));
+            assert_eq!(peek(name, from, to), [item, Answer::Integer(50_000)], "{name}");
+        }
+    }
+    assert_eq!(peek("absent", 0, -1), [Answer::Item(None), Answer::Integer(0)]);
+    assert_eq!(peek("list", 0, -1)[0], node.ask(0, Command::Get(key("list"))));
+}
+
+#[test]
 fn an_edit_keeps_the_deadline_and_sets_a_new_version() {
     let edits: [fn() -> Command; 4] =
         [|| append("a", "1"), || set_range("a", 0, "2"), || add("a", "1.5"), || append("a", "")];

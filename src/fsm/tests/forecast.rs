@@ -16,7 +16,7 @@ fn large_command(rng: &mut SmallRng) -> Option<Command> {
     let [from, to] = [(); 2].map(|()| keys.choose(rng).unwrap().as_str());
     let [a, b] = [(); 2].map(|()| rng.random_range(0..3));
     let long = format!("{}{}", "x".repeat(30_000), rng.random::<u8>());
-    Some(match rng.random_range(0..20) {
+    Some(match rng.random_range(0..22) {
         0 => Command::set(key(to), long),
         1 => Command::Append { key: key(to), value: long.into() },
         2 => Command::Copy { from: key(from), to: key(to), replace: true },
@@ -32,6 +32,8 @@ fn large_command(rng: &mut SmallRng) -> Option<Command> {
         10 => call(&format!("SETBIT {to} {} 1", rng.random_range(0..900_000))),
         11 => call(&format!("XREADGROUP GROUP all {long} STREAMS stream:{a} >")),
         12 => call(&format!("XGROUP CREATE stream:{a} all 0 MKSTREAM")),
+        13 => Command::Append { key: key(to), value: "x".into() },
+        14 => Command::SetRange { key: key(to), offset: a * 20_000, value: "x".into() },
         _ => {
             let mut words = templates::ALL.choose(rng)?.draw(rng, 0.0);
             let at = rng.random_range(2..words.len().max(3));

@@ -165,3 +165,22 @@ fn answers_are_never_larger_than_was_foreseen() {
         }
     }
 }
+
+#[test]
+fn a_difference_with_many_small_sets_takes_about_the_work_of_one_with_a_single_set() {
+    let mut node = calls::node();
+    let mut run = |line: &str| {
+        let answer = calls::shown(node.run(1, calls::call(line)));
+        (answer, node.fsm.last_work_bytes())
+    };
+    let numbers = |count| (0..count).map(|it: u32| format!(" {it}")).collect::<String>();
+    run(&format!("SADD all{}", numbers(2000)));
+    run(&format!("SADD one{}", numbers(100)));
+    for number in 0..100 {
+        run(&format!("SADD {number} {number}"));
+    }
+    let (expected, usual_bytes) = run("SDIFFSTORE rest all one");
+    let (count, bytes) = run(&format!("SDIFFSTORE rest all{}", numbers(100)));
+    assert_eq!(count, expected);
+    assert!(bytes < 2 * usual_bytes, "{bytes} and {usual_bytes}");
+}

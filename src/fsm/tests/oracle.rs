@@ -125,6 +125,7 @@ impl Oracle {
     fn command(&mut self, command: &Command) -> Answer {
         match command {
             Command::Call(_) | Command::ScanKind { .. } => unreachable!("`calls.rs` tests these"),
+            Command::Peek { .. } => unreachable!("`edit.rs` tests this"),
             Command::Get(key) => Answer::Item(
                 self.items
                     .get(&path(key))

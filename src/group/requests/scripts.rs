@@ -189,8 +189,12 @@ impl Scripts {
         self.preview.release(&core.fsm);
         let mut budget_bytes = core.config.applied_bytes_per_turn;
         for entry in core.raft.entries_after(Index(self.preview.seen())) {
-            let command = if let Payload::Command(it) = &entry.payload { Some(it) } else { None };
-            self.preview.follow(&core.fsm, command, &mut budget_bytes);
+            match &entry.payload {
+                Payload::Command(it) => self.preview.follow(&core.fsm, Some(it), &mut budget_bytes),
+                // The same command may have another effect in the next format.
+                Payload::Format { .. } => self.preview.follow_blindly(),
+                _ => self.preview.follow(&core.fsm, None, &mut budget_bytes),
+            }
         }
     }
 

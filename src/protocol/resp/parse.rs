@@ -210,18 +210,23 @@ impl Parser {
     }
 }
 
-/// Returns the keys of the GET commands at the start of `input`. It stops at the first command that
-/// isn't a complete GET in the form that client libraries send: an array of two bulk strings.
-pub(super) fn keys_of_gets(input: &[u8]) -> impl Iterator<Item = &[u8]> {
-    const GET: &[u8] = b"*2\r\n$3\r\nGET\r\n";
+/// Returns the second word of each command at the start of `input`, which is usually its key. It
+/// stops at the first command that isn't a complete array of two or more bulk strings.
+pub(super) fn second_words(input: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = input;
     std::iter::from_fn(move || {
-        let (get, after) = rest.split_at_checked(GET.len())?;
-        let is_get = get == GET || get.eq_ignore_ascii_case(GET);
-        let (length, start) = short_number(after, 0).filter(|_| is_get)?;
-        let key = after.get(start..start + length as usize)?;
-        rest = after.get(start + key.len() + 2..)?;
-        Some(key)
+        let (count, start) = short_number(rest, 0).filter(|_| rest.starts_with(b"*"))?;
+        rest = &rest[start..];
+        let mut second = None;
+        for position in 0..count {
+            let (length, start) = short_number(rest, 0)?;
+            let end = start + length as usize;
+            if position == 1 {
+                second = rest.get(start..end);
+            }
+            rest = rest.get(end + 2..)?;
+        }
+        second
     })
 }
 

@@ -699,14 +699,15 @@ fn a_queued_or_blocked_command_does_not_keep_its_input_buffer() {
 }
 
 #[test]
-fn the_keys_of_pending_gets_are_found() {
+fn the_keys_of_pending_reads_are_found() {
     let keys = |input: &str| -> Vec<String> {
-        let keys = parse::keys_of_gets(input.as_bytes());
+        let keys = parse::second_words(input.as_bytes());
         keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect()
     };
     let get = |key: &str| format!("*2\r\n$3\r\nget\r\n${}\r\n{key}\r\n", key.len());
-    let both = get("a") + &get("") + "*2\r\n$3\r\nDEL\r\n$1\r\nb\r\n" + &get("c");
-    assert_eq!(keys(&both), ["a", ""], "the list ends at another command");
+    let hget = "*3\r\n$4\r\nHGET\r\n$1\r\nb\r\n$1\r\nf\r\n";
+    let all = get("a") + hget + &get("") + "*1\r\n$4\r\nPING\r\n" + &get("c");
+    assert_eq!(keys(&all), ["a", "b", ""], "the list ends at a command without a key");
     let whole = get("a") + &get("longer");
     for end in 0..whole.len() {
         let found = keys(&whole[..end]);

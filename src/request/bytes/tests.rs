@@ -28,6 +28,7 @@ fn every_request() -> Vec<Request> {
         Command::Clear { db: None },
         Command::Operation(Operation::parse(15, &["INCREX".into(), "k".into()]).unwrap()),
         Command::Deadline(key()),
+        Command::Peek { key: key(), from: -2, to: i64::MAX },
         Command::Scan { db: 4, cursor: u64::MAX, count: 7, pattern: None },
         Command::Scan { db: 4, cursor: 5, count: u32::MAX, pattern: Some("k*".into()) },
         Command::Append { key: key(), value: "v".into() },

@@ -24,7 +24,7 @@ use super::replica_view::View;
 use crate::frontend::{Frontend, Output, Shared, Sockets, Wake};
 use crate::group::requests::pending::reads_of;
 use crate::group::{Input, READ_REPLY_BYTES_PER_TURN, ReadPermit, Ticket};
-use crate::request::{Command, Expected, Reply, expected};
+use crate::request::{Expected, Reply, expected};
 use crate::router::Router;
 use crate::server::system::os;
 
@@ -166,7 +166,7 @@ impl IoThreads {
         let (mut permit, mut replies) = (ReadPermit::NotChecked, Vec::new());
         for chunk in inputs.chunks(expected::MOST) {
             if !matches!(permit, ReadPermit::Denied) {
-                router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_get)));
+                router.group().fsm().prefetch(&Expected::new(chunk.iter().filter_map(key_of_read)));
             }
             for input in chunk {
                 let Input::Request { ticket, request, claim } = input else { continue };
@@ -258,12 +258,9 @@ impl IoThreads {
 }
 
 /// The database and the name of the key that an input reads first.
-fn key_of_get(input: &Input) -> Option<(u8, &[u8])> {
+fn key_of_read(input: &Input) -> Option<(u8, &[u8])> {
     let Input::Request { request, .. } = input else { return None };
-    match reads_of(request)?.commands.first()? {
-        Command::Get(key) => Some((key.db, &key.name)),
-        _ => None,
-    }
+    reads_of(request)?.commands.first()?.expected_key()
 }
 
 struct IoThread {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::acl::Claim;
+use crate::format::Format;
 use crate::frontend::Host;
+use crate::frontend::usable_format;
 use crate::group::{Counts, ReadPermit};
 use crate::protocol::node_context::ProcessUsage;
 use crate::request::sentinel::Directory;
@@ -30,6 +32,10 @@ impl Host for Router {
 
     fn counts(&self) -> Counts {
         self.counts()
+    }
+
+    fn usable_format(&self) -> Format {
+        usable_format(self.group().fsm().format(), self.may_have_older_shard())
     }
 
     fn memory_limit(&self) -> MemoryLimit {

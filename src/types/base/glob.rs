@@ -5,19 +5,21 @@
 //! pattern.
 //!
 //! A matcher that goes back to every star takes exponential time for patterns such as `*a*a*a*b`.
-//! This one goes back only to the last star, which is sufficient. It takes time in proportion to
-//! the product of both lengths. If that product is large, it tracks all possible positions in the
-//! pattern at once, 64 of them in a word. Without this, a few long names and a long pattern could
+//! This one goes back only to the last star, which is sufficient. Usually that takes about one step
+//! for each byte, but it can take the product of both lengths. So after too many steps, it tracks all
+//! possible positions in the pattern at once, 64 of them in a word. Without this, a few long names and a long pattern could
 //! keep a node busy for seconds.
 
-/// If the product of both lengths is greater than this, the bitset is used.
+/// The bitset is used after this many steps, and [`STEPS_PER_BYTE`] more for each byte of the pattern
+/// and the name.
 const MANY_STEPS: usize = 1 << 10;
+const STEPS_PER_BYTE: usize = 3;
 
 /// A pattern that can be matched against many names.
 pub struct Pattern<'a> {
     text: &'a [u8],
-    /// The parsed pattern, made when the first long name is matched. Parsing it for every name
-    /// would be slow.
+    /// The parsed pattern, made when the first name takes too many steps. Parsing it for every such
+    /// name would be slow.
     elements: Option<Elements<'a>>,
 }
 
@@ -29,8 +31,11 @@ impl<'a> Pattern<'a> {
 
     /// Whether the pattern matches the whole name.
     pub fn matches(&mut self, name: &[u8]) -> bool {
-        if self.text.len().saturating_mul(name.len()) <= MANY_STEPS {
-            return match_with_backtracking(self.text, name);
+        let steps = MANY_STEPS + STEPS_PER_BYTE * (self.text.len() + name.len());
+        if self.elements.is_none()
+            && let Some(matches) = match_with_backtracking(self.text, name, steps)
+        {
+            return matches;
         }
         self.elements.get_or_insert_with(|| Elements::of(self.text)).match_with_bitset(name)
     }
@@ -106,7 +111,8 @@ fn skip_stars(next: &mut [u64], stars: &[u64]) {
     }
 }
 
-fn match_with_backtracking(pattern: &[u8], name: &[u8]) -> bool {
+/// Returns `None` if it would have to read more than `steps` bytes of the pattern.
+fn match_with_backtracking(pattern: &[u8], name: &[u8], mut steps: usize) -> Option<bool> {
     let (mut p, mut n) = (0, 0);
     // The position after the last star, and where in the name its match ends so far.
     let mut retry: Option<(usize, usize)> = None;
@@ -117,22 +123,21 @@ fn match_with_backtracking(pattern: &[u8], name: &[u8]) -> bool {
             continue;
         }
         if p == pattern.len() && n == name.len() {
-            return true;
+            return Some(true);
         }
-        let step = name.get(n).and_then(|&byte| {
-            let (length, matched) = match_one(&pattern[p..], byte);
-            matched.then_some(length)
-        });
-        match (step, retry) {
-            (Some(length), _) => {
+        let (length, matched) =
+            name.get(n).map_or((0, false), |&byte| match_one(&pattern[p..], byte));
+        steps = steps.checked_sub(length.max(1))?;
+        match (matched, retry) {
+            (true, _) => {
                 p += length;
                 n += 1;
             }
-            (None, Some((behind, from))) if from < name.len() => {
+            (false, Some((behind, from))) if from < name.len() => {
                 retry = Some((behind, from + 1));
                 (p, n) = (behind, from + 1);
             }
-            (None, _) => return false,
+            (false, _) => return Some(false),
         }
     }
 }
@@ -236,11 +241,25 @@ mod tests {
                 let at = rng.random_range(0..pattern.len());
                 pattern[at] = *b"a?*".get(rng.random_range(0..3)).unwrap();
             }
-            let expected = match_with_backtracking(&pattern, &name);
-            assert_eq!(Pattern::new(&pattern).matches(&name), expected, "{pattern:?} {name:?}");
+            let expected = match_with_backtracking(&pattern, &name, usize::MAX).unwrap();
+            let by_bitset = Elements::of(&pattern).match_with_bitset(&name);
+            assert_eq!(by_bitset, expected, "{pattern:?} {name:?}");
             matched += u32::from(expected);
         }
         assert!((100..1900).contains(&matched), "{matched}");
+    }
+
+    #[test]
+    fn only_a_match_that_takes_many_steps_needs_the_bitset() {
+        let id = "a".repeat(200);
+        let (usual, awkward) = (format!("user:{id}:*"), format!("*{id}b"));
+        let name = format!("user:{id}:{id}b");
+        for (text, needs_bitset) in [(usual, false), (awkward, true)] {
+            let mut pattern = Pattern::new(text.as_bytes());
+            assert!(pattern.matches(name.as_bytes()) && !pattern.matches(b"other"));
+            assert!(!pattern.matches(id.repeat(3).as_bytes()));
+            assert_eq!(pattern.elements.is_some(), needs_bitset, "{text}");
+        }
     }
 
     /// A simple but slow matcher: it tries every possible length for each star.
@@ -287,7 +306,7 @@ mod tests {
         for _ in 0..200_000 {
             let (pattern, name) = (draw(b"ab**?[]^-\\", 8), draw(b"aab]-\\", 6));
             let expected = matches_slowly(&pattern, &name);
-            assert_eq!(match_with_backtracking(&pattern, &name), expected, "{pattern:?} {name:?}");
+            assert_eq!(Pattern::new(&pattern).matches(&name), expected, "{pattern:?} {name:?}");
             assert_eq!(
                 Elements::of(&pattern).match_with_bitset(&name),
                 expected,

@@ -119,6 +119,6 @@ fn trim(words: &Words, data: &mut Data) -> Outcome {
     let end = Name::new(MESSAGES, decoded(words.bytes(1))?, &[]);
     let count = data.get(OUTBOX.as_bytes(), Kind::Set)?.rank(end);
     data.spend(count)?;
-    data.edit(OUTBOX.as_bytes(), Kind::Set).remove_range(0..count, |_, _| ());
+    data.edit(OUTBOX.as_bytes(), Kind::Set).cut(0..count);
     Ok(ok())
 }

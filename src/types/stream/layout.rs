@@ -161,6 +161,19 @@ impl<'a> Entry<'a> {
         Self::with_name(id, |name| stream.remove(name))
     }
 
+    /// Removes the entries with these rising ids at once, if there are several and no other entry
+    /// lies between them, as in a trim. All of them have to exist. Returns whether it has.
+    pub fn cut_if_adjacent(stream: &mut Rows, ids: &[Id]) -> bool {
+        let &[first, .., last] = ids else { return false };
+        let rank = |id| Self::with_name(id, |name| stream.rank(name));
+        let ranks = rank(first)..rank(last) + 1;
+        let are_adjacent = ranks.len() == ids.len();
+        if are_adjacent {
+            stream.cut(ranks);
+        }
+        are_adjacent
+    }
+
     /// Appends the id and the list of the words, as two elements of a reply.
     pub fn put_parts(self, buffer: &mut Vec<u8>) -> Outcome<()> {
         self.id.with_text(|id| id.put(buffer))?;

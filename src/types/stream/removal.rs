@@ -185,8 +185,10 @@ impl Removal {
     }
 
     pub fn apply(&self, stream: &mut Rows) {
-        for &id in &self.entries {
-            Entry::remove(stream, id);
+        if !Entry::cut_if_adjacent(stream, &self.entries) {
+            for &id in &self.entries {
+                Entry::remove(stream, id);
+            }
         }
         for reference in &self.references {
             Pending::remove(stream, reference.group, reference.id);

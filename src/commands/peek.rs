@@ -1,0 +1,105 @@
+//! Plans the commands that need only a part of a value, or only its type, length or version.
+
+use super::plan::{Invocation, PlanResult, execute};
+use super::reply::format::{self, Format};
+use super::reply::writer::Writer;
+use crate::request::command::offsets_between;
+use crate::request::syntax::{WRONG_TYPE, failed};
+use crate::request::{Answer, Command, Key};
+
+/// The first and the last position of a part, as GETRANGE takes them.
+#[derive(Clone, Copy)]
+pub struct Part {
+    pub from: i64,
+    pub to: i64,
+}
+
+/// What was read of a key.
+pub struct Peeked<'a> {
+    /// The answer that `Get` would give, except for the bytes of a string.
+    pub answer: &'a Answer,
+    /// The wanted part of a string.
+    pub bytes: &'a [u8],
+    /// The length of the whole string.
+    pub length: usize,
+}
+
+impl Part {
+    /// The part without any byte.
+    pub const NONE: Self = Self { from: 1, to: 0 };
+
+    /// The command that reads this part. Before format 4, it has to read the whole value.
+    pub fn read(self, call: &Invocation<'_>, key: Key) -> Command {
+        if call.node.format() < crate::format::Format::V4 {
+            return Command::Get(key);
+        }
+        Command::Peek { key, from: self.from, to: self.to }
+    }
+
+    /// Finds this part in the answer to that command.
+    pub fn of(self, answer: &Answer) -> Peeked<'_> {
+        if let Answer::Nested(Some(answers)) = answer
+            && let [answer, Answer::Integer(length)] = &answers[..]
+        {
+            return Peeked { answer, bytes: format::value(answer), length: *length as usize };
+        }
+        let whole = format::value(answer);
+        let bytes = &whole[offsets_between(self.from, self.to, whole.len())];
+        Peeked { answer, bytes, length: whole.len() }
+    }
+}
+
+/// Reads a part of the key in word `i`. `write` makes the reply.
+pub fn peek(
+    call: &Invocation<'_>,
+    i: usize,
+    part: Part,
+    write: impl Fn(Peeked<'_>, &mut Writer<'_>) + Send + 'static,
+) -> PlanResult {
+    let name = call.spec.declaration.name;
+    let format = Format::of(move |answer, out| match part.of(answer) {
+        Peeked { answer: Answer::Failed(failure), .. } => out.error(&failed(name, *failure).0),
+        peeked => write(peeked, out),
+    });
+    execute(part.read(call, call.key(i)), format)
+}
+
+/// Does the same for a key that must not hold a collection.
+pub fn peek_string(
+    call: &Invocation<'_>,
+    part: Part,
+    write: fn(Peeked<'_>, &mut Writer<'_>),
+) -> PlanResult {
+    peek(call, 1, part, move |peeked, out| match peeked.answer {
+        Answer::Collection(_) => out.error(&WRONG_TYPE.0),
+        _ => write(peeked, out),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_those_of_redis() {
+        let table: &[(i64, i64, &str)] = &[
+            (0, 3, "This"),
+            (-3, -1, "ing"),
+            (0, -1, "This is a string"),
+            (10, 100, "string"),
+            (5, 3, ""),
+            (100, 200, ""),
+            (-100, -90, "T"),
+            (-90, -100, ""),
+            (-100, 0, "T"),
+            (0, 0, "T"),
+            (i64::MIN, i64::MAX, "This is a string"),
+            (i64::MIN, i64::MIN, "T"),
+        ];
+        let part = |whole: &'static [u8], from, to| &whole[offsets_between(from, to, whole.len())];
+        for (from, to, expected) in table {
+            assert_eq!(part(b"This is a string", *from, *to), expected.as_bytes(), "{from} {to}");
+        }
+        assert_eq!(part(b"", 0, -1), b"");
+    }
+}
