@@ -56,7 +56,7 @@
 //! | [`execution`] | what commands do to the data |
 //! | `state` | the struct [`Fsm`], which holds the data, the sessions, the users and the settings |
 //! | `sharding/` | the slots that a shard serves, and the data of those that move |
-//! | [`apply`], `query` | applying an entry, at once or in parts; answering a read |
+//! | [`apply`], `query`, `without_effect` | applying an entry, at once or in parts; answering a read, and a write that would change nothing |
 //! | [`snapshot`] | encoding the state, restoring it, and exporting it as an RDB file |
 //! | [`costs`] | what a request will cost, and the preview on which scripts and trials run |
 
@@ -72,6 +72,7 @@ pub mod snapshot;
 mod state;
 #[cfg(test)]
 mod tests;
+mod without_effect;
 
 #[doc(hidden)]
 pub use crate::old_paths::fsm::*;

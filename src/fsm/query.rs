@@ -37,6 +37,15 @@ impl Fsm {
         View { format: self.format, ..View::new(&self.store, now_ms, offset_ms) }
     }
 
+    /// Does what [`Self::has_deadline_by`] does, but looks up no key while none is due.
+    pub(crate) fn may_see_expiry(&self, batch: &Batch, at_ms: u64) -> bool {
+        if mutants::on(Mutant::ExpirySeenWithoutEntry) {
+            return false;
+        }
+        let is_any_due = self.next_deadline_ms().is_some_and(|due| due <= at_ms);
+        is_any_due && self.has_deadline_by(batch, at_ms)
+    }
+
     /// Whether a key that the batch reads or counts expires after the current log time, but not
     /// after `at_ms`. A read for `at_ms` should then wait until log time has reached it, because an
     /// entry that is not applied yet may extend the deadline.

@@ -27,7 +27,7 @@ use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
 use crate::request::event::SubscriberCounts;
 use crate::request::notification::Classes;
 use crate::request::tracking::Tracked;
-use crate::request::{ErrorKind, Reply};
+use crate::request::{Batch, ErrorKind, Reply};
 
 /// A member counts as silent if it hasn't responded to its leader for this long.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -233,6 +233,14 @@ impl Core {
         self.ceiling.follow(&self.config, bytes, self.fsm.sessions_bytes());
         if bytes <= self.config.memory.bytes && self.backlog.wanted_bytes.is_none() {
             self.evictions.forget_spared();
+        }
+    }
+
+    /// Tells the eviction that a batch has used its keys without an entry.
+    pub fn note_read(&mut self, now: Now, batch: &Batch) {
+        self.evictions.note_use(&batch.commands, &self.fsm, now.time);
+        if !self.leads {
+            self.evictions.keep_for_leader(&batch.commands, &self.fsm);
         }
     }
 

@@ -379,6 +379,8 @@ impl Group {
         let has_more_work = core.draft.end_turn() || has_more_work;
         let has_more_work = self.scripts.end_turn(core, RECLAIM_KEYS_PER_TURN) || has_more_work;
         let has_more_work = victims::is_due(core, now) || has_more_work;
+        let has_more_work =
+            (core.raft.has_new_reads() && core.raft.fault().is_none()) || has_more_work;
         core.out.work.extend(self.streams.long_calls.end_turn());
         if let Some(fault) = core.raft.fault() {
             core.fault.get_or_insert_with(|| fault.to_string());

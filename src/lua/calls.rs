@@ -182,6 +182,7 @@ impl Host for Caller {
         }
         self.has_written.update(|has_written| has_written || writes);
         if let Some(reply) = spec.in_script {
+            self.run.setting.clock.was_read.set(true);
             return Ok(reply(&self.shown));
         }
         let Some(definition) = spec.call else {

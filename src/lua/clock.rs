@@ -11,6 +11,8 @@ use crate::commands::context::time::later_than;
 #[derive(Debug, Default)]
 pub struct ScriptClock {
     last_us: Cell<Option<u64>>,
+    /// Whether the running batch has asked for its time. The next leader learns that only from an entry.
+    pub was_read: Cell<bool>,
 }
 
 impl ScriptClock {

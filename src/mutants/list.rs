@@ -194,6 +194,25 @@ mutants! {
     ReadsBeforeFirstCommit,
     /// A node serves linearizable reads from its own state, without a read index.
     ReadsAskNobody,
+    /// A write that would change nothing is answered without a read index.
+    IdleWriteAsksNobody,
+    /// A write that would change nothing is answered before an earlier request of its connection.
+    IdleWriteOvertakes,
+    /// A write that finds a key expired is answered without an entry, so the key can come back.
+    ExpirySeenWithoutEntry,
+    /// A script that has read an uncommitted write is answered without an entry.
+    UncommittedSeenWithoutEntry,
+    /// A former leader sends the reply of a script once the next leader has given it a read index.
+    KeptReplyOutlivesTerm,
+    /// A write without an entry overtakes an earlier one of its connection whose outcome is unknown.
+    UnknownWriteOvertaken,
+    /// The requests behind a write that waits for its read index are overtaken by UNSUBSCRIBE, and
+    /// dropped with their connection.
+    IdleWriteHoldsLane,
+    /// A write without the right to its key joins a bundle, whose other commands then fail too.
+    DenialShared,
+    /// A bundle adds an entry to a stream and removes it, so a blocked XREAD misses it.
+    BundleHidesEntries,
     /// A backup begins before its node has applied all that is committed.
     BackupWithoutReadIndex,
     /// A read that is served between turns waits neither for writes of its connection nor for log

@@ -208,6 +208,17 @@ impl Raft {
         self.core.reads.add()
     }
 
+    /// The id that [`Raft::read`] would return. It stays the same until a read has got it, so its
+    /// read index is valid for all that has arrived by now.
+    pub(crate) fn next_read(&self) -> ReadId {
+        self.core.reads.next()
+    }
+
+    /// Whether a read was added since the last [`Raft::ready`], and waits for the next.
+    pub(crate) fn has_new_reads(&self) -> bool {
+        self.core.reads.has_new()
+    }
+
     /// Says whether this node has to learn of each commit at once, not with the next heartbeat.
     pub fn watch_commits(&mut self, watches: bool) {
         self.core.watches_commits = watches;
@@ -216,8 +227,12 @@ impl Raft {
     /// Whether a read that has arrived by `now` can be served at once from the applied state. That
     /// is so if this node has a lease and has applied all committed entries.
     pub fn can_serve_reads(&self, now: Time) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        self.core.has_applied_all() && leader.can_serve_reads(&self.core, now)
+        self.core.has_applied_all() && self.has_read_lease(now)
+    }
+
+    /// Whether this node is sure that it leads at `now`, so that its log has all committed entries.
+    pub(crate) fn has_read_lease(&self, now: Time) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.can_serve_reads(&self.core, now))
     }
 
     /// Adds, changes or removes one member. `force` skips the check that a majority of the new

@@ -61,9 +61,19 @@ impl Reads {
         self.next
     }
 
+    /// The id that the next read will get.
+    pub fn next(&self) -> ReadId {
+        self.next
+    }
+
+    /// Whether a read was added since the last [`Reads::end_turn`].
+    pub fn has_new(&self) -> bool {
+        self.requested == self.next
+    }
+
     /// Ends a turn. The next read gets a new id.
     pub fn end_turn(&mut self) {
-        if self.requested == self.next {
+        if self.has_new() {
             self.next.0 += 1;
         }
     }

@@ -1,23 +1,29 @@
-//! Bundles: the SETs that follow each other in a pipeline travel as one request, and share an entry.
+//! Bundles: the small writes that follow each other in a pipeline travel as one request, and share an
+//! entry.
 //!
-//! Half of the cost of a small write is that of its request and its entry. A bundle is refused or
-//! applied as a whole, so it takes only commands that would all have the same fate by themselves.
-//! Its keys get the same version. Therefore it takes only commands of Redis, whose replies name none.
+//! Up to half of the cost of a small write is that of its request and its entry. A bundle is refused
+//! or applied as a whole, so it takes only commands that would all have the same fate by themselves:
+//! each is valid and allowed, and none can be refused for lack of memory. Its keys get the same
+//! version. Therefore it takes only commands of Redis, whose replies name none.
 
 use std::collections::BTreeMap;
 use std::vec::Drain;
 
-use crate::acl::Calls;
+use smallvec::SmallVec;
+
+use crate::acl::{Calls, Claim};
 use crate::format::Format;
 use crate::group::{Group, Input, Ticket};
-use crate::request::{Command, Condition, Expiry, Reply, Request};
+use crate::mutants::{self, Mutant};
+use crate::request::{Call, Category, Command, Condition, Declaration, Key, Reply, Request};
+use crate::types::Flags;
 
 /// The largest number of commands in a bundle. It has to stay below the 64 expired keys that an
 /// entry removes, or expiry would fall behind.
 const MAX_COMMANDS: usize = 32;
 
-/// The largest size of a key with its value. A larger one would gain little.
-const MAX_COMMAND_BYTES: usize = 2048;
+/// The largest size of a command. A larger one would gain little.
+const MAX_COMMAND_BYTES: usize = 2200;
 
 /// The bundles without a reply: the ticket of the first command, and the number of commands.
 #[derive(Debug, Default)]
@@ -26,30 +32,28 @@ pub struct Bundles(BTreeMap<Ticket, u64>);
 impl Bundles {
     /// Moves the commands of the next inputs into `first`, as far as they can share its entry.
     pub fn gather(&mut self, group: &Group, first: &mut Input, rest: &mut Drain<Input>) {
-        let Input::Request { ticket, request, claim } = first else { return };
-        let follows = |&(input, number): &(&Input, u64)| {
-            matches!(input, Input::Request { ticket: next, request, claim: same }
-                if *next == Ticket { number, ..*ticket } && same == claim && is_plain_set(group, request))
+        let count = count_sharing(group, first, rest.as_slice());
+        let Input::Request { ticket, request: Request::Run { batch, .. }, claim } = first else {
+            return;
         };
-        let Some(Input::Request { ticket: next, .. }) = rest.as_slice().first() else { return };
-        let (fsm, config) = (group.fsm(), group.config());
-        let may_bundle = next.connection == ticket.connection
-            && matches!(claim.calls, Calls::One(_))
-            && is_plain_set(group, request)
-            && fsm.format() >= Format::V3
-            && group.users().user_of(claim.login).is_ok_and(|user| user.has_all_keys())
-            // Near the memory limit, each write has to be admitted by itself.
-            && fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes);
-        let (true, Request::Run { batch, .. }) = (may_bundle, request) else { return };
-        let numbered = rest.as_slice().iter().zip(ticket.number + 1..);
-        let count = numbered.take(MAX_COMMANDS - 1).take_while(follows).count();
-        batch.commands.reserve_exact(count);
-        for input in rest.take(count) {
-            if let Input::Request { request: Request::Run { batch: mut next, .. }, .. } = input {
+        if count < 2 {
+            return;
+        }
+        let mut called = Vec::new();
+        note_call(&mut called, claim);
+        batch.commands.reserve_exact(count - 1);
+        for input in rest.take(count - 1) {
+            if let Input::Request { request: Request::Run { batch: mut next, .. }, claim, .. } =
+                input
+            {
                 batch.commands.append(&mut next.commands);
+                note_call(&mut called, &claim);
             }
         }
-        self.0.extend((count > 0).then_some((*ticket, 1 + count as u64)));
+        if called.len() > 1 {
+            claim.calls = Calls::Many(called.into());
+        }
+        self.0.insert(*ticket, count as u64);
     }
 
     /// Replaces the reply to each bundle by those to its commands.
@@ -79,15 +83,100 @@ impl Bundles {
     }
 }
 
-/// Whether a request is a small and valid SET, without a condition or an absolute deadline.
-fn is_plain_set(group: &Group, request: &Request) -> bool {
-    let Request::Run { batch, session: None, .. } = request else { return false };
-    let [Command::Set { key, value, expiry, condition: Condition::Always }] = &batch.commands[..]
-    else {
-        return false;
-    };
-    key.name.len() + value.len() <= MAX_COMMAND_BYTES
-        && !matches!(expiry, Expiry::AtMs(_))
-        && batch.guards.is_empty()
+/// Adds a command of Redis to those of a bundle, each of which has its number of repetitions.
+fn note_call(called: &mut Vec<(&'static Declaration, u32)>, claim: &Claim) {
+    let Calls::One(command) = claim.calls else { unreachable!("a bundle has only such commands") };
+    match called.last_mut() {
+        Some((last, count)) if *last == command => *count += 1,
+        _ => called.push((command, 1)),
+    }
+}
+
+/// The number of inputs that can share an entry, from `first` on.
+fn count_sharing(group: &Group, first: &Input, rest: &[Input]) -> usize {
+    let Input::Request { ticket: first_ticket, claim: first_claim, .. } = first else { return 0 };
+    let has_next = matches!(rest.first(), Some(Input::Request { ticket, .. })
+        if ticket.connection == first_ticket.connection);
+    if !has_next || group.fsm().format() < Format::V3 || !group.has_memory_for_small_writes() {
+        return 0;
+    }
+    let mut streams = WrittenStreams::default();
+    let inputs = std::iter::once(first).chain(rest).take(MAX_COMMANDS);
+    let sharing = inputs.zip(first_ticket.number..).take_while(|&(input, number)| {
+        let Input::Request { ticket, request, claim } = input else { return false };
+        *ticket == Ticket { number, ..*first_ticket }
+            && claim.login == first_claim.login
+            && small_write_in(group, request, claim).is_some_and(|it| streams.admit(it))
+    });
+    sharing.count()
+}
+
+/// The command of a request, if that is one small write of Redis which is valid and allowed.
+fn small_write_in<'a>(group: &Group, request: &'a Request, claim: &Claim) -> Option<&'a Command> {
+    let Request::Run { batch, session: None, .. } = request else { return None };
+    let ([command], Calls::One(_)) = (&batch.commands[..], &claim.calls) else { return None };
+    let is_small = batch.guards.is_empty()
+        && is_quick_write(command)
+        && command.size_bytes() <= MAX_COMMAND_BYTES
+        && !command.has_absolute_deadline();
+    let is_valid = is_small
+        && command.format() <= group.fsm().format()
         && group.fsm().check(batch).is_ok()
+        && (claim.check_batch(group.users(), batch).is_ok() || mutants::on(Mutant::DenialShared));
+    is_valid.then_some(command)
+}
+
+/// Whether the work and the reply of a write are small, whatever its keys hold. The commands of an
+/// entry share its limits on both.
+fn is_quick_write(command: &Command) -> bool {
+    match command {
+        Command::Set { condition, .. } => {
+            matches!(condition, Condition::Always | Condition::IfAbsent | Condition::IfPresent)
+        }
+        Command::Delete(_)
+        | Command::Expire { .. }
+        | Command::ExpireOnly { .. }
+        | Command::Increment { .. }
+        | Command::IncrementFloat { .. } => true,
+        Command::Call(call) => is_quick_call(call),
+        _ => false,
+    }
+}
+
+fn is_quick_call(call: &Call) -> bool {
+    let definition = call.definition();
+    let [(_, access)] = call.named_keys() else { return false };
+    // A command that adds data, such as HINCRBY, reveals only a number.
+    let returns_elements = access.reads() && !definition.has(Flags::GROWS);
+    let may_trim = definition.is_in(Category::Stream)
+        && (definition.spared_entries)(call.words()) < MAX_COMMANDS;
+    call.is_write()
+        && !may_trim
+        && definition.is_in(Category::Fast)
+        && !returns_elements
+        && definition.returns.is_none()
+        && definition.blocking.is_none()
+        && !definition.uses_reserve
+        && call.visited_rows() == 0
+}
+
+/// The streams that a bundle writes. A blocked XREAD is served only between entries, so no later
+/// command of the bundle may remove what an earlier one has added.
+#[derive(Default)]
+struct WrittenStreams<'a>(SmallVec<[&'a Key; 4]>);
+
+impl<'a> WrittenStreams<'a> {
+    /// Notes the next command. Returns whether it can join the bundle.
+    fn admit(&mut self, command: &'a Command) -> bool {
+        if let Command::Call(call) = command {
+            if call.declaration().is_in(Category::Stream) {
+                self.0.extend(call.named_keys().iter().map(|(key, _)| key));
+            }
+            // A quick call on a stream spares its entries, and any other fails on it.
+            return true;
+        }
+        let mut may_remove = false;
+        command.each_key(&mut |key| may_remove |= self.0.contains(&key));
+        !may_remove || mutants::on(Mutant::BundleHidesEntries)
+    }
 }

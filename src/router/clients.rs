@@ -10,6 +10,7 @@ use super::queue::RequestQueue;
 use super::receipts::{COMMIT_NOTICE, NOTICE_SPAN, Receipts};
 use super::seniority::Seniority;
 use super::trackers::Trackers;
+use super::unsettled::Unsettled;
 use super::waiters::Waiters;
 use crate::format::Format;
 use crate::group::requests::pending::{NO_LEADER, OUTCOME_UNKNOWN};
@@ -25,6 +26,7 @@ pub struct Clients {
     pub waiters: Waiters,
     pub seniority: Seniority,
     pub trackers: Trackers,
+    pub unsettled: Unsettled,
     pub received: ReceivedForwards,
     pub receipts: Receipts,
     pub peers: Peers,
@@ -138,6 +140,9 @@ impl Clients {
             Outcome::Overtaken => error(ErrorKind::NoLeader, NO_LEADER),
         };
         self.seniority.on_reply(ticket, &reply);
+        if !is_from_peer(ticket) {
+            self.unsettled.on_reply(ticket, &reply);
+        }
         if self.waiters.has(ticket) {
             let reply = self.waiters.on_reply(ticket.connection, reply, applied);
             return self.replies.extend(reply.map(|reply| (ticket, reply)));

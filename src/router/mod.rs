@@ -28,7 +28,10 @@
 //!    `requests/apply` applies it to the state machine, and `clients` passes the outcome on.
 //!
 //! If the client is connected to a follower, `forward` sends the request to the leader, and passes
-//! the reply on to the client. Before all this, `bundles` joins the SETs of a pipeline.
+//! the reply on to the client. Before all this, `bundles` joins the small writes of a pipeline.
+//!
+//! A write that would change nothing needs no entry. It waits in `queue` for its read index, and
+//! `requests/without_entry` answers it.
 //!
 //! # A read on a follower
 //!
@@ -84,6 +87,7 @@
 //! | `seniority` | the leader's order among the waiters of all nodes |
 //! | `windows` | the requests that wait until their client has taken earlier replies |
 //! | `queue` | requests that wait for a leader, or for room at the leader |
+//! | `unsettled` | the connections with a write whose outcome is unknown |
 //! | `patience` | how long a busy leader lets a request wait |
 //! | `monitor` | whether this node can serve, and which members are heard, for PING and the status |
 //! | `sentinel` | which node SENTINEL names to clients |
@@ -113,6 +117,7 @@ mod subscribers;
 mod subscription_starts;
 mod topics;
 mod trackers;
+mod unsettled;
 mod wait_queues;
 mod waiter;
 mod waiters;

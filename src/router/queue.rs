@@ -80,6 +80,12 @@ impl RequestQueue {
         Some(pending)
     }
 
+    /// All requests of a connection.
+    pub fn lane_mut(&mut self, connection: u64) -> impl Iterator<Item = &mut PendingRequest> {
+        let lane = self.lanes.get_mut(&connection).into_iter();
+        lane.flat_map(|lane| &mut lane.requests).map(|(pending, _)| pending)
+    }
+
     /// Removes the first request of a connection, whose lane thereby has had its turn.
     pub fn pop(&mut self, connection: u64) -> Option<PendingRequest> {
         let lane = self.lanes.get_mut(&connection)?;

@@ -22,11 +22,13 @@ use super::patience::{self, Patience};
 use super::seniority::Seniority;
 use super::sentinel::Sentinel;
 use super::subscribers::Subscribers;
+use super::unsettled::Unsettled;
 use super::waiters::Waiters;
 use super::windows::Windows;
 use crate::acl::Claim;
 use crate::group::requests::deadlines::leader_busy;
 use crate::group::requests::pending::{PendingRequest, Route, reads_of};
+use crate::group::requests::without_entry::Next;
 use crate::group::{Counts, Effects, Group, Input, Now, Outcome, ReadPermit, Ticket};
 use crate::mutants::{self, Mutant};
 use crate::raft::{NodeId, Time};
@@ -224,6 +226,7 @@ impl Router {
         let next = Vec::with_capacity(clients.replies.len());
         effects.replies = std::mem::replace(&mut clients.replies, next);
         effects.paused = self.windows.end_turn(group, &effects.replies);
+        clients.unsettled.end_turn(|connection| self.windows.is_open(connection));
         self.bundles.split(&mut effects.replies);
         effects.messages = std::mem::take(&mut clients.messages);
         effects.messages.retain(|(to, message)| group.may_send(*to, message));
@@ -308,7 +311,9 @@ impl Router {
             Input::Peer { from, .. } if self.group.ignores(from) => {}
             Input::Peer { from, message } => self.on_peer(now, from, message),
             Input::ConnectionClosed { connection } => {
+                self.hurry_lane(now, connection);
                 self.clients.queue.close(connection);
+                self.clients.unsettled.close(connection);
                 self.clients.waiters.remove(connection, self.group.applied());
                 self.clients.seniority.remove(connection);
                 self.clients.trackers.close(connection);
@@ -343,7 +348,7 @@ impl Router {
         claim: Claim,
         timeout: Duration,
     ) {
-        let (queue, sent) = (&mut self.clients.queue, &self.forwarding.sent);
+        let (queue, sent) = (&self.clients.queue, &self.forwarding.sent);
         let waiting = (queue.len() + sent.len(), queue.bytes() + sent.bytes());
         if let Err((kind, reason)) = self.group.admit(&request, waiting) {
             return self.clients.reply(&self.group, ticket, Reply::Error(kind, reason));
@@ -356,6 +361,10 @@ impl Router {
         } else {
             pending.arrived_at = now.time;
         }
+        if !is_from_peer(ticket) && !self.clients.waiters.has(ticket) {
+            pending.shortcut = self.group.shortcut_for(&pending);
+        }
+        let queue = &mut self.clients.queue;
         if queue.has(ticket.connection) { queue.push(pending) } else { self.dispatch(now, pending) }
     }
 
@@ -364,8 +373,9 @@ impl Router {
         let Self { group, clients, forwarding, .. } = self;
         // If the path has come back in this turn, the request must not overtake lost ones.
         forwarding.inquire(group, clients, now.time, path);
-        let Clients { seniority, received, .. } = clients;
-        let route = prepare(group, forwarding, (seniority, received), now, path, &mut pending);
+        let Clients { seniority, received, unsettled, .. } = clients;
+        let order = Order { seniority, received, unsettled };
+        let route = prepare(group, forwarding, order, now, path, &mut pending);
         self.send(now, pending, route, path);
     }
 
@@ -388,6 +398,7 @@ impl Router {
             Route::Refused(why) => {
                 clients.reply(group, ticket, Reply::Error(ErrorKind::Refused, why))
             }
+            Route::Answered(reply) => clients.reply(group, ticket, reply),
         }
     }
 
@@ -409,7 +420,7 @@ impl Router {
         self.forwarding.settle(&self.group, &mut self.clients, path.map(|path| path.term));
         self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
         let count_before = self.clients.queue.len();
-        let is_paused = self.group.raft().is_transferring() || self.group.is_turn_full();
+        let is_paused = self.is_queue_paused();
         if count_before == 0 || !is_paused {
             self.group.begin_retries();
         }
@@ -431,6 +442,27 @@ impl Router {
         self.clients.queue.len() < count_before
     }
 
+    /// Whether the queued requests have to wait for the next leader, or for the next turn.
+    fn is_queue_paused(&self) -> bool {
+        self.group.raft().is_transferring() || self.group.is_turn_full()
+    }
+
+    /// Dispatches the requests of a connection that only wait for a write to do without an entry.
+    /// That write then takes the log. This precedes whatever passes the lane or ends it.
+    fn hurry_lane(&mut self, now: Now, connection: u64) {
+        let mut had_shortcut = false;
+        for pending in self.clients.queue.lane_mut(connection) {
+            had_shortcut |= pending.shortcut.take().is_some();
+        }
+        let path = self.path();
+        let can_go_on = !self.forwarding.has(connection) && !self.is_queue_paused();
+        let can_go_on = if mutants::on(Mutant::IdleWriteHoldsLane) { false } else { can_go_on };
+        if had_shortcut && can_go_on && path.is_some() {
+            self.forwarding.inquire(&self.group, &mut self.clients, now.time, path);
+            self.dispatch_lane(now, connection, path);
+        }
+    }
+
     /// Dispatches the queued requests of a connection, until one of them has to wait.
     fn dispatch_lane(&mut self, now: Now, connection: u64, path: Option<Path>) {
         while let Some(first) = self.clients.queue.first_mut(connection)
@@ -442,7 +474,11 @@ impl Router {
                 self.clients.reply(&self.group, ticket, no_leader());
                 continue;
             }
-            let order = (&mut self.clients.seniority, &self.clients.received);
+            let order = Order {
+                seniority: &mut self.clients.seniority,
+                received: &self.clients.received,
+                unsettled: &mut self.clients.unsettled,
+            };
             let route = prepare(&mut self.group, &self.forwarding, order, now, path, first);
             if matches!(route, Route::Queue) {
                 return;
@@ -481,12 +517,19 @@ impl Router {
     }
 }
 
+/// What the router knows about the order in which writes have to take effect.
+struct Order<'a> {
+    seniority: &'a mut Seniority,
+    received: &'a ReceivedForwards,
+    unsettled: &'a mut Unsettled,
+}
+
 /// Says where a request goes next. A write whose route is [`Route::Local`] is admitted or refused by
 /// then, so it has to be submitted before any other.
 fn prepare(
     group: &mut Group,
     forwarding: &Forwarding,
-    (seniority, received): (&mut Seniority, &ReceivedForwards),
+    Order { seniority, received, unsettled }: Order,
     now: Now,
     path: Option<Path>,
     pending: &mut PendingRequest,
@@ -495,7 +538,23 @@ fn prepare(
     let ticket = pending.ticket;
     let node = || received.origin_of(ticket).map(|origin| origin.node);
     let open_path = path.filter(|&path| forwarding.may_follow(connection, path));
-    match group.route(pending, forwarding.has(connection), open_path.map(|path| path.leader)) {
+    let is_at_leader = forwarding.has(connection);
+    let route = group.route(pending, is_at_leader, open_path.map(|path| path.leader));
+    let follows_unknown = pending.shortcut.is_some() && unsettled.note_write(ticket);
+    let follows_unknown =
+        if mutants::on(Mutant::UnknownWriteOvertaken) { false } else { follows_unknown };
+    // A node that needs a relay gets no read index.
+    if is_at_leader || follows_unknown || path.is_some_and(|path| path.relay.is_some()) {
+        pending.shortcut = None;
+    }
+    if matches!(route, Route::Local | Route::Leader) {
+        match group.try_shortcut(now, pending) {
+            Next::Reply(reply) => return Route::Answered(reply),
+            Next::Wait => return Route::Queue,
+            Next::Log => {}
+        }
+    }
+    match route {
         Route::Local if seniority.holds(group, now.time, pending, node) => Route::Queue,
         Route::Local if group.prepare_entry(now, pending) => Route::Queue,
         route => route,

@@ -175,6 +175,11 @@ impl Windows {
             && self.by_connection.get(&connection).is_some_and(|window| window.pause.is_some())
     }
 
+    /// Whether a connection has sent a request, and hasn't ended.
+    pub fn is_open(&self, connection: u64) -> bool {
+        self.by_connection.contains_key(&connection)
+    }
+
     /// Whether a connection has a request without a reply.
     pub fn is_busy(&self, connection: u64) -> bool {
         let window = self.by_connection.get(&connection);

@@ -55,7 +55,8 @@ commands! {
     "XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] \
      [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]"
     "xadd" -5 [GROWS] [Write Stream Fast] [UPDATE.at(1)] =>
-        Change(xadd), options_since: Options::format, visits: Options::most_visited;
+        Change(xadd), options_since: Options::format, visits: Options::most_visited,
+        spared_entries: Options::spared_entries;
     /// Finds idle pending entries, and gives them to a consumer.
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]"
     "xautoclaim" -6 [] [Write Stream Fast] [DELETE_IF.at(1)] => Change(claims::xautoclaim),
@@ -223,6 +224,14 @@ impl Options {
 
     fn most_visited(words: &Words) -> usize {
         Self::policy_of(words).map_or(0, |policy| policy.most_visited(words))
+    }
+
+    fn spared_entries(words: &Words) -> usize {
+        match Self::parse(words, Format::NEWEST) {
+            Ok(Self { keep: None, .. }) => usize::MAX,
+            Ok(Self { keep: Some(Keep::Newest(count)), is_rough: true, limit: None, .. }) => count,
+            _ => 0,
+        }
     }
 
     fn check(&self, words: &Words) -> Outcome<()> {

@@ -1,4 +1,4 @@
-//! Pipelined SETs of a Redis client share an entry, and each has the outcome that it would have alone.
+//! Pipelined writes of a Redis client share an entry, and each has the outcome that it would have alone.
 
 use raftcache::acl::{Calls, Claim};
 use raftcache::format::Format;
@@ -6,10 +6,10 @@ use raftcache::group::{Input, Ticket};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::request::security::{KeyAccess, Rule, SecurityChange};
-use raftcache::request::{ErrorKind, Reply, Request};
+use raftcache::request::{Answer, Call, Command, ErrorKind, EvictionPolicy, Key, Reply, Request};
 
 use crate::cluster::{Cluster, id};
-use crate::{error, get, is_stored, set, value};
+use crate::{error, get, increment, is_stored, set, value};
 
 fn start(format: Format, memory_bytes: u64) -> Cluster {
     let mut cluster = Cluster::with(3, |it| (it.format, it.memory.bytes) = (format, memory_bytes));
@@ -18,10 +18,17 @@ fn start(format: Format, memory_bytes: u64) -> Cluster {
 }
 
 fn send(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<(NodeId, Ticket)> {
-    let claim = Claim { calls: Calls::One(find_declaration(b"set").unwrap()), ..Claim::default() };
     let send = |(number, request)| {
+        let Request::Run { batch, .. } = &request else { panic!("{request:?}") };
+        let name = match &batch.commands[0] {
+            Command::Increment { .. } => "incr",
+            Command::Delete(_) => "del",
+            command => command.name(),
+        };
+        let calls = Calls::One(find_declaration(name.as_bytes()).unwrap());
         let ticket = Ticket { connection: cluster.now_ms, number };
-        cluster.input(node, Input::Request { ticket, request, claim: claim.clone() });
+        let claim = Claim { calls, ..Claim::default() };
+        cluster.input(node, Input::Request { ticket, request, claim });
         (node, ticket)
     };
     (1 << 32..).zip(requests).map(send).collect()
@@ -33,6 +40,72 @@ fn run(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<Reply
 
 fn sets(count: usize) -> Vec<Request> {
     (0..count).map(|number| set("k", &number.to_string())).collect()
+}
+
+fn call(line: &str) -> Request {
+    Request::run(Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap()))
+}
+
+fn delete(name: &'static str) -> Request {
+    Request::run(Command::Delete(Key::new(name)))
+}
+
+/// Runs a pipeline, and returns its replies with the number of its entries.
+fn run_counted(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> (Vec<Reply>, u64) {
+    let last = |cluster: &Cluster| cluster.raft(cluster.leader().unwrap()).last().index.0;
+    let before = last(cluster);
+    let replies = run(cluster, node, requests);
+    (replies, last(cluster) - before)
+}
+
+#[test]
+fn different_writes_share_an_entry_and_get_the_replies_that_they_would_get_alone() {
+    let pipeline = || {
+        let calls = ["HSET h f 1", "HINCRBY h f 2", "LPUSH h x", "ZADD z 1 m", "ZREM z m other"];
+        [
+            vec![set("k", "text"), increment("k"), increment("n"), delete("n")],
+            calls.map(call).into(),
+        ]
+        .concat()
+    };
+    for role in 0..2 {
+        let (mut alone, mut bundled) = (start(Format::V4, 1 << 30), start(Format::V4, 1 << 30));
+        let node = alone.roles()[role];
+        let expected = pipeline().into_iter().map(|request| alone.call(node, 1, request));
+        let expected = Vec::from_iter(expected);
+        assert_eq!(run_counted(&mut bundled, node, pipeline()), (expected, 1));
+    }
+}
+
+#[test]
+fn a_full_cache_takes_bundles_only_if_it_can_evict_any_key() {
+    for (eviction, entries) in [(EvictionPolicy::AllKeysLru, 2), (EvictionPolicy::VolatileLru, 40)]
+    {
+        let mut cluster = Cluster::with(3, |it| {
+            it.format = Format::V4;
+            it.memory.bytes = 16 << 20;
+            it.memory.eviction = eviction;
+        });
+        cluster.run_ms(200);
+        let node = cluster.follower();
+        assert_eq!(run_counted(&mut cluster, node, sets(40)).1, entries, "{eviction:?}");
+    }
+}
+
+#[test]
+fn a_blocked_reader_gets_an_entry_that_the_next_command_of_a_pipeline_removes() {
+    for remover in [delete("s"), call("XADD s MAXLEN 0 2 f v"), call("XDEL s 1")] {
+        let mut cluster = start(Format::V4, 1 << 30);
+        let [leader, follower, _] = cluster.roles();
+        let reader = send(&mut cluster, follower, vec![call("XREAD BLOCK 0 STREAMS s 0")])[0];
+        cluster.run_ms(50);
+        run(&mut cluster, leader, vec![call("XADD s 1 f v"), remover]);
+        let reply = cluster.wait_for(reader);
+        assert!(matches!(&reply, Reply::Answers(it) if matches!(it[..], [Answer::Value(_)])));
+    }
+    let mut cluster = start(Format::V4, 1 << 30);
+    let adds = vec![call("XADD s * f v"), call("XADD s MAXLEN ~ 1000 * f v"), call("XADD s * f v")];
+    assert_eq!(run_counted(&mut cluster, id(1), adds).1, 1);
 }
 
 #[test]
@@ -64,8 +137,10 @@ fn a_key_without_the_right_fails_alone() {
     let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
     let leader = cluster.leader().unwrap();
     cluster.call(leader, 1, Request::Secure(change));
-    let replies = run(&mut cluster, leader, vec![set("k", "v"), set("x", "v"), set("k", "v")]);
-    assert_eq!(Vec::from_iter(replies.iter().map(is_stored)), [true, false, true]);
+    let requests = ["k", "k", "x", "k", "k"].map(|key| set(key, "v")).into();
+    let (replies, entries) = run_counted(&mut cluster, leader, requests);
+    assert_eq!(Vec::from_iter(replies.iter().map(is_stored)), [true, true, false, true, true]);
+    assert_eq!(entries, 2);
 }
 
 #[test]

@@ -45,6 +45,7 @@ mod upgrade;
 mod users;
 mod waiting;
 mod windows;
+mod without_entry;
 mod wrong_disks;
 
 use bytes::Bytes;

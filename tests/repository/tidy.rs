@@ -83,7 +83,7 @@ const FOLDERS: [(&str, &str); 7] = [
          entries/import_step entries/limits entries/origin entries/memory entries/command sessions \
          execution/view execution/answer_size execution/job execution/execute execution/edit \
          execution/operation execution/call execution/notify execution/import state \
-         sharding/hidden sharding/moves sharding/maps sharding/shard apply query snapshot \
+         sharding/hidden sharding/moves sharding/maps sharding/shard apply query without_effect snapshot \
          costs/growth costs/estimate costs/forecast costs/changes costs/preview costs/reply_forecast costs/checks",
     ),
     (
@@ -105,12 +105,12 @@ const FOLDERS: [(&str, &str); 7] = [
          snapshots/skip snapshots/transfer \
          capacity/victims capacity/admission requests/deadlines requests/streams time/ticks \
          requests/apply requests/scripts requests/prepare group status requests/committed \
-         requests/lease_reads requests/pacing requests/submit",
+         requests/lease_reads requests/without_entry requests/pacing requests/submit",
     ),
     (
         "router",
         "bundles peers path problems monitor queue windows wait_queues claims waiter waiters seniority trackers \
-         forward_ids receipts clients audiences topics held_messages subscription_starts subscribers sentinel delayed_replies \
+         forward_ids receipts unsettled clients audiences topics held_messages subscription_starts subscribers sentinel delayed_replies \
          forward patience router",
     ),
     (
@@ -124,7 +124,7 @@ const FOLDERS: [(&str, &str); 7] = [
          context/client_info context/denial_log context/node_context \
          reply/writer reply/lcs reply/format pending_commands unknown syntax \
          before_lua/lua before_lua/reply before_lua/known before_lua/texts state plan before_lua/eval \
-         strings keys transaction connection/subscriptions rights \
+         peek strings keys transaction connection/subscriptions rights \
          connection/clients connection/tracking connection/settings \
          node/sentinel node/cluster node/server node/info node/redis_settings node/config node/slow \
          node/acl describe table effect exec continuation session native",

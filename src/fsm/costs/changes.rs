@@ -42,9 +42,16 @@ pub struct Changes {
     pub(super) plain_bytes: i64,
     /// The memory that single commands have freed.
     pub(super) freed_bytes: i64,
+    /// Whether the script has used a key that an unapplied entry uses, or that only its stamp expires.
+    pub(crate) rests_on_log: bool,
 }
 
 impl Changes {
+    /// Whether no command has had an effect.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.packed.is_none()
+    }
+
     /// Adds a batch that has had an effect. Of a DEL, only the keys that existed are kept.
     pub(super) fn add(&mut self, batch: &Batch, reply: &Reply, format: Format) {
         let answers = if let Reply::Answers(answers) = reply { &answers[..] } else { &[] };

@@ -209,11 +209,25 @@ impl Preview {
         if opened.len() > MAX_PARTS {
             return self.forget_all_keys(opened);
         }
+        let is_discarded = index.is_none() && !opened.is_empty();
         for key in opened {
             self.keys.insert(key, Use { index: self.seen, is_known });
         }
-        if index.is_none() {
+        if is_discarded {
             self.drop_keys_until(self.released_at);
+        }
+    }
+
+    /// Forgets the keys that the running script has opened. It must not have changed any of them, and
+    /// no unapplied entry may use them. Many keys are left to [`Self::end`].
+    pub(crate) fn close_unchanged_keys(&mut self) {
+        if self.changes.keys.len() > MAX_PARTS {
+            return;
+        }
+        self.store.events.0 = None;
+        for key in self.changes.keys.drain(..) {
+            self.keys.remove(&key);
+            self.store.remove(key.db, &key.name);
         }
     }
 
@@ -235,7 +249,12 @@ impl Preview {
         let awaits_job = matches!(self.progress.long_call, Some(LongCall::Running));
         if fsm.is_applying() || needs_all || awaits_job || !self.knows_keys_of(batch) {
             return Err(Delay::Wait);
-        } else if !batch.is_write() {
+        }
+        if self.changes.is_empty() && !self.changes.rests_on_log {
+            self.changes.rests_on_log =
+                self.uses_pending_key(batch) || fsm.may_see_expiry(batch, self.now_ms);
+        }
+        if !batch.is_write() {
             return self.query(fsm, batch, max_bytes);
         }
         if self.progress.lists.is_empty() {
@@ -311,6 +330,16 @@ impl Preview {
             self.changes.work_bytes += job.spent_rows(self.progress.budget) * ROW_COST_BYTES;
             *state = LongCall::Finished(job);
         }
+    }
+
+    /// Whether a batch names a key that an unapplied entry uses.
+    fn uses_pending_key(&self, batch: &Batch) -> bool {
+        if self.keys.is_empty() || mutants::on(Mutant::UncommittedSeenWithoutEntry) {
+            return false;
+        }
+        let mut uses = false;
+        each_key(batch, |key| uses |= self.keys.get(key).is_some_and(|last| last.index != RUNNING));
+        uses
     }
 
     fn knows_keys_of(&self, batch: &Batch) -> bool {

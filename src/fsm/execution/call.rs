@@ -102,6 +102,18 @@ impl View<'_> {
         }
     }
 
+    /// Runs a write on clones of its keys. Returns its reply if it is short and has no effect.
+    pub(in crate::fsm) fn run_without_effect(
+        &self,
+        call: &Call,
+        budget: &mut Budget,
+    ) -> Option<Value> {
+        let mut opened = Opened { events: Events(Some(Vec::new())), ..self.open(call, [0; 2]) };
+        let reply = opened.run(Some(self), budget)?;
+        let has_changed = opened.slots.iter().any(|slot| slot.is_changed);
+        (!has_changed && opened.events.count() == 0).then_some(reply)
+    }
+
     /// Runs a call on clones of its keys, and returns the rows that it has spent. Returns `None`
     /// if it fails, as it does beyond `max_rows`.
     pub(in crate::fsm) fn count_rows(&self, call: &Call, max_rows: usize) -> Option<usize> {

@@ -108,7 +108,7 @@ impl<'a> View<'a> {
     }
 
     /// The version of a key, or 0 if it is absent.
-    pub(super) fn version(&self, key: &Key) -> u64 {
+    pub(in crate::fsm) fn version(&self, key: &Key) -> u64 {
         self.find_live(key).map_or(0, Item::version)
     }
 
@@ -118,7 +118,7 @@ impl<'a> View<'a> {
     }
 
     /// Finds a key that has to hold a string.
-    pub(super) fn find_string(&self, key: &Key) -> Result<Option<Item<'a>>, Failure> {
+    pub(in crate::fsm) fn find_string(&self, key: &Key) -> Result<Option<Item<'a>>, Failure> {
         let item = self.find_live(key);
         if item.is_none_or(|it| it.kind() == Kind::String) {
             Ok(item)
@@ -221,7 +221,7 @@ impl<'a> View<'a> {
         tests.iter().all(|test| self.satisfies(&test.key, &test.condition))
     }
 
-    pub(super) fn satisfies(&self, key: &Key, condition: &Condition) -> bool {
+    pub(in crate::fsm) fn satisfies(&self, key: &Key, condition: &Condition) -> bool {
         match condition {
             Condition::Always => true,
             Condition::IfAbsent => self.find_live(key).is_none(),
@@ -243,7 +243,7 @@ impl<'a> View<'a> {
     }
 
     /// The absolute deadline that an expiry gives a key now.
-    pub(super) fn deadline_ms(&self, key: &Key, expiry: Expiry) -> Result<u64, Failure> {
+    pub(in crate::fsm) fn deadline_ms(&self, key: &Key, expiry: Expiry) -> Result<u64, Failure> {
         let deadline_ms = match expiry {
             Expiry::Never => return Ok(NEVER),
             Expiry::Keep => return Ok(self.find_live(key).map_or(NEVER, Item::deadline_ms)),

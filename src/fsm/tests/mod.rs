@@ -19,6 +19,7 @@ mod retries;
 mod scan;
 mod snapshots;
 mod time;
+mod without_effect;
 
 use bytes::Bytes;
 

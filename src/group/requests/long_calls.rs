@@ -98,6 +98,23 @@ impl LongCalls {
         result
     }
 
+    /// Answers a write that would change nothing, if this turn has time left for that.
+    pub fn try_write(
+        &mut self,
+        fsm: &Fsm,
+        batch: &Batch,
+        until_ms: u64,
+        short_rows: usize,
+    ) -> Option<Reply> {
+        if self.is_turn_full(short_rows) {
+            return None;
+        }
+        let mut left = short_rows;
+        let reply = fsm.reply_without_effect(batch, until_ms, &mut left);
+        self.rows_in_turn += short_rows - left;
+        reply.inspect(|reply| self.note_reply(reply.size_bytes()))
+    }
+
     /// Counts a reply that this turn has made.
     pub fn note_reply(&mut self, bytes: usize) {
         if mutants::on(Mutant::TurnRepliesUnlimited) {

@@ -20,4 +20,5 @@ pub(super) mod reads;
 pub(super) mod scripts;
 pub(super) mod streams;
 pub(super) mod submit;
+pub(crate) mod without_entry;
 pub(super) mod writes;

@@ -2,7 +2,7 @@
 
 use crate::acl::Claim;
 use crate::fsm::costs::forecast::Cost;
-use crate::raft::Time;
+use crate::raft::{ReadId, Term, Time};
 use crate::request::{Batch, ErrorKind, Reply, Request};
 
 /// The reason for an error after which the client can retry.
@@ -76,6 +76,8 @@ pub struct PendingRequest {
     pub(crate) arrived_at: Time,
     /// The cost for which the leader last made this write wait, if it has.
     pub(crate) cost: Option<Cost>,
+    /// Present while this write may be answered without an entry.
+    pub(crate) shortcut: Option<Shortcut>,
 }
 
 impl PendingRequest {
@@ -89,8 +91,25 @@ impl PendingRequest {
             not_before: Time::ZERO,
             arrived_at: deadline,
             cost: None,
+            shortcut: None,
         }
     }
+}
+
+/// The state of a write that may still be answered [without an entry](super::without_entry).
+#[derive(Debug, Clone)]
+pub(crate) struct Shortcut {
+    /// The id of the reads that have arrived with it.
+    pub read_id: ReadId,
+    pub kept: Option<Box<KeptReply>>,
+}
+
+/// The reply of scripts that have changed nothing, until it is confirmed that this node leads.
+#[derive(Debug, Clone)]
+pub(crate) struct KeptReply {
+    pub reply: Reply,
+    /// The term in which the scripts have run.
+    pub term: Term,
 }
 
 /// A forwarded write whose entry this node is about to apply, and the forwarded reads without a
@@ -113,6 +132,8 @@ pub enum Route {
     Queue,
     /// Nowhere: it is refused for this reason.
     Refused(String),
+    /// Nowhere: it is a write that changes nothing, and has this reply.
+    Answered(Reply),
 }
 
 /// The result of trying the next step of a request that waits on the leader, such as a join.

@@ -3,7 +3,7 @@
 //! A write that can't enter the log yet stays in the router's queue, where it has had no effect. The
 //! router then asks again in each turn, until the write is prepared or has waited too long.
 
-use super::pending::PendingRequest;
+use super::pending::{KeptReply, PendingRequest};
 use super::scripts::{Scripts, Tried};
 use crate::acl::Calls;
 use crate::format::Format;
@@ -25,6 +25,28 @@ use crate::request::{Batch, ErrorKind, Reply, Request};
 const TOO_LONG_TO_TRY: &str = "OOM the result may not fit, and measuring it takes too long, \
     not applied: raise --max-memory-bytes or --request-timeout-ms";
 
+/// A larger reply of a script doesn't wait in the queue. A connection keeps at most one there, which
+/// then takes no more memory than its output buffer.
+const MAX_KEPT_BYTES: usize = 16 << 10;
+
+/// What may become of the reply to a batch whose scripts have changed nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScriptReply {
+    /// It can be sent at once.
+    IsDue,
+    /// It has to be kept until this node has confirmed that it leads.
+    MustWait,
+    /// It needs an entry.
+    NeedsEntry,
+}
+
+impl ScriptReply {
+    /// Whether a reply of this size can do without an entry.
+    fn allows(self, reply_bytes: usize) -> bool {
+        self == Self::IsDue || (self == Self::MustWait && reply_bytes <= MAX_KEPT_BYTES)
+    }
+}
+
 /// A write that waits no longer.
 pub enum Prepared {
     /// It is admitted at this cost.
@@ -34,24 +56,25 @@ pub enum Prepared {
     /// Its scripts have made this proposal, which is admitted. It still has the end of the log.
     Scripted { cost: Cost, proposal: Box<Proposal> },
     /// It has had no effect, and gets this reply.
-    Refused(Reply),
+    Ended(Reply),
 }
 
 /// Takes the next steps for a write, while no other one has the end of the log. Returns `None` if
-/// it has to wait.
+/// it has to wait. `script_reply` applies if it has scripts, and they change nothing.
 pub fn prepare(
     core: &mut Core,
     scripts: &mut Scripts,
     now: Now,
     pending: &mut PendingRequest,
+    script_reply: ScriptReply,
 ) -> Option<Prepared> {
     scripts.follow_term(core);
     if scripts.is_running() {
-        return continue_on_preview(core, scripts, now, pending);
+        return continue_on_preview(core, scripts, now, pending, script_reply);
     }
     if let Some(reason) = refusal_for_import(core, &pending.request) {
         let denial = pending.claim.check(core.users(), &pending.request).err();
-        return Some(Prepared::Refused(
+        return Some(Prepared::Ended(
             denial.map_or(Reply::Error(ErrorKind::Refused, reason), Reply::from),
         ));
     }
@@ -73,10 +96,10 @@ pub fn prepare(
 
     // A write that will be refused anyway must neither wait nor make the leader evict keys.
     if let Err(denial) = pending.claim.check(core.users(), &pending.request) {
-        return Some(Prepared::Refused(denial.into()));
+        return Some(Prepared::Ended(denial.into()));
     }
     if let Err((kind, reason)) = check_disks(core, now) {
-        return Some(Prepared::Refused(Reply::Error(kind, reason.to_owned())));
+        return Some(Prepared::Ended(Reply::Error(kind, reason.to_owned())));
     }
     if verdict == Verdict::Try {
         if let Some(batch) = batch_of(&pending.request).filter(|batch| preview::can_try(batch)) {
@@ -84,7 +107,7 @@ pub fn prepare(
                 return None;
             }
             scripts.begin_trial(core, pending.ticket, batch, cost);
-            return continue_on_preview(core, scripts, now, pending);
+            return continue_on_preview(core, scripts, now, pending, script_reply);
         }
         cost.basis = Basis::Final;
         verdict = judge_memory(core, cost);
@@ -98,9 +121,9 @@ pub fn prepare(
             return None;
         }
         if let Err(refusal) = scripts.begin_scripts(core, now, pending, batch, is_full) {
-            return Some(Prepared::Refused(refusal));
+            return Some(Prepared::Ended(refusal));
         }
-        return continue_on_preview(core, scripts, now, pending);
+        return continue_on_preview(core, scripts, now, pending, script_reply);
     }
     conclude(core, pending, verdict, cost)
 }
@@ -123,6 +146,7 @@ fn continue_on_preview(
     scripts: &mut Scripts,
     now: Now,
     pending: &mut PendingRequest,
+    script_reply: ScriptReply,
 ) -> Option<Prepared> {
     let batch = batch_of(&pending.request).expect("only a batch gets the end of the log");
     let (verdict, cost) = if scripts.is_trying() {
@@ -138,18 +162,27 @@ fn continue_on_preview(
                 Verdict::Refuse => {
                     scripts.end(core, None, false);
                     let error = Reply::Error(ErrorKind::OutOfMemory, TOO_LONG_TO_TRY.to_owned());
-                    return Some(Prepared::Refused(error));
+                    return Some(Prepared::Ended(error));
                 }
                 verdict => (verdict, cost),
             },
             Tried::TooLarge => (Verdict::Refuse, Cost::NOTHING),
         }
     } else {
-        let (proposal, cost) = match scripts.continue_scripts(core, now, pending, batch)? {
+        let finished = match scripts.continue_scripts(core, now, pending, batch)? {
+            Ok(reply)
+                if scripts.needs_no_entry(batch) && script_reply.allows(reply.size_bytes()) =>
+            {
+                scripts.end_without_effect(core);
+                return end_without_entry(core, pending, reply, script_reply);
+            }
+            result => result.and_then(|reply| scripts.proposal(core, batch, &reply)),
+        };
+        let (proposal, cost) = match finished {
             Ok(finished) => finished,
             Err(refusal) => {
                 scripts.end(core, None, false);
-                return Some(Prepared::Refused(refusal));
+                return Some(Prepared::Ended(refusal));
             }
         };
         match judge_after_scripts(core, cost) {
@@ -158,7 +191,7 @@ fn continue_on_preview(
             }
             Verdict::Refuse => {
                 scripts.end(core, None, false);
-                return Some(Prepared::Refused(super::scripts::out_of_memory(batch)));
+                return Some(Prepared::Ended(super::scripts::out_of_memory(batch)));
             }
             // The scripts have had no effect, so they can run again.
             verdict => (verdict, cost),
@@ -166,6 +199,21 @@ fn continue_on_preview(
     };
     scripts.end(core, None, false);
     conclude(core, pending, verdict, cost)
+}
+
+/// Returns the reply of scripts that have changed nothing, or keeps it until it is due.
+fn end_without_entry(
+    core: &Core,
+    pending: &mut PendingRequest,
+    reply: Reply,
+    script_reply: ScriptReply,
+) -> Option<Prepared> {
+    if script_reply == ScriptReply::IsDue {
+        return Some(Prepared::Ended(reply));
+    }
+    let shortcut = pending.shortcut.as_mut().expect("other replies need an entry");
+    shortcut.kept = Some(Box::new(KeptReply { reply, term: core.raft.term() }));
+    None
 }
 
 /// Judges a batch whose scripts have run. It began as a short write, and may have become a long one.
@@ -190,7 +238,7 @@ fn conclude(
     if verdict == Verdict::Admit {
         return Some(Prepared::Admitted(cost));
     }
-    Some(Prepared::Refused(Reply::Error(ErrorKind::OutOfMemory, OUT_OF_MEMORY.to_owned())))
+    Some(Prepared::Ended(Reply::Error(ErrorKind::OutOfMemory, OUT_OF_MEMORY.to_owned())))
 }
 
 /// Whether a verdict makes its write wait. Keys are evicted for the first that waits for memory.

@@ -2,7 +2,8 @@
 //!
 //! The batch runs on the [preview](crate::fsm::costs::preview), at one stamp. No command is proposed from its
 //! beginning until its entry, so the entry is applied to exactly the state that the scripts saw. A
-//! batch that only reads gets an entry too, because it may have seen uncommitted writes.
+//! batch that only reads gets an entry too if it may have seen uncommitted writes; otherwise it is
+//! answered [without one](super::without_entry).
 //!
 //! While a batch takes several turns, its request and all other writes wait in the router's queue. If
 //! the request leaves the queue in another way, as at its deadline, the batch ends without effect.
@@ -199,26 +200,44 @@ impl Scripts {
     }
 
     /// Continues the batch with scripts. Returns `None` if it needs another turn, and otherwise its
-    /// proposal with the cost, or the reply if it has had no effect.
+    /// reply. With an error, it must have no effect.
     pub fn continue_scripts(
         &mut self,
         core: &mut Core,
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-    ) -> Option<Result<(Proposal, Cost), Reply>> {
+    ) -> Option<Result<Reply, Reply>> {
         self.was_continued = true;
         self.run(core, now, pending, batch).map_err(|stop| refusal(batch, stop)).transpose()
     }
 
-    /// Serves the needs of the stack, until the batch has its proposal or has to wait.
+    /// Whether the finished batch has changed nothing, and its reply rests on the applied state alone.
+    pub fn needs_no_entry(&self, batch: &Batch) -> bool {
+        let changes = &self.preview.changes;
+        let rests_on_log = changes.rests_on_log || self.clock.was_read.get();
+        changes.is_empty() && batch.guards.is_empty() && !rests_on_log
+    }
+
+    /// Makes the entry of the finished batch. Returns it with its cost, or the reply if it can't be made.
+    pub fn proposal(
+        &mut self,
+        core: &mut Core,
+        batch: &Batch,
+        reply: &Reply,
+    ) -> Result<(Proposal, Cost), Reply> {
+        let running = self.running.as_ref().expect("the batch has the end of the log");
+        proposal_of(core, &mut self.preview, batch, running, reply).map_err(|it| refusal(batch, it))
+    }
+
+    /// Serves the needs of the stack, until the batch has its reply or has to wait.
     fn run(
         &mut self,
         core: &mut Core,
         now: Now,
         pending: &PendingRequest,
         batch: &Batch,
-    ) -> Result<Option<(Proposal, Cost)>, Stop> {
+    ) -> Result<Option<Reply>, Stop> {
         let Self { running: Some(running), stack: Some(stack), preview, clock, .. } = self else {
             unreachable!("the batch is admitted")
         };
@@ -248,6 +267,7 @@ impl Scripts {
                         core.fsm.is_sharded().then(|| Place::of(batch).max(Place::First));
                     running.stamp_ms = stamp_ms;
                     preview.seed = running.seed;
+                    clock.was_read.set(false);
                     let setting = Setting {
                         users: core.users().clone(),
                         login: pending.claim.login,
@@ -291,7 +311,7 @@ impl Scripts {
                 }
                 Some(Need::Batch(result)) => {
                     let answers = std::mem::replace(result, Ok(Vec::new()))?;
-                    return proposal_of(core, preview, batch, running, answers).map(Some);
+                    return Ok(Some(Reply::Answers(answers)));
                 }
             };
             running.need = Some(stack.resume(with));
@@ -309,6 +329,12 @@ impl Scripts {
         }
         self.preview.end(entry.map(|entry| entry.index.0), is_certain);
         (self.job, core.is_script_running) = (None, false);
+    }
+
+    /// Ends a batch that [needs no entry](Self::needs_no_entry).
+    pub fn end_without_effect(&mut self, core: &mut Core) {
+        self.preview.close_unchanged_keys();
+        self.end(core, None, false);
     }
 
     /// Forgets the batch and the predictions of an earlier term.
@@ -417,10 +443,10 @@ fn proposal_of(
     Preview { changes, .. }: &mut Preview,
     original: &Batch,
     &Running { stamp_ms, seed, .. }: &Running,
-    answers: Vec<Answer>,
+    answers: &Reply,
 ) -> Result<(Proposal, Cost), Stop> {
     let mut reply = Vec::new();
-    encode_reply(&mut reply, &Reply::Answers(answers));
+    encode_reply(&mut reply, answers);
     let commands = changes.take_commands();
     let batch = Batch { guards: original.guards.clone(), commands };
     if batch.size_bytes() + reply.len() > MAX_ENTRY_BYTES {

@@ -307,10 +307,7 @@ impl Streams {
 /// Checks the rights to a read, and notes the use of its keys.
 fn admit_read(core: &mut Core, now: Now, batch: &Batch, claim: &Claim) -> Result<(), Reply> {
     claim.check_batch(core.users(), batch)?;
-    core.evictions.note_use(&batch.commands, &core.fsm, now.time);
-    if !core.leads {
-        core.evictions.keep_for_leader(&batch.commands, &core.fsm);
-    }
+    core.note_read(now, batch);
     Ok(())
 }
 

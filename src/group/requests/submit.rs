@@ -13,6 +13,7 @@ use crate::fsm::{Action, Origin, Proposal};
 use crate::group::auth::key_rotation;
 use crate::group::capacity::admission::{check_log, explain};
 use crate::group::capacity::victims;
+use crate::group::core::Core;
 use crate::group::effects::Output;
 use crate::group::group::Group;
 use crate::group::members::upgrade;
@@ -26,6 +27,9 @@ use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Reply, Request, SecurityChange,
     max_answer_bytes,
 };
+
+/// With less room for keys, eviction may fail to make room for several small writes at once.
+const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
 
 /// A write that is admitted.
 struct Write {
@@ -206,8 +210,20 @@ impl Group {
         if self.scripts.blocks(pending.ticket) {
             return true;
         }
-        self.prepared = prepare(&mut self.core, &mut self.scripts, now, pending);
+        let script_reply = self.script_reply(now, pending);
+        self.prepared = prepare(&mut self.core, &mut self.scripts, now, pending, script_reply);
+        self.confirm_kept_reply(pending);
         self.prepared.is_none()
+    }
+
+    /// Whether no small write will be refused for lack of memory, whatever is pending. That is so far
+    /// below the limit, and in a cache that can evict any key.
+    pub(crate) fn has_memory_for_small_writes(&self) -> bool {
+        let Core { fsm, config, .. } = &self.core;
+        let can_always_evict = victims::is_allowed(&self.core)
+            && !config.memory.eviction.is_volatile()
+            && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= config.memory.bytes;
+        can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, config.memory.bytes)
     }
 
     /// Whether a queued request has the end of the log, for its scripts or its trial.
@@ -241,7 +257,7 @@ impl Group {
             Some(Prepared::Scripted { cost, proposal }) => {
                 self.submit_script(now, &pending, origin, cost, *proposal);
             }
-            Some(Prepared::Refused(reply)) => self.core.reply(pending.ticket, reply),
+            Some(Prepared::Ended(reply)) => self.core.reply(pending.ticket, reply),
         }
     }
 

@@ -57,6 +57,7 @@ impl Router {
             return self.clients.reply(&self.group, ticket, no_leader());
         }
         if let Some(changes) = changes_of(&request) {
+            self.hurry_lane(now, ticket.connection);
             let own = self.subscribers.change(&self.group, now.time, ticket, changes);
             let Some((ticket, request)) = own else { return };
             return self.accept(now, ticket, request, Claim::OF_NODE, Duration::MAX);

@@ -1,0 +1,100 @@
+//! Finds the reply to a write that would change nothing, such as a pop of an empty list.
+//!
+//! Only frequent cases are recognised, by one lookup each. Every other write counts as having an
+//! effect, which is always safe: it then gets its reply from its entry.
+
+use super::execution::view::View;
+use super::state::Fsm;
+use crate::request::{Answer, Batch, Call, Command, Condition, Key, Reply};
+use crate::types::{Budget, Flags};
+
+/// A batch with more commands isn't examined.
+const MAX_COMMANDS: usize = 32;
+
+impl Fsm {
+    /// Whether a batch of writes would probably change nothing. This runs no call.
+    pub(crate) fn seems_without_effect(&self, batch: &Batch) -> bool {
+        if batch.commands.len() > MAX_COMMANDS || !batch.guards.is_empty() || self.is_applying() {
+            return false;
+        }
+        let view = self.view(0);
+        batch.commands.iter().all(|command| match command {
+            Command::Call(call) => view.is_worth_trying(call),
+            _ => view.answer_without_effect(command).is_some(),
+        })
+    }
+
+    /// The reply that a batch of writes would get as the next entry, if that changed nothing at any
+    /// log time up to `until_ms`. Its calls may use `rows`, from which they take what they need.
+    pub(crate) fn reply_without_effect(
+        &self,
+        batch: &Batch,
+        until_ms: u64,
+        rows: &mut usize,
+    ) -> Option<Reply> {
+        let is_usual = self.import_mode().is_none() && !self.refuses(batch);
+        if !self.seems_without_effect(batch) || !is_usual || self.may_see_expiry(batch, until_ms) {
+            return None;
+        }
+        let view = self.view(until_ms);
+        let mut budget = Budget { short_rows: *rows, ..Budget::ENTRY };
+        let answers = batch.commands.iter().map(|command| match command {
+            Command::Call(call) => view.run_without_effect(call, &mut budget).map(Answer::Value),
+            _ => view.answer_without_effect(command),
+        });
+        let answers: Option<Vec<Answer>> = answers.collect();
+        // A call that has turned out to be long has used all its rows.
+        *rows = if answers.is_some() { budget.short_rows } else { 0 };
+        answers.map(Reply::Answers)
+    }
+}
+
+impl View<'_> {
+    /// Whether a call only reads by its words, or needs a first key that is absent.
+    fn is_worth_trying(&self, call: &Call) -> bool {
+        let definition = call.definition();
+        let [(first, _), ..] = call.named_keys() else { return false };
+        if call.is_script() || definition.blocking.is_some() || call.has_absolute_deadline() {
+            return false;
+        }
+        if !call.keys().iter().any(|(_, access)| access.writes()) {
+            return true;
+        }
+        let creates_key = definition.has(Flags::GROWS) && !definition.uses_reserve;
+        !creates_key && self.find_live(first).is_none()
+    }
+
+    /// The answer to a write other than a call, if it would change nothing.
+    fn answer_without_effect(&self, command: &Command) -> Option<Answer> {
+        let is_absent = |key| self.find_live(key).is_none();
+        match command {
+            Command::Set { condition: Condition::Always, .. } => None,
+            _ if command.has_absolute_deadline() => None,
+            Command::Set { key, expiry, condition, .. } if self.fails(key, condition) => {
+                self.deadline_ms(key, *expiry).ok()?;
+                Some(Answer::NotStored { version: self.version(key) })
+            }
+            Command::Delete(key) if is_absent(key) => Some(Answer::Integer(0)),
+            Command::Expire { key, expiry } | Command::ExpireOnly { key, expiry, .. }
+                if is_absent(key) =>
+            {
+                self.deadline_ms(key, *expiry).ok()?;
+                Some(Answer::Integer(0))
+            }
+            Command::When { tests, .. } if command.is_write() => {
+                let first = tests.first()?;
+                self.fails(&first.key, &first.condition).then_some(Answer::Nested(None))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether a condition isn't met, and checking it gives no error and hashes no value.
+    fn fails(&self, key: &Key, condition: &Condition) -> bool {
+        let is_simple = match condition.value() {
+            Some(_) => self.find_string(key).is_ok(),
+            None => !condition.hashes(),
+        };
+        is_simple && !self.satisfies(key, condition)
+    }
+}
