@@ -67,9 +67,9 @@ pub struct TlsFlags {
     #[arg(long, env = "CACHED_TLS_KEY", value_name = "FILE", requires = "tls_cert")]
     pub tls_key: Option<PathBuf>,
 
-    /// The authorities of the nodes' certificates, as PEM.
+    /// The CA of the nodes' certificates, as PEM.
     ///
-    /// Without them, the certificate serves only clients.
+    /// The file may hold several CAs. Without it, the certificate serves only clients.
     #[arg(long, env = "CACHED_TLS_CA", value_name = "FILE", requires = "tls_cert")]
     pub tls_ca: Option<PathBuf>,
 

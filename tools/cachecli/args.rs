@@ -154,12 +154,12 @@ pub struct Options {
     /// Keys are given in hexadecimal digits, such as ff00
     #[arg(long, global = true)]
     pub key_hex: bool,
-    /// Use TLS, and trust the authorities of this system
+    /// Use TLS, and trust the CAs of this system
     ///
     /// An address with rediss:// or https:// implies it.
     #[arg(long, global = true, env = "CACHECLI_TLS", value_parser = FalseyValueParser::new())]
     pub tls: bool,
-    /// Use TLS, and trust only these authorities (PEM)
+    /// Use TLS, and trust only the CAs in this PEM file
     #[arg(long, global = true, env = "CACHECLI_TLS_CA", value_name = "FILE")]
     pub tls_ca: Option<PathBuf>,
     /// The authorities that the options above ask for. `None` without TLS.
@@ -212,7 +212,7 @@ pub enum Command {
         /// seconds
         #[arg(long, value_parser = duration, conflicts_with = "keep_ttl", allow_hyphen_values = true)]
         ttl: Option<Duration>,
-        /// Keep the time to live that the key has now
+        /// Keep the expiry (TTL) that the key has now
         #[arg(long)]
         keep_ttl: bool,
         /// Only if the key is absent
@@ -251,7 +251,7 @@ pub enum Command {
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
     },
-    /// Print the time that a key has left
+    /// Print the time until a key expires
     Ttl {
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
@@ -264,7 +264,7 @@ pub enum Command {
         #[arg(value_parser = duration, allow_hyphen_values = true)]
         after: Duration,
     },
-    /// Keep a key for ever: remove its time to live
+    /// Keep a key for ever: remove its expiry
     Persist {
         #[arg(value_parser = raw_bytes())]
         key: Bytes,
@@ -337,12 +337,12 @@ pub enum Command {
     /// Copy all data into a file while writes go on, or check such a file
     ///
     /// The backup holds every write that was acknowledged before the command began. `cached
-    /// restore` founds a new cluster from it.
+    /// restore` creates a new cluster from it.
     Backup(Backup),
     /// Copy the data of a Redis, an RDB file or a backup
     ///
-    /// It takes all databases, deadlines and functions. What it can't take is named, and then the
-    /// exit code is 4.
+    /// It takes all databases, expiry times and functions. What it can't take is named, and then
+    /// the exit code is 4.
     Import(Import),
     /// Write all data as an RDB file, which Redis and Valkey load
     ///
@@ -385,7 +385,7 @@ pub enum Command {
         #[arg(value_parser = node)]
         peer_address: String,
     },
-    /// Found a cluster without the nodes that don't answer
+    /// Bootstrap a cluster without the nodes that don't answer
     ///
     /// This is for a node that waits for the other nodes of its --join list.
     Found {
@@ -393,7 +393,7 @@ pub enum Command {
         #[arg(long, required = true, value_name = "HOST:PORT")]
         #[arg(value_parser = |text: &str| list(text, node))]
         without: Vec<List>,
-        /// Don't ask back
+        /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
     },
@@ -405,17 +405,18 @@ pub enum Command {
         #[arg(long)]
         check: bool,
     },
-    /// Close an open cluster, or change a password without downtime
+    /// Turn on authentication, or change a password without downtime
     ///
-    /// On an open cluster, this sets a password that is still optional, and shows the clients that
-    /// lack it. Run it again to see them again. Then --require closes the cluster. On a closed
-    /// cluster, this adds a password to your user, and --retire removes the older ones.
+    /// On a cluster without authentication, this sets a password that is still optional, and shows
+    /// the clients that lack it. Run it again to see them again. Then --require refuses such
+    /// clients. On a cluster with authentication, this adds a password to your user, and --retire
+    /// removes the older ones.
     Passwd(Passwd),
-    /// Make or renew TLS certificates for nodes, and their authority
+    /// Make or renew TLS certificates for nodes, and their CA
     Cert(Cert),
     /// Set whether nodes must use TLS with each other
     Tls { policy: TlsPolicy },
-    /// Replace the key by which the members recognise each other
+    /// Rotate the key by which the members recognise each other
     NodeKey,
     /// Measure throughput and latency, and verify the values that are read
     Bench(Bench),

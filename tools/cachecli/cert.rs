@@ -19,7 +19,7 @@ pub struct Cert {
     /// node1=cache1.example.com,10.0.0.1. Its name and loopback are always included
     #[arg(required = true, value_name = "NAME[=HOST,…]", value_parser = node)]
     nodes: Vec<Node>,
-    /// The directory for the files. An authority in it is used again
+    /// The directory for the files. A CA in it is used again
     #[arg(long, default_value = "certs")]
     dir: PathBuf,
     /// Days until the certificates of the nodes expire

@@ -108,7 +108,7 @@ pub struct Import {
     /// The name of the master, if the source is a sentinel that has several
     #[arg(long, value_name = "NAME")]
     source_master: Option<String>,
-    /// Trust only these authorities (PEM) for the source's certificate
+    /// Trust only the CAs in this PEM file for the source's certificate
     #[arg(long, value_name = "FILE")]
     source_ca: Option<PathBuf>,
     /// A client certificate (PEM) for the source

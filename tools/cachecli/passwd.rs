@@ -19,8 +19,8 @@ use crate::{across, security};
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Passwd {
-    /// A file with the new password. Without this, an open cluster gets the password that you log
-    /// in with; otherwise it is read from the terminal or from standard input
+    /// A file with the new password. Without this, a cluster that has no password gets the one that
+    /// you log in with; otherwise it is read from the terminal or from standard input
     #[arg(long, value_name = "FILE", group = "step")]
     new_password_file: Option<PathBuf>,
     /// Refuse clients without the password from now on, unless a node still serves some

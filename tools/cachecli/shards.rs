@@ -31,7 +31,7 @@ pub enum Plan {
         /// The client address of a node of each new shard
         #[arg(required = true, value_parser = address)]
         addresses: Vec<String>,
-        /// Don't ask back
+        /// Don't ask for confirmation
         #[arg(long)]
         yes: bool,
         /// Also if a shard has no room for its keys, so that it evicts some or stops the moves

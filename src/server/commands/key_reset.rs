@@ -13,7 +13,7 @@ use crate::server::system::os;
 /// The name of the command.
 pub const NAME: &str = "new-node-key";
 
-/// Draw a node key if no member has the file node-key.
+/// Generate a node key if no member has the file node-key.
 ///
 /// Stop all members, run this on one of them, and copy the file to the other members.
 #[derive(Debug, Parser)]

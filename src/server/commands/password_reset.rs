@@ -31,7 +31,7 @@ pub const NAME: &str = "reset-password";
 
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// Give a user all rights and a new password.
+/// Give a user all permissions and a new password.
 ///
 /// Stop one member, run this on its data directory, and start it again. The new password comes
 /// from --password-file or CACHED_PASSWORD. Without them, it is asked for.

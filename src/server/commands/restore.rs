@@ -28,7 +28,7 @@ use crate::wal::{self, Identity, StdDisk, Wal};
 /// Prepare a new cluster with the data of a backup.
 ///
 /// Then start a node with this data directory, and let the others join it with empty ones. Keys
-/// whose deadline has passed since the backup are gone.
+/// that have expired since the backup are gone.
 #[derive(Debug, Parser)]
 pub struct Restore {
     /// A file of `cachecli backup`, or - for standard input.

@@ -20,7 +20,7 @@ pub const PASSWORD_VARIABLE: &str = "CACHED_PASSWORD";
 pub struct CredentialFlags {
     /// A file with the password; or set CACHED_PASSWORD.
     ///
-    /// A new cluster requires it of all clients, and a new node joins with it.
+    /// A new cluster requires all clients to authenticate with it, and a new node joins with it.
     #[arg(long, env = "CACHED_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
 

@@ -30,8 +30,8 @@ pub const EXIT_WITH_STDIN: &str = "CACHED_EXIT_WITH_STDIN";
 /// Without any flag, the node is a cluster of its own and listens on 127.0.0.1. It
 /// replies to a write once the write is on disk. Clients can connect to any node.
 ///
-/// Without a password, the cluster is open to every client that reaches it. Set
-/// CACHED_PASSWORD on all nodes to close it.
+/// By default there is no authentication: every client that reaches the port can read, write
+/// and remove nodes. To require a password, set CACHED_PASSWORD on all nodes of a new cluster.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "cached", version = LONG_VERSION, after_long_help = ENVIRONMENT)]
 #[command(after_help = "--help explains each flag, with its default and its environment variable.")]
@@ -73,8 +73,8 @@ pub struct Flags {
 
     /// The client addresses of all nodes, as a list.
     ///
-    /// Give all nodes the same list: if all are empty, they found one cluster, and otherwise the
-    /// empty ones join the cluster of the others. A list that doesn't name this node only joins.
+    /// Give all nodes the same list: if all are empty, they bootstrap one cluster, and otherwise
+    /// the empty ones join the existing cluster. A list that doesn't name this node only joins.
     #[arg(long, env = "CACHED_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     #[arg(help_heading = "Node")]
     pub join: Vec<String>,
@@ -131,7 +131,7 @@ pub struct Flags {
     #[command(flatten, next_help_heading = "Security")]
     pub tls: TlsFlags,
 
-    /// Whether /metrics and /ready need a login.
+    /// Whether /metrics and /ready need authentication.
     #[arg(long, env = "CACHED_MONITORING", value_name = "ACCESS", default_value = "closed",
           value_parser = ["open", "closed"])]
     #[arg(help_heading = "Security")]
@@ -171,9 +171,9 @@ pub struct Flags {
     #[arg(help_heading = "Cluster")]
     pub peer_advertise: Option<String>,
 
-    /// Whether an empty node may found a cluster.
+    /// Whether an empty node may create a cluster.
     ///
-    /// It founds one alone if it has no --join, or together with the other nodes of its list.
+    /// It bootstraps one alone if it has no --join, or together with the other nodes of its list.
     #[arg(long, env = "CACHED_BOOTSTRAP", value_name = "WHEN", default_value = "auto")]
     #[arg(help_heading = "Cluster")]
     pub bootstrap: BootstrapFlag,
@@ -265,7 +265,7 @@ pub enum ReadModeFlag {
 /// Whether a node may create a new cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum BootstrapFlag {
-    /// The node founds a cluster, or takes part in a founding.
+    /// The node bootstraps a cluster, alone or with the nodes of --join.
     Auto,
     /// The node only joins a cluster, and refuses to start if it is to join none.
     Never,
