@@ -1,0 +1,117 @@
+# Checks every change, and builds the packages and the image for a tag. It publishes nothing: the
+# results are artifacts of the run.
+name: CI
+
+on:
+  push:
+    branches: [main]
+    tags: ["v*"]
+  pull_request:
+  # New advisories appear without a commit.
+  schedule:
+    - cron: "17 4 * * 1"
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  check:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    # .ci/install needs root on Debian 12. The checks make network and mount namespaces, and rely on
+    # an init process to collect the nodes that they kill.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build the last release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Install what .ci/run expects
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends python3-venv
+          rustup component add clippy rustfmt
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo deny --locked check --config .github/deny.toml advisories licenses sources
+
+  packages:
+    if: github.ref_type == 'tag'
+    needs: [check, dependencies]
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    # The programs run on no older Linux than the one that has built them.
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the tarball and the .deb
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          make dist
+      - name: Check that the tag names this version
+        run: |
+          read -r _ version _ < <(target/release/cached --version)
+          test "v$version" = "$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages-${{ runner.arch }}
+          path: target/dist
+          if-no-files-found: error
+
+  image:
+    if: github.ref_type == 'tag'
+    needs: [check, dependencies]
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Build the image
+        run: |
+          image=raftcache:${GITHUB_REF_NAME#v}
+          docker build --file tools/dist/Containerfile --tag "$image" .
+          docker run --rm "$image" --version
+          docker save "$image" | gzip >raftcache-image.tar.gz
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ runner.arch }}
+          path: raftcache-image.tar.gz
+          if-no-files-found: error
