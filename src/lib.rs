@@ -98,7 +98,7 @@
 //!
 //! All protocols, MULTI, scripts, COMMAND, rights, shards and `cachecli` need no further code. If
 //! `commands/unknown.rs` lists the command as missing, remove it there. Tests then ask for its name in
-//! `src/docs/types.md`, for a template in `tests/compatibility/differential/types`, and for a line in
+//! `src/docs/commands.md`, for a template in `tests/compatibility/differential/types`, and for a line in
 //! `tests/compatibility/commands.txt`, which `RECORD=1 cargo test --test compatibility commands::` writes.
 //!
 //! - **Check first, then edit.** There is no undo, so a pop makes its reply before it removes

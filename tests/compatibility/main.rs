@@ -8,6 +8,7 @@ mod commands;
 mod differential;
 mod export;
 mod import;
+mod manual;
 mod rust_api;
 #[expect(dead_code, reason = "other suites use the rest")]
 #[path = "../support/mod.rs"]

@@ -15,7 +15,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn read(path: &str) -> String {
+pub fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
@@ -163,15 +163,64 @@ fn redis_commands() -> Vec<String> {
     names.filter(|name| !has_subcommands(name)).map(str::to_owned).collect()
 }
 
+/// The cells of each row of the first table below this heading, without the table's head.
+pub fn rows<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
+    let (_, section) = page.split_once(&format!("# {heading}\n")).unwrap();
+    let is_row = |line: &&str| line.starts_with('|');
+    let table = section.lines().skip_while(|line| !is_row(line)).take_while(is_row);
+    table.skip(2).map(|row| row.split('|').skip(1).map(str::trim).collect()).collect()
+}
+
+/// The texts between backticks.
+fn quoted(cell: &str) -> impl Iterator<Item = &str> {
+    cell.split('`').skip(1).step_by(2)
+}
+
 #[test]
-fn every_redis_command_is_in_the_manual() {
-    let pages = ["redis", "types", "scripts", "messages", "shards"];
-    let manual = pages.map(|page| read(&format!("src/docs/{page}.md"))).concat();
-    let commands = redis_commands();
+fn the_page_of_commands_has_each_command_of_a_node_once() {
+    let page = read("src/docs/commands.md");
+    let mut commands = redis_commands();
     assert!(commands.len() > 100, "only {commands:?} were found");
-    // The page has one sentence for HELP of every command, and one for all of CLUSTER.
-    let is_told = |command: &str| command.ends_with(" HELP") || command.starts_with("CLUSTER ");
-    let has = |command: &String| is_told(command) || manual.contains(&format!("`{command}`"));
-    let missing: Vec<String> = commands.into_iter().filter(|command| !has(command)).collect();
-    assert!(missing.is_empty(), "{pages:?} lack {missing:?}");
+    // The page has one sentence for HELP of every command.
+    commands.retain(|command| !command.ends_with(" HELP"));
+    // This is the only command that has subcommands and also works without one.
+    commands.push("COMMAND".to_owned());
+
+    let available = rows(&page, "Available commands");
+    let listed: Vec<&str> = available.iter().flat_map(|row| quoted(row[2])).collect();
+    for command in &commands {
+        let count = listed.iter().filter(|name| *name == command).count();
+        assert_eq!(count, 1, "commands.md has to list {command} once");
+    }
+    let exists = |name: &str| commands.iter().any(|command| command == name);
+    for name in listed {
+        assert!(exists(name), "commands.md lists {name}, which a node doesn't have");
+    }
+    for name in rows(&page, "Missing commands").iter().flat_map(|row| quoted(row[0])) {
+        assert!(!exists(name), "commands.md calls {name} missing");
+    }
+}
+
+#[test]
+fn a_command_with_a_difference_is_marked_as_differing() {
+    let page = read("src/docs/commands.md");
+    let available = rows(&page, "Available commands");
+    let working = available.iter().filter(|row| row[1] == "works");
+    let working: BTreeSet<&str> = working.flat_map(|row| quoted(row[2])).collect();
+    for heading in ["Strings and keys", "Collections", "Transactions", "Connections and the server"]
+    {
+        for name in rows(&page, heading).iter().flat_map(|row| quoted(row[0])) {
+            assert!(!working.contains(name), "{name} has a difference under {heading}");
+        }
+    }
+}
+
+#[test]
+fn the_index_lists_every_page() {
+    let index = read("src/docs/README.md");
+    let linked = links(&index);
+    for page in pages() {
+        let name = page.file_name().unwrap().to_str().unwrap();
+        assert!(name == "README.md" || linked.contains(&name), "the index lacks {name}");
+    }
 }

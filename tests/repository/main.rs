@@ -4,6 +4,7 @@
 
 mod dist;
 mod docs;
+mod limits;
 mod scripts;
 mod tidy;
 #[path = "../support/tools.rs"]
