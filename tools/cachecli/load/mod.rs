@@ -143,6 +143,9 @@ pub fn run(plan: &Plan, mut watch: impl FnMut(Duration, u64)) -> io::Result<Tall
             turn(&mut poll, &mut events, &mut connections, &mut shared)?;
         }
     }
+    while plan.wire.is_setup_awaited() && shared.in_flight > 0 && shared.tally.errors.is_empty() {
+        turn(&mut poll, &mut events, &mut connections, &mut shared)?;
+    }
 
     watch(Duration::ZERO, 0);
     let start = Instant::now();

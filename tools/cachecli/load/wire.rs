@@ -20,6 +20,12 @@ pub trait Wire {
         0
     }
 
+    /// Whether a run begins only when those commands are answered. Its time then excludes the TLS
+    /// handshakes.
+    fn is_setup_awaited(&self) -> bool {
+        false
+    }
+
     /// Appends a request that reads a key.
     fn put_get(&self, key: &[u8], output: &mut Vec<u8>);
 
